@@ -1,21 +1,27 @@
 //! Images of pages that are not durable yet.
 //!
-//! Images are found by page number through a table of chunks, which exist only where there are
-//! images. The memory of single pages is kept for the next interval, as much as the last one used:
-//! a store at rest keeps next to none.
-//! Invariants: an image of the current interval has one owner and may be changed, which undoes its seal;
-//! one of an earlier interval is shared with its checkpoint's plan and never changes; a chunk counts its
-//! images, and goes with the last one.
+//! Pages that are being changed have a table of their own, of a word a page: every step down a tree looks
+//! there, so it is to stay in the caches. The memory of single pages is kept for the next interval, as much
+//! as the last one used: a store at rest keeps next to none.
+//! Invariants: an image is open or sealed, never both; one of the current interval has one owner and may be
+//! changed, which opens it again; one of an earlier interval is shared with its checkpoint's plan and never
+//! changes.
 
+use super::cache::{fetch, fetch_at};
 use super::checkpoint::PageBytes;
+use super::layout::PAGE_HEADER_BYTES;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+use super::table::PageTable;
 use std::hint::black_box;
 
 /// Images by the number of their first page.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
-    chunks: Vec<Option<Box<Chunk>>>,
+    open: PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>,
+    sealed: PageTable<Sealed, SEALED_CHUNK_PAGES>,
     bytes: u64,
+    /// Seals that a change undid since an interval last ended.
+    seals_undone: usize,
     /// Memory of pages that were let go.
     spare: Vec<Memory>,
     /// New pages for which the allocator holds memory ready.
@@ -23,16 +29,10 @@ pub(super) struct Arena {
 }
 
 #[derive(Debug)]
-struct Chunk {
-    images: [Option<Image>; CHUNK_PAGES],
-    count: usize,
-}
-
-#[derive(Debug)]
-struct Image {
+struct Sealed {
     memory: Memory,
-    /// What its parent keeps of the content, once that is known and until it changes.
-    seal: Option<Checksum>,
+    /// What its parent keeps of the content.
+    seal: Checksum,
 }
 
 /// Where the bytes of an image lie.
@@ -56,64 +56,77 @@ impl Memory {
 }
 
 impl Arena {
-    #[inline]
-    fn find(&self, page: PageNumber) -> Option<&Image> {
-        let (chunk, slot) = place(page);
-        self.chunks.get(chunk)?.as_deref()?.images[slot].as_ref()
+    /// The image that begins at `page`.
+    #[inline(always)]
+    pub fn image(&self, page: PageNumber) -> Option<&[u8]> {
+        match self.open.get(page) {
+            Some(image) => Some(&image[..]),
+            None => self.sealed.get(page).map(|image| image.memory.bytes()),
+        }
     }
 
-    /// The image that begins at `page`.
+    /// Asks for the memory that [`Arena::image`] will read first.
     #[inline]
-    pub fn image(&self, page: PageNumber) -> Option<&[u8]> {
-        self.find(page).map(|image| image.memory.bytes())
+    pub fn fetch_place(&self, page: PageNumber) {
+        self.open.fetch(page);
+    }
+
+    /// Whether there is an image at `page` without a seal.
+    #[inline]
+    pub fn is_open(&self, page: PageNumber) -> bool {
+        self.open.get(page).is_some()
     }
 
     /// Whether there is an image at `page`, of the current interval.
     #[inline]
     pub fn is_own(&self, page: PageNumber) -> bool {
-        self.find(page).is_some_and(|image| matches!(image.memory, Memory::Own(_)))
+        self.is_open(page)
+            || self.sealed.get(page).is_some_and(|image| matches!(image.memory, Memory::Own(_)))
     }
 
     /// Checksum of a sealed image's content.
     #[inline]
     pub fn seal_of(&self, page: PageNumber) -> Option<Checksum> {
-        self.find(page)?.seal
+        self.sealed.get(page).map(|image| image.seal)
     }
 
-    /// Seals the image at `page`, one of the current interval, by what `seal` does with it.
+    /// Seals the open image at `page` by what `seal` does with it.
     pub fn seal(&mut self, page: PageNumber, seal: impl FnOnce(&mut [u8]) -> Checksum) -> Checksum {
-        let (bytes, known) = self.open(page);
-        assert!(known.is_none(), "a page is sealed once");
-        *known.insert(seal(bytes))
+        let mut bytes = self.open.remove(page).expect("a page is sealed once");
+        let seal = seal(&mut bytes[..]);
+        self.sealed.insert(page, Sealed { memory: Memory::Own(bytes), seal });
+        seal
     }
 
     /// The image at `page`, one of the current interval, to change it.
-    #[inline]
+    #[inline(always)]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
-        let (bytes, seal) = self.open(page);
-        *seal = None;
-        bytes
-    }
-
-    /// The bytes and the seal of an image of the current interval.
-    #[inline]
-    fn open(&mut self, page: PageNumber) -> (&mut [u8], &mut Option<Checksum>) {
-        let image = self.find_mut(page).expect("a page to be changed was touched");
-        match &mut image.memory {
-            Memory::Own(bytes) => (bytes, &mut image.seal),
-            Memory::Shared(_) => panic!("what a checkpoint holds is never changed"),
+        if !self.is_open(page) {
+            self.unseal(page);
         }
+        &mut self.open.get_mut(page).expect("it is open by now")[..]
     }
 
-    #[inline]
-    fn find_mut(&mut self, page: PageNumber) -> Option<&mut Image> {
-        let (chunk, slot) = place(page);
-        self.chunks.get_mut(chunk)?.as_deref_mut()?.images[slot].as_mut()
+    #[inline(never)]
+    fn unseal(&mut self, page: PageNumber) {
+        let image = self.sealed.remove(page).expect("a page to be changed was touched");
+        let Memory::Own(bytes) = image.memory else {
+            panic!("what a checkpoint holds is never changed")
+        };
+        self.open.insert(page, bytes.try_into().expect("a run is never changed"));
+        self.seals_undone += 1;
+    }
+
+    /// How often a change undid a seal in the current interval.
+    pub fn seals_undone(&self) -> usize {
+        self.seals_undone
     }
 
     /// Shares the image at `page` with the plan of the current interval, which ends.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
-        let image = self.find_mut(page)?;
+        assert!(!self.is_open(page), "all is sealed when an interval ends");
+        self.seals_undone = 0;
+        let image = self.sealed.get_mut(page)?;
         let Memory::Own(bytes) = &mut image.memory else { panic!("an image is shared once") };
         let shared = PageBytes::from(std::mem::take(bytes));
         image.memory = Memory::Shared(shared.clone());
@@ -123,33 +136,35 @@ impl Arena {
     /// Puts an image of the current interval in; there was none at its number. A run comes sealed.
     pub fn insert(&mut self, page: PageNumber, bytes: Box<[u8]>, seal: Option<Checksum>) {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
+        assert!(self.image(page).is_none(), "a page in use was allocated");
         self.bytes += bytes.len() as u64;
-        let (chunk, slot) = place(page);
-        if self.chunks.len() <= chunk {
-            self.chunks.resize_with(chunk + 1, || None);
+        match seal {
+            Some(seal) => self.sealed.insert(page, Sealed { memory: Memory::Own(bytes), seal }),
+            None => self.open.insert(page, bytes.try_into().expect("a run comes sealed")),
         }
-        let chunk = self.chunks[chunk].get_or_insert_with(Chunk::new);
-        chunk.count += 1;
-        let before = chunk.images[slot].replace(Image { memory: Memory::Own(bytes), seal });
-        assert!(before.is_none(), "a page in use was allocated");
     }
 
     /// Lets an image go and returns its size.
     pub fn remove(&mut self, page: PageNumber) -> usize {
-        let (number, slot) = place(page);
-        let place = self.chunks.get_mut(number).expect("an image is removed once");
-        let chunk = place.as_deref_mut().expect("an image is removed once");
-        let image = chunk.images[slot].take().expect("an image is removed once");
-        chunk.count -= 1;
-        if chunk.count == 0 {
-            *place = None;
-        }
-        let size_bytes = image.memory.bytes().len();
+        let memory = match self.open.remove(page) {
+            Some(bytes) => Memory::Own(bytes),
+            None => self.sealed.remove(page).expect("an image is removed once").memory,
+        };
+        let size_bytes = memory.bytes().len();
         self.bytes -= size_bytes as u64;
         if size_bytes == PAGE_SIZE_BYTES && self.spare.len() < SPARE_PAGES_MAX {
-            self.spare.push(image.memory);
+            self.spare.push(memory);
         }
         size_bytes
+    }
+
+    /// Asks for the ends of the memory that is taken next: a new page's header and first cell go there.
+    pub fn fetch_spare(&self) {
+        if let Some(memory) = self.spare.last() {
+            fetch_at(memory.bytes(), 0);
+            fetch_at(memory.bytes(), PAGE_HEADER_BYTES);
+            fetch(&memory.bytes()[PAGE_SIZE_BYTES - FIRST_CELL_BYTES..]);
+        }
     }
 
     /// Memory for one page, with any content, if some was kept.
@@ -191,25 +206,17 @@ impl Arena {
     }
 }
 
-impl Chunk {
-    fn new() -> Box<Chunk> {
-        Box::new(Chunk { images: [const { None }; CHUNK_PAGES], count: 0 })
-    }
-}
-
-/// The chunk of a page, and its place there.
-#[inline]
-fn place(page: PageNumber) -> (usize, usize) {
-    (page.0 as usize / CHUNK_PAGES, page.0 as usize % CHUNK_PAGES)
-}
-
 /// New pages for which memory is had at once: below what allocators give straight back (128 KiB).
 const STRIDE_PAGES: usize = 28;
 /// What the allocator adds to a page.
 const ALLOCATED_BYTES: usize = 16;
 
-/// Pages of one chunk of the table: few, since the pages of an interval may lie far apart.
-const CHUNK_PAGES: usize = 32;
+/// Pages of one chunk of each table, some 2 KiB: few, since the pages of an interval may lie far apart.
+const OPEN_CHUNK_PAGES: usize = 256;
+const SEALED_CHUNK_PAGES: usize = 32;
+
+/// A cell of middling size.
+const FIRST_CELL_BYTES: usize = 384;
 
 /// Memory of single pages that is kept: an interval's and some more, 128 MiB.
 const SPARE_PAGES_MAX: usize = 32 << 10;

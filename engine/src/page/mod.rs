@@ -5,6 +5,7 @@
 //! is the business of [`crate::tree`].
 
 mod arena;
+pub(crate) mod cache;
 pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
@@ -19,3 +20,4 @@ pub mod meta;
 pub mod node;
 mod seal;
 pub mod store;
+mod table;

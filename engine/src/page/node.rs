@@ -9,6 +9,7 @@
 //! offsets are trusted; count, `heap_start` and `garbage` say exactly what is free.
 //! Source: `docs/format/page.md`.
 
+use super::cache::{fetch, fetch_at};
 use super::cells::CellList;
 use super::layout::{
     BRANCH_CELL_FIXED_BYTES, LEAF_CELL_FIXED_BYTES, PAGE_CONTENT_BYTES, PAGE_HEADER_BYTES,
@@ -17,6 +18,9 @@ use super::layout::{
 use super::limits::PREFIX_BYTES_MAX;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use zerocopy::little_endian::U16;
+
+/// Where the key of a cell ends, mostly.
+const CELL_FRONT_BYTES: usize = 48;
 
 /// What an entry adds to its branches' sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -248,11 +252,21 @@ impl<'p> Node<'p> {
         (start, front.expect("a cell is whole"))
     }
 
-    /// Where a cell begins, to have it fetched; 0 where there is none.
+    /// Asks for the memory of a cell's beginning, if there is such a cell.
+    #[inline(always)]
+    pub fn fetch_cell(&self, slot: usize) {
+        if slot < self.count() {
+            let start = self.cell_start(slot);
+            fetch_at(self.page, start);
+            fetch_at(self.page, start + CELL_FRONT_BYTES);
+        }
+    }
+
+    /// Asks for the memory that a new cell of `size_bytes` would take.
     #[inline]
-    pub fn start_of(&self, slot: usize) -> usize {
-        let slot = self.slots().get(slot);
-        slot.map_or(0, |[low, high, ..]| u16::from_le_bytes([*low, *high]).into())
+    pub fn fetch_room(&self, size_bytes: usize) {
+        let end = header(self.page).heap_start.get() as usize;
+        fetch(&self.page[end.saturating_sub(size_bytes)..end]);
     }
 
     /// The head of a cell's key.

@@ -17,7 +17,6 @@ use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
 use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
 use super::seal::{self, Sealing};
-use std::hint::black_box;
 
 /// The page file of one group, with the changes of the current interval in its arena.
 #[derive(Debug)]
@@ -151,10 +150,10 @@ impl<M: PageMap> Store<M> {
         }
     }
 
-    /// Fetches what [`Store::page`] will look up of these pages, side by side.
+    /// Asks for the memory in which [`Store::page`] will look this page up.
     #[inline]
-    pub(crate) fn fetch_places(&self, pages: impl Iterator<Item = PageNumber>) {
-        black_box(pages.filter(|page| self.arena.image(*page).is_some()).count());
+    pub(crate) fn fetch_place(&self, page: PageNumber) {
+        self.arena.fetch_place(page);
     }
 
     /// Whether the page (or the run that begins there) is of this interval.
@@ -220,10 +219,12 @@ impl<M: PageMap> Store<M> {
     }
 
     /// Seals leaves of this interval ahead, in the order in which they became its own, until so many
-    /// thousandths of its pages were looked at, or `pages_max` of them now.
+    /// thousandths of its pages were looked at, or `pages_max` of them now. It pauses where that is in vain:
+    /// few leaves are changed over and over.
     pub fn seal_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
-        if self.sealing.is_some() {
+        let is_in_vain = self.dirty_seen < 4 * self.arena.seals_undone();
+        if self.sealing.is_some() || is_in_vain {
             return;
         }
         let due = self.dirty.len() * due_permille as usize / 1_000;
@@ -232,7 +233,7 @@ impl<M: PageMap> Store<M> {
             let page = self.dirty[self.dirty_seen];
             self.dirty_seen += 1;
             // It may have been given back since.
-            let is_open = self.is_own(page) && self.arena.seal_of(page).is_none();
+            let is_open = self.arena.is_open(page);
             if is_open && super::layout::header(self.own_image(page)).level == 0 {
                 self.seal_leaf(page);
             }
@@ -256,6 +257,7 @@ impl<M: PageMap> Store<M> {
         assert!(self.sealing.is_none(), "nothing changes while an interval is sealed");
         self.let_go(LEAVING_PER_PAGE);
         self.arena.insert(first, image, seal);
+        self.arena.fetch_spare();
         self.dirty.push(first);
     }
 

@@ -95,6 +95,8 @@ impl Tree {
         if !maybe_insert_joined(image, count, &cell, more) {
             return self.append_leaf(store, edge, &cell, more);
         }
+        // The next one is likely to be as long, and nobody has touched that memory for an interval.
+        Node::new(image).fetch_room(cell.size_bytes() + more.len());
         if mark.weighs || (mark.visit && !edge.is_flagged) {
             let delta = Delta::between(Summary::default(), cell.summary());
             self.settle_sums(store, &edge.path, leaf_depth(&edge.path), delta);
@@ -152,11 +154,12 @@ impl Tree {
         let leaf = path.leaf().page;
         let full = Node::new(store.own_image(leaf));
         let common = common_prefix(full.leaf_key(full.count() - 1).inline, cell.key.inline);
-        // It stays as it is until it is trimmed, and it is in the processor's cache now.
-        store.seal_leaf(leaf);
         let page = store.allocate(PageKind::Leaf, 0);
         let fits = maybe_insert_joined(store.image_mut(page), 0, cell, more);
         assert!(fits, "an empty page has room");
+        Node::new(store.own_image(page)).fetch_room(cell.size_bytes() + more.len());
+        // It stays as it is until it is trimmed, and it is in the processor's cache now.
+        store.seal_leaf(leaf);
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
         given.push_branch(&BranchCell {

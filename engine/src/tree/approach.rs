@@ -11,10 +11,10 @@
 
 use super::Tree;
 use super::search::{Heads, Place, Step, search_branch_by, search_leaf, search_leaf_by};
-use crate::page::map::{PAGE_SIZE_BYTES, PageMap};
+use crate::page::cache::fetch;
+use crate::page::map::PageMap;
 use crate::page::node::Node;
 use crate::page::store::Store;
-use std::hint::black_box;
 
 /// Keys that go side by side: more would push each other out of the nearest cache.
 pub const APPROACH_KEYS_MAX: usize = 16;
@@ -78,33 +78,37 @@ impl Tree {
                     continue;
                 };
                 trails[number].note(depth, slot);
-                children[number] = Some(page.child(slot));
+                let child = page.child(slot);
+                store.fetch_place(child.0);
+                children[number] = Some(child);
             }
-            store.fetch_places(children.iter().flatten().map(|(page, _)| *page));
-            for (page, child) in pages.iter_mut().zip(children) {
+            for (page, child) in pages.iter_mut().zip(&children[..keys.len()]) {
                 let child = child.and_then(|(page, checksum)| store.page(page, checksum).ok());
                 *page = child.map(Node::new);
+                match child {
+                    Some(branch) if depth + 1 < leaf_depth => fetch(&branch[..BRANCH_FRONT_BYTES]),
+                    Some(leaf) => fetch(&leaf[..LEAF_FRONT_BYTES]),
+                    None => {}
+                }
             }
-            let front_bytes =
-                if depth + 1 < leaf_depth { BRANCH_FRONT_BYTES } else { LEAF_FRONT_BYTES };
-            let pages = pages[..keys.len()].iter().flatten();
-            fetch(pages.map(|page| &page.bytes()[..front_bytes]));
         }
         let heads = self.fetch_cells(&pages, keys, trails, leaf_depth);
         for (number, key) in keys.iter().enumerate() {
             let trail = &mut trails[number];
             let known = trail.slot(self.height, leaf_depth);
-            let found =
-                pages[number].and_then(|page| value_of(store, page, key, known, heads[number]));
             trail.levels = 0;
-            values[number] = found.map(|(slot, value)| {
-                trail.note(leaf_depth, slot);
-                trail.end(self.height);
-                value
-            });
+            let Some(leaf) = pages[number] else { continue };
+            let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
+                // A new key is compared with the first one, for the prefix that all share.
+                leaf.fetch_cell(0);
+                leaf.fetch_room(VALUE_BYTES);
+                continue;
+            };
+            trail.note(leaf_depth, slot);
+            trail.end(self.height);
+            fetch(&value[..value.len().min(VALUE_BYTES)]);
+            values[number] = Some(value);
         }
-        let found = values[..keys.len()].iter().flatten();
-        fetch(found.map(|value| &value[..value.len().min(VALUE_BYTES)]));
         values
     }
 
@@ -120,20 +124,15 @@ impl Tree {
         // A branch's first cell has no key.
         let first = usize::from(depth + 1 < self.height as usize);
         let mut heads = [Heads::default(); APPROACH_KEYS_MAX];
-        let mut starts = [0; APPROACH_KEYS_MAX];
         for (number, key) in keys.iter().enumerate() {
             let Some(page) = pages[number] else { continue };
-            let cell = trails[number].slot(self.height, depth).unwrap_or_else(|| {
+            if let Some(slot) = trails[number].slot(self.height, depth) {
+                page.fetch_cell(slot);
+            } else {
                 heads[number] = Heads::of(page, first, key);
-                heads[number].next_cell()
-            });
-            starts[number] = page.start_of(cell);
+                heads[number].fetch_cells(page);
+            }
         }
-        // By themselves: between searches the processor would see few of these reads ahead.
-        let byte_of = |(page, start): (&Option<Node<'_>>, usize)| {
-            page.map_or(0, |page| page.bytes()[start % PAGE_SIZE_BYTES])
-        };
-        black_box(pages.iter().zip(starts).map(byte_of).fold(0, |sum, byte| sum ^ byte));
         heads
     }
 
@@ -205,24 +204,10 @@ fn value_of<'s, M: PageMap>(
     is_found.then(|| (slot, leaf.leaf_cell(slot).value))
 }
 
-/// Reads a byte of each line of them: no read waits for another.
-#[inline]
-fn fetch<'b>(all: impl Iterator<Item = &'b [u8]>) {
-    let mut sum = 0_u8;
-    for bytes in all {
-        let (lines, rest) = bytes.as_chunks::<LINE_BYTES>();
-        sum = lines.iter().fold(sum, |sum, line| sum ^ line[0]);
-        sum ^= rest.first().copied().unwrap_or(0);
-    }
-    black_box(sum);
-}
-
 /// Levels of a trail; higher trees have none.
 const TRAIL_LEVELS_MAX: usize = 8;
-/// What the processor fetches at once.
-const LINE_BYTES: usize = 64;
 /// Header and slots of a page of middling entries: where a search begins.
-const BRANCH_FRONT_BYTES: usize = 256;
+const BRANCH_FRONT_BYTES: usize = 448;
 const LEAF_FRONT_BYTES: usize = 128;
 /// A value that is copied when it is replaced; the rest of a longer one comes by itself.
 const VALUE_BYTES: usize = 512;
@@ -266,7 +251,7 @@ mod tests {
                 // The trails lead there again.
                 assert_eq!(tree.approach(&store, &keys, &mut trails), values);
                 let values = tree.approach(&store, &keys[..3], &mut trails);
-                assert_eq!(values[3..], [None; 13]);
+                assert_eq!(values[3..], [None; APPROACH_KEYS_MAX - 3]);
                 assert!(trails[3..].iter().all(|trail| trail.levels == 0));
             }
         }

@@ -124,10 +124,15 @@ impl Heads {
         Heads { word, low, high }
     }
 
-    /// The cell that is looked at first, or the only one.
-    #[inline]
-    pub fn next_cell(&self) -> usize {
-        if self.low < self.high { (self.low + self.high) / 2 } else { self.low.saturating_sub(1) }
+    /// Asks for the memory of the cells that the search will look at, or the first of them.
+    #[inline(always)]
+    pub fn fetch_cells(&self, node: Node<'_>) {
+        if self.high - self.low <= 1 {
+            return node.fetch_cell(self.high.saturating_sub(1));
+        }
+        for quarter in 0..4 {
+            node.fetch_cell(self.low + (self.high - self.low) * quarter / 4);
+        }
     }
 }
 

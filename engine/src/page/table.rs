@@ -1,0 +1,107 @@
+//! Something for some of a file's pages, found by page number in two reads.
+//!
+//! Invariant: a chunk counts its entries, and exists only while it has any.
+
+use super::cache::fetch_at;
+use super::map::PageNumber;
+
+/// Entries by page number, in chunks of `PAGES` neighbours.
+#[derive(Debug)]
+pub(super) struct PageTable<T, const PAGES: usize> {
+    chunks: Vec<Option<Box<Chunk<T, PAGES>>>>,
+}
+
+#[derive(Debug)]
+struct Chunk<T, const PAGES: usize> {
+    entries: [Option<T>; PAGES],
+    count: usize,
+}
+
+impl<T, const PAGES: usize> Default for PageTable<T, PAGES> {
+    fn default() -> Self {
+        PageTable { chunks: Vec::new() }
+    }
+}
+
+impl<T, const PAGES: usize> PageTable<T, PAGES> {
+    /// The entry of `page`.
+    #[inline(always)]
+    pub fn get(&self, page: PageNumber) -> Option<&T> {
+        let (number, slot) = Self::place(page);
+        self.chunks.get(number)?.as_deref()?.entries[slot].as_ref()
+    }
+
+    /// The same, to change it.
+    #[inline(always)]
+    pub fn get_mut(&mut self, page: PageNumber) -> Option<&mut T> {
+        let (number, slot) = Self::place(page);
+        self.chunks.get_mut(number)?.as_deref_mut()?.entries[slot].as_mut()
+    }
+
+    /// Asks for the memory that [`PageTable::get`] will read.
+    #[inline(always)]
+    pub fn fetch(&self, page: PageNumber) {
+        let (number, slot) = Self::place(page);
+        if let Some(Some(chunk)) = self.chunks.get(number) {
+            fetch_at(&chunk.entries, slot);
+        }
+    }
+
+    /// Gives `page` an entry; it had none.
+    pub fn insert(&mut self, page: PageNumber, entry: T) {
+        let (number, slot) = Self::place(page);
+        if self.chunks.len() <= number {
+            self.chunks.resize_with(number + 1, || None);
+        }
+        let empty = || Box::new(Chunk { entries: [const { None }; PAGES], count: 0 });
+        let chunk = self.chunks[number].get_or_insert_with(empty);
+        chunk.count += 1;
+        let before = chunk.entries[slot].replace(entry);
+        assert!(before.is_none(), "a page has one entry");
+    }
+
+    /// Takes the entry of `page` out.
+    pub fn remove(&mut self, page: PageNumber) -> Option<T> {
+        let (number, slot) = Self::place(page);
+        let place = self.chunks.get_mut(number)?;
+        let chunk = place.as_deref_mut()?;
+        let entry = chunk.entries[slot].take()?;
+        assert!(0 < chunk.count);
+        chunk.count -= 1;
+        if chunk.count == 0 {
+            *place = None;
+        }
+        Some(entry)
+    }
+
+    /// The chunk of a page, and its place there.
+    #[inline(always)]
+    fn place(page: PageNumber) -> (usize, usize) {
+        (page.0 as usize / PAGES, page.0 as usize % PAGES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn it_is_a_map_and_keeps_no_empty_chunk() {
+        let mut table = PageTable::<u64, 4>::default();
+        let mut model = BTreeMap::new();
+        for round in 0..2_000 {
+            let page = PageNumber(round * round % 61);
+            assert_eq!(table.get(page), model.get(&page));
+            let removed = table.remove(page);
+            assert_eq!(removed, model.remove(&page));
+            if removed.is_none() {
+                table.insert(page, round);
+                model.insert(page, round);
+            }
+            for (number, chunk) in (0..).zip(&table.chunks) {
+                assert_eq!(chunk.is_some(), model.keys().any(|page| page.0 / 4 == number));
+            }
+        }
+    }
+}
