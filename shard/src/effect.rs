@@ -289,6 +289,9 @@ pub struct Effects {
     /// Until this time what clients send need not be looked at, as long as nothing else happens: it
     /// could only wait. An offer, which saves the driver turns; it may be ignored.
     pub gather_until_us: Option<u64>,
+    /// Until this time clients need not be heard, whatever else happens: they write in bulk, and are better
+    /// heard together. Members are heard. An offer too.
+    pub coalesce_until_us: Option<u64>,
     /// How the driver may go about the log's write of this step.
     pub write_way: WriteWay,
     /// Until this time the end of a write of the log changes nothing for anybody: it is no reason for a
@@ -310,6 +313,7 @@ impl Effects {
         self.step_again = false;
         self.wake_at_us = None;
         self.gather_until_us = None;
+        self.coalesce_until_us = None;
         self.write_way = WriteWay::default();
         self.sync_may_wait_until_us = None;
         self.is_crowded = false;

@@ -8,6 +8,7 @@
 
 pub mod cells;
 mod client_metrics;
+mod coalescing;
 pub mod config;
 pub mod effect;
 pub mod founding;

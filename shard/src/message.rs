@@ -183,12 +183,37 @@ pub enum Call {
     AbandonAll,
 }
 
+/// What the caller of a [`Call`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// A write of the log, which others may share.
+    Write,
+    /// Something that could be told at once.
+    Answer,
+    /// Nothing.
+    Nothing,
+}
+
 impl Call {
     /// The call, and who says that it makes it.
     pub fn parted(self) -> (Claim, Call) {
         match self {
             Call::Claimed(claim, call) => (claim, *call),
             call => (Claim::Nobody, call),
+        }
+    }
+
+    /// What its caller waits for.
+    #[inline]
+    pub(crate) fn need(&self) -> Need {
+        match self {
+            Call::Propose { .. } => Need::Write,
+            Call::Claimed(_, call) => call.need(),
+            Call::WatchCredit { .. }
+            | Call::WatchStreamClosed
+            | Call::Abandon
+            | Call::AbandonAll => Need::Nothing,
+            _ => Need::Answer,
         }
     }
 

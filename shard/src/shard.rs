@@ -17,10 +17,11 @@ use engine::wal::writer::{SegmentFile, Start, Writer};
 use net::etcd::method::Method;
 use net::peer::{self, AskFailure, PeerMessage, SendError};
 
+use crate::coalescing::Coalescing;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Door, Input};
-use crate::message::{Answer, LeaderNews, Message, REMOTE_CORE, REPLICA_ITSELF};
+use crate::message::{Answer, LeaderNews, Message, PutAnswer, REMOTE_CORE, REPLICA_ITSELF};
 use crate::method_metrics::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::peers::{Peers, Roll};
@@ -38,6 +39,7 @@ const STOP_STREAMS_US: u64 = 1_000_000;
 /// One core's program.
 pub struct Shard<M> {
     front: Front,
+    coalescing: Coalescing,
     /// The keyspace of this core, if it owns one: core 0 has the default one.
     home: Option<Home<M>>,
     core: CoreId,
@@ -103,7 +105,8 @@ impl<M: PageMap> Shard<M> {
         let core = config.core;
         let front = Front::new(Context::new(config, Method::ALL.len()));
         let (told, parted) = (LeaderNews::default(), BTreeSet::new());
-        Shard { front, home, core, told, parted, stopping: None, is_stopped: false }
+        let coalescing = Coalescing::default();
+        Shard { front, coalescing, home, core, told, parted, stopping: None, is_stopped: false }
     }
 
     /// Takes everything that happened and says what is to be done.
@@ -114,6 +117,7 @@ impl<M: PageMap> Shard<M> {
         }
         assert!(self.front.context.now_us <= now_us, "time does not go back");
         self.front.context.now_us = now_us;
+        self.coalescing.begin_step(now_us);
         if inputs.iter().any(Input::is_of_disk) {
             self.on_completions(inputs, fx);
         }
@@ -139,6 +143,7 @@ impl<M: PageMap> Shard<M> {
         self.front.flush(fx);
         // What flushing made room for may have asked for something.
         self.route_calls(fx);
+        fx.coalesce_until_us = self.coalescing.until_us();
         if let Some(home) = &mut self.home {
             home.peers.flush(fx);
             home.peers.publish(&mut self.front.context.metrics);
@@ -340,6 +345,13 @@ impl<M: PageMap> Shard<M> {
             (Message::Answer(answer), Some(home)) if answer.origin.connection == REPLICA_ITSELF => {
                 home.replica.on_default_answer(answer, &home.peers);
             }
+            (
+                Message::Answer(Answer { origin, .. }) | Message::Put(PutAnswer { origin, .. }),
+                _,
+            ) => {
+                self.coalescing.on_answer(*origin);
+                self.front.on_message(message);
+            }
             _ => self.front.on_message(message),
         }
     }
@@ -351,6 +363,7 @@ impl<M: PageMap> Shard<M> {
         }
         let mut calls = std::mem::take(&mut self.front.context.calls);
         for (origin, call) in calls.drain(..) {
+            self.coalescing.on_call(origin, &call);
             let Some(home) = &mut self.home else {
                 let message = Box::new(Message::Call(origin, call));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });

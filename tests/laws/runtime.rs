@@ -364,6 +364,33 @@ fn runtime_step_1_clients_wait_together_only_where_nobody_could_be_answered_soon
 }
 
 #[test]
+fn runtime_step_1_bulk_writes_are_coalesced_while_nobody_reads() {
+    let (mut member, mut client) = filled(config(), 0, b"");
+    let mut reader = SimClient::connect(&mut member);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    // Whether the last of so many bursts, 5 ms apart, lets the driver wait.
+    let mut write = |member: &mut SimMember, bursts: usize, puts: usize| {
+        let mut until_us = None;
+        for _ in 0..bursts {
+            member.advance(5_000);
+            for _ in 0..puts {
+                let _ = client.send(&put);
+            }
+            client.flush(member);
+            member.step();
+            until_us = member.coalesce_until_us();
+            client.exchange(member);
+        }
+        until_us.is_some()
+    };
+    assert!(write(&mut member, 30, 128), "its caller is away for milliseconds");
+    reader.call(&mut member, &Request::Status).expect("it serves");
+    assert!(!write(&mut member, 10, 128), "who asked without writing may ask again");
+    assert!(write(&mut member, 20, 128));
+    assert!(!write(&mut member, 10, 1), "the bulk is over");
+}
+
+#[test]
 fn runtime_step_1_lists_of_a_leases_keys_let_others_pass() {
     let (mut member, mut client) = filled(config(), 0, b"");
     client.call(&mut member, &Request::LeaseGrant { id: 7, ttl_s: 600 }).expect("granted");

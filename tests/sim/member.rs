@@ -392,6 +392,11 @@ impl SimMember {
         self.effects.gather_until_us
     }
 
+    /// Until when it might have left clients unheard.
+    pub fn coalesce_until_us(&self) -> Option<u64> {
+        self.effects.coalesce_until_us
+    }
+
     /// One step of the shard, and what it asked for.
     pub fn step(&mut self) {
         if self.has_failed {

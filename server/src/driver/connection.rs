@@ -14,7 +14,10 @@ use std::{
 };
 
 use rustix::{
-    event::epoll::{self, EventData, EventFlags},
+    event::{
+        PollFd, PollFlags,
+        epoll::{self, EventData, EventFlags},
+    },
     io::Errno,
     net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg},
 };
@@ -35,6 +38,8 @@ pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
     count: usize,
+    /// Slots of those that are no client's.
+    members: Vec<u32>,
     /// Empty buffers to read into.
     pool: Vec<Vec<u8>>,
     /// Buffers whose bytes were sent, empty.
@@ -130,6 +135,7 @@ impl Connections {
             slots: Vec::new(),
             free: Vec::new(),
             count: 0,
+            members: Vec::new(),
             pool: Vec::new(),
             emptied: Vec::new(),
             touched: Vec::new(),
@@ -180,9 +186,9 @@ impl Connections {
             Some(Seal::Either(acceptance)) => (None, Some(acceptance)),
             seal => (seal.map(Tls::new).transpose().map_err(io::Error::other)?, None),
         };
-        let id = self.take_over(epoll, socket, is_placed, tls, seat)?;
+        let id = self.take_over(epoll, socket, Some(door), is_placed, tls, seat)?;
         let connection = self.find(id).expect("it was taken over");
-        (connection.door, connection.undecided) = (Some(door), undecided);
+        connection.undecided = undecided;
         self.pending.push(Input::Accepted { connection: id, door });
         Ok(())
     }
@@ -191,7 +197,7 @@ impl Connections {
     pub fn adopt(&mut self, epoll: &OwnedFd, connected: Connected) {
         let Connected { dial, socket, tls } = connected;
         let tls = tls.map(Tls::new).transpose().map_err(io::Error::other);
-        let told = match tls.and_then(|tls| self.take_over(epoll, socket, false, tls, None)) {
+        let told = match tls.and_then(|tls| self.take_over(epoll, socket, None, false, tls, None)) {
             Ok(connection) => {
                 // Its first words, where it is sealed.
                 self.touch(connection);
@@ -206,14 +212,12 @@ impl Connections {
     pub fn release(&mut self, epoll: &OwnedFd, id: ConnectionId, bytes: Vec<u8>) -> Option<Moved> {
         self.find(id)?;
         let slot = slot_of(id);
-        let mut connection = self.slots[slot as usize].connection.take().expect("just found");
+        let mut connection = self.vacate(slot);
         let door = connection.door.expect("only accepted ones are handed over");
         assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
         (connection.is_touched, connection.is_untold) = (false, false);
         // One that cannot be let go of is of no use to anybody else: it is closed.
         epoll::delete(epoll, &connection.socket).ok()?;
-        self.free.push(slot);
-        self.count -= 1;
         Some(Moved { connection, door, bytes })
     }
 
@@ -234,6 +238,7 @@ impl Connections {
         &mut self,
         epoll: &OwnedFd,
         socket: Socket,
+        door: Option<Door>,
         is_placed: bool,
         tls: Option<Tls>,
         seat: Option<Seat>,
@@ -242,7 +247,7 @@ impl Connections {
             epoll,
             Connection {
                 socket,
-                door: None,
+                door,
                 tls: tls.map(Box::new),
                 undecided: None,
                 unsent: VecDeque::new(),
@@ -277,6 +282,9 @@ impl Connections {
         if let Err(error) = epoll::add(epoll, &connection.socket, data, connection.interest) {
             self.free.push(slot);
             return Err(error.into());
+        }
+        if !connection.is_of_client() {
+            self.members.push(slot);
         }
         entry.connection = Some(connection);
         self.count += 1;
@@ -412,8 +420,18 @@ impl Connections {
 
     /// Whether a client has it, not another member.
     pub fn is_of_client(&mut self, id: ConnectionId) -> bool {
-        let door = self.find(id).and_then(|connection| connection.door);
-        door.is_some_and(|door| door != Door::Peer)
+        self.find(id).is_some_and(|connection| connection.is_of_client())
+    }
+
+    /// The sockets that are no client's, with what each waits for.
+    pub fn of_members(&self) -> impl Iterator<Item = PollFd<'_>> {
+        self.members.iter().map(|slot| {
+            let connection = self.slots[*slot as usize].connection.as_ref().expect("it is listed");
+            let mut flags = PollFlags::empty();
+            flags.set(PollFlags::IN, connection.interest.contains(EventFlags::IN));
+            flags.set(PollFlags::OUT, connection.interest.contains(EventFlags::OUT));
+            PollFd::new(&connection.socket, flags)
+        })
     }
 
     /// Whether it was accepted and still shakes hands, or may be about to begin.
@@ -554,15 +572,20 @@ impl Connections {
         if self.find(id).is_none() {
             return;
         }
-        let slot = slot_of(id);
-        let connection = self.slots[slot as usize].connection.take();
-        let connection = connection.expect("found above");
+        let connection = self.vacate(slot_of(id));
         // Closing the socket would do it too, unless something else still held it.
         let _ = epoll::delete(epoll, &connection.socket);
-        self.free.push(slot);
-        self.count -= 1;
         self.ended += u64::from(connection.is_placed);
         inputs.push(Input::Closed { connection: id });
+    }
+
+    /// Takes the connection out of its slot, which is free then.
+    fn vacate(&mut self, slot: u32) -> Connection {
+        let connection = self.slots[slot as usize].connection.take().expect("the caller found it");
+        self.members.retain(|member| *member != slot);
+        self.free.push(slot);
+        self.count -= 1;
+        connection
     }
 
     fn find(&mut self, id: ConnectionId) -> Option<&mut Connection> {
@@ -589,6 +612,10 @@ impl Default for Connections {
 }
 
 impl Connection {
+    fn is_of_client(&self) -> bool {
+        self.door.is_some_and(|door| door != Door::Peer)
+    }
+
     /// Its first words may say that it is sealed.
     fn decide(&mut self, first: &[u8]) {
         let Some(acceptance) = self.undecided.take() else { return };

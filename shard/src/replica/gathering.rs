@@ -16,7 +16,7 @@ use raft::Role;
 
 use super::{Replica, Stage};
 use crate::effect::{Effects, WriteWay};
-use crate::message::Call;
+use crate::message::{Call, Need};
 use crate::wal::ShardWal;
 
 /// When something was asked last that needs no write.
@@ -44,13 +44,10 @@ impl Gathering {
 
     /// A call came.
     pub fn on_call(&mut self, call: &Call, now_us: u64) {
-        match call {
-            Call::Propose { .. } => self.on_proposal(),
-            Call::WatchCredit { .. }
-            | Call::WatchStreamClosed
-            | Call::Abandon
-            | Call::AbandonAll => {}
-            _ => self.asked_us = Some(now_us),
+        match call.need() {
+            Need::Write => self.on_proposal(),
+            Need::Answer => self.asked_us = Some(now_us),
+            Need::Nothing => {}
         }
     }
 
@@ -85,7 +82,7 @@ impl<M: PageMap> Replica<M> {
     pub fn offer_ways(&self, wal: &ShardWal, fx: &mut Effects) {
         if wal.is_in_flight() {
             fx.gather_until_us = self.gather_until_us(wal);
-            fx.write_way = self.write_way(wal);
+            fx.write_way = self.write_way(wal, fx.coalesce_until_us);
             fx.sync_may_wait_until_us = self.sync_may_wait_until_us(wal);
         }
     }
@@ -117,7 +114,7 @@ impl<M: PageMap> Replica<M> {
     /// How the write that is about to begin is best done. In place if everybody who waits for this core
     /// waits for it; but a leader with others never waits for its disk: it has to go on telling them that
     /// it lives.
-    fn write_way(&self, wal: &ShardWal) -> WriteWay {
+    fn write_way(&self, wal: &ShardWal, unheard_until_us: Option<u64>) -> WriteWay {
         if self.stage != Stage::Serving || !wal.begins_all_at(self.now_us) {
             return WriteWay::Beside;
         }
@@ -125,7 +122,10 @@ impl<M: PageMap> Replica<M> {
         let is_lone = self.pending.len() <= 1 && self.gathering.entries == 1;
         let is_awaited_alone = match self.raft.soft_state().role {
             Role::Leader => {
-                let is_short = self.pending.len() == 1 || wal.sync_median_us() < SHORT_SYNC_US;
+                // While clients are not heard there is nothing to be done beside the write.
+                let unheard_us = unheard_until_us.map_or(0, |until_us| until_us - self.now_us);
+                let is_short = self.pending.len() == 1
+                    || wal.sync_median_us() < SHORT_SYNC_US.max(unheard_us / 2);
                 self.raft.configuration().members_count() == 1 && is_short
             }
             Role::Follower => is_lone,
