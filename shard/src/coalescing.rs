@@ -122,7 +122,7 @@ impl Window {
         let lasted_us = now_us - self.began_us;
         let outstanding: u64 = self.bursts.iter().map(|(_, count)| count).sum();
         assert!(outstanding <= self.writes && 0 < lasted_us);
-        if outstanding == 0 || self.timed == 0 {
+        if outstanding < OUTSTANDING_MIN || self.timed == 0 {
             return 0;
         }
         let cycle_us = lasted_us.saturating_mul(outstanding) / self.writes;
@@ -137,6 +137,8 @@ impl Window {
 const WINDOW_US: u64 = 20_000;
 /// Fewer writes in a row come together by chance.
 const BURST_MIN: u64 = 8;
+/// With fewer writes outstanding, callers run out of work while they are not heard.
+const OUTSTANDING_MIN: u64 = 96;
 /// Connections that are told apart. Leaving some out makes the wait shorter.
 const CONNECTIONS_MAX: usize = 64;
 /// A period is this part of the time that a write is away: a write waits half a period on average, and its
@@ -205,6 +207,7 @@ mod tests {
         for (why, load) in [
             ("one write each", Load { connections: 1_000, burst: 1, distance_us: 20, ..BULK }),
             ("a quick caller", Load { connections: 2, burst: 64, ..BULK }),
+            ("few outstanding", Load { connections: 4, distance_us: 1_000, here_us: 0, ..BULK }),
             ("few writes a second", Load { distance_us: 4_000, ..BULK }),
             ("the disk is what they wait for", Load { here_us: 4_200, ..BULK }),
             ("nothing is answered", Load { here_us: 1_000_000, ..BULK }),
