@@ -219,8 +219,8 @@ impl<M: PageMap> Store<M> {
     }
 
     /// Seals leaves of this interval ahead, in the order in which they became its own, until so many
-    /// thousandths of its pages were looked at, or `pages_max` of them now. It pauses where that is in vain:
-    /// few leaves are changed over and over.
+    /// thousandths of its pages were looked at, or `pages_max` of them now. It gives up for the interval where
+    /// changes have undone a quarter of that: few leaves are changed over and over.
     pub fn seal_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
         let is_in_vain = self.dirty_seen < 4 * self.arena.seals_undone();
