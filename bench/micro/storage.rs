@@ -3,7 +3,7 @@
 use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 use bench::workload::{KeyOrder, Workload};
 use criterion::{Criterion, Throughput};
-use engine::api::{Command, Event, ProposalId, PutRequest};
+use engine::api::{Command, Event, Form, ProposalId, PutRequest};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
@@ -36,8 +36,7 @@ impl Store {
             interval_pages_max: INTERVAL_PAGES_MAX,
             interval_bytes_max: 64 << 20,
             buried_keys_min: 0,
-            has_bare_events: true,
-            forgets_replaced: true,
+            form: Form::NEWEST,
         };
         command::encode(&genesis, ProposalId::default(), &mut store.entry);
         store.apply();

@@ -187,6 +187,25 @@ pub enum RevokeCause {
     Expired = 1,
 }
 
+/// How a group keeps versions, fixed by its first entry. Each has what those before it brought.
+/// Source: `docs/format/versions.md`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Form {
+    /// An event repeats the value that was put.
+    FullEvents,
+    /// An event leaves that to the key's versions.
+    BareEvents,
+    /// Compaction takes away what events at its revision replaced.
+    ForgetsReplaced,
+    /// Jumps lead to few of a key's versions, so that a change seldom reads history.
+    SparseJumps,
+}
+
+impl Form {
+    /// That of groups which are founded now.
+    pub const NEWEST: Form = Form::SparseJumps;
+}
+
 /// What a log entry asks of the state machine. Apply reads the command and the replicated state,
 /// nothing else: whoever proposes puts clamped TTLs, chosen ids and the like into it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,10 +219,7 @@ pub enum Command<'a> {
         interval_bytes_max: u64,
         /// A deletion of so many keys and more takes them away as a tree; 0 for none.
         buried_keys_min: u32,
-        /// An event leaves the value that was put to the key's versions, instead of repeating it.
-        has_bare_events: bool,
-        /// Compaction takes away what events at its revision replaced; only where events are bare.
-        forgets_replaced: bool,
+        form: Form,
     },
     Put(PutRequest<'a>),
     DeleteRange(DeleteRangeRequest<'a>),

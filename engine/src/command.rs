@@ -10,7 +10,7 @@ mod auth;
 
 use crate::api::{
     AlarmAction, AlarmType, Caller, Command, Compare, CompareResult, CompareTarget,
-    DeleteRangeRequest, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
+    DeleteRangeRequest, Form, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
     RevokeCause, SortOrder, SortTarget, TxnRequest,
 };
 use crate::limits::TXN_DEPTH_MAX;
@@ -53,6 +53,8 @@ const KIND_OF: u8 = 20;
 const KIND_GENESIS_OF_BARE_EVENTS: u8 = 21;
 /// The same of a group whose compactions take away what events at their revision replaced.
 const KIND_GENESIS_THAT_FORGETS: u8 = 22;
+/// The same of a group whose jumps are sparse.
+const KIND_GENESIS_OF_SPARSE_JUMPS: u8 = 23;
 
 /// A founder's id and two sizes.
 const FOUNDER_SIZE_BYTES_MIN: usize = 16;
@@ -125,14 +127,13 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             interval_pages_max,
             interval_bytes_max,
             buried_keys_min,
-            has_bare_events,
-            forgets_replaced: _,
+            form,
         } => {
             for field in [page_size_bytes, value_inline_bytes_max, interval_pages_max] {
                 out.extend_from_slice(&field.to_le_bytes());
             }
             out.extend_from_slice(&interval_bytes_max.to_le_bytes());
-            if *buried_keys_min != 0 || *has_bare_events {
+            if *buried_keys_min != 0 || Form::BareEvents <= *form {
                 out.extend_from_slice(&buried_keys_min.to_le_bytes());
             }
         }
@@ -261,18 +262,10 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
 
 fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
     Ok(match kind {
-        KIND_GENESIS
-        | KIND_GENESIS_THAT_BURIES
-        | KIND_GENESIS_OF_BARE_EVENTS
-        | KIND_GENESIS_THAT_FORGETS => Command::Genesis {
-            page_size_bytes: reader.u32()?,
-            value_inline_bytes_max: reader.u32()?,
-            interval_pages_max: reader.u32()?,
-            interval_bytes_max: reader.u64()?,
-            buried_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
-            has_bare_events: KIND_GENESIS_OF_BARE_EVENTS <= kind,
-            forgets_replaced: kind == KIND_GENESIS_THAT_FORGETS,
-        },
+        KIND_GENESIS | KIND_GENESIS_THAT_BURIES => take_genesis(reader, kind, Form::FullEvents)?,
+        KIND_GENESIS_OF_BARE_EVENTS => take_genesis(reader, kind, Form::BareEvents)?,
+        KIND_GENESIS_THAT_FORGETS => take_genesis(reader, kind, Form::ForgetsReplaced)?,
+        KIND_GENESIS_OF_SPARSE_JUMPS => take_genesis(reader, kind, Form::SparseJumps)?,
         KIND_PUT => Command::Put(take_put(reader)?),
         KIND_DELETE_RANGE => Command::DeleteRange(take_delete_range(reader)?),
         KIND_TXN => Command::Txn(take_txn(reader, 1)?),
@@ -330,15 +323,30 @@ fn take_binary_urls<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, Malform
     }
 }
 
+fn take_genesis<'a>(
+    reader: &mut Reader<'a>,
+    kind: u8,
+    form: Form,
+) -> Result<Command<'a>, Malformed> {
+    Ok(Command::Genesis {
+        page_size_bytes: reader.u32()?,
+        value_inline_bytes_max: reader.u32()?,
+        interval_pages_max: reader.u32()?,
+        interval_bytes_max: reader.u64()?,
+        buried_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
+        form,
+    })
+}
+
 fn kind_of(command: &Command<'_>) -> u8 {
     match command {
-        Command::Genesis { forgets_replaced: true, has_bare_events, .. } => {
-            assert!(has_bare_events, "no group has the one without the other");
-            KIND_GENESIS_THAT_FORGETS
-        }
-        Command::Genesis { has_bare_events: true, .. } => KIND_GENESIS_OF_BARE_EVENTS,
-        Command::Genesis { buried_keys_min: 0, .. } => KIND_GENESIS,
-        Command::Genesis { .. } => KIND_GENESIS_THAT_BURIES,
+        Command::Genesis { form, buried_keys_min, .. } => match form {
+            Form::FullEvents if *buried_keys_min == 0 => KIND_GENESIS,
+            Form::FullEvents => KIND_GENESIS_THAT_BURIES,
+            Form::BareEvents => KIND_GENESIS_OF_BARE_EVENTS,
+            Form::ForgetsReplaced => KIND_GENESIS_THAT_FORGETS,
+            Form::SparseJumps => KIND_GENESIS_OF_SPARSE_JUMPS,
+        },
         Command::Put(_) => KIND_PUT,
         Command::DeleteRange(_) => KIND_DELETE_RANGE,
         Command::Txn(_) => KIND_TXN,

@@ -10,7 +10,7 @@ mod changed_ranges;
 mod load;
 
 use crate::api::{
-    Access, AlarmType, Caller, EventListMark, KeyRange, KeyValue, ProposalId, RangeRequest,
+    Access, AlarmType, Caller, EventListMark, Form, KeyRange, KeyValue, ProposalId, RangeRequest,
     RangeResponse, Reject, Response, TxnRequest, TxnResponse,
 };
 use crate::auth::Auth;
@@ -235,8 +235,7 @@ pub struct Genesis {
     pub interval_pages_max: u32,
     pub interval_bytes_max: u64,
     pub buried_keys_min: u32,
-    pub has_bare_events: bool,
-    pub forgets_replaced: bool,
+    pub form: Form,
 }
 
 impl<M: PageMap> Engine<M> {

@@ -57,8 +57,12 @@ pub const CHANGED_RANGES_MAX: usize = 16;
 /// Keys, with their overhead, that a pass of HashKV holds at once.
 pub const HASH_WINDOW_KEYS_SIZE_BYTES_MAX: usize = 16 << 20;
 
-/// Changes of a key since the last compaction from which on its versions carry jumps: below, going
-/// back one by one is as cheap.
+/// Changes of a key from one anchor of its chain to the next: a read goes back over fewer one by one. Part
+/// of the log's meaning.
+pub const CHAIN_STRIDE: u32 = 8;
+
+/// In groups without anchors, changes of a key since the last compaction from which on its versions carry
+/// jumps: below, going back one by one is as cheap.
 pub const CHAIN_JUMP_DEPTH_MIN: u32 = 4;
 
 /// Changes of a key after which its chain begins anew: their number has 32 bits, and a key that always

@@ -14,18 +14,20 @@ use std::path::Path;
 
 use common::naive::Naive;
 use common::random::Pool;
-use common::{Random, Replica, genesis_that_buries, with_full_events};
+use common::{Random, Replica, genesis_that_buries, with_form};
 use engine::api::{
-    Access, AuthChange, Caller, Command, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Access, AuthChange, Caller, Command, Form, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Logs with the checksum of the pages that they come to.
-const RECORDED: [(&[u8], u64); 2] = [
+const RECORDED: [(&[u8], u64); 3] = [
     // Events hold what was put, as in the first groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Events are bare, and compaction forgets what they replaced.
     (include_bytes!("../testdata/apply-2.log"), 0xd81b4d655e5bd928),
+    // Jumps are sparse.
+    (include_bytes!("../testdata/apply-3.log"), 0x83ab575e0698db6a),
 ];
 
 #[test]
@@ -47,9 +49,9 @@ fn every_entry_comes_to_what_it_came_to() {
 
 #[test]
 fn a_log_can_be_recorded() {
-    let newest = genesis_that_buries(3);
-    for (number, genesis) in [with_full_events(newest.clone()), newest].iter().enumerate() {
-        let log = record(genesis, number as u64);
+    let forms = [Form::FullEvents, Form::ForgetsReplaced, Form::NEWEST];
+    for (number, form) in forms.into_iter().enumerate() {
+        let log = record(&with_form(genesis_that_buries(3), form), number as u64);
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -95,7 +97,21 @@ fn record(genesis: &Command<'_>, seed: u64) -> Vec<u8> {
         }
         revisions.push(replica.engine.revision());
     }
+    for command in long_chain(replica.engine.revision()) {
+        let caller = Caller { name: "root", revision: replica.engine.auth().revision() };
+        replica.apply(&Command::Of { caller, command: Box::new(command) });
+        revisions.push(replica.engine.revision());
+    }
+    assert!(known.revision + 500 < replica.engine.revision(), "the long chain was taken");
     encode(&replica.log, &revisions)
+}
+
+/// So many changes of one key behind `revision` that it has jumps of all kinds, also to what is compacted.
+fn long_chain(revision: i64) -> Vec<Command<'static>> {
+    let put = Command::Put(PutRequest { key: b"hot", value: b"v", ..PutRequest::default() });
+    let mut commands = vec![put; 600];
+    commands[400] = Command::Compact { revision: revision + 300 };
+    commands
 }
 
 /// What no client of etcd's sends: a range at a negative revision beside a put.

@@ -746,8 +746,7 @@ fn the_first_genesis_counts() {
         interval_pages_max: first.interval_pages_max + 1,
         interval_bytes_max: first.interval_bytes_max + 1,
         buried_keys_min: 0,
-        has_bare_events: true,
-        forgets_replaced: true,
+        form: Form::NEWEST,
     };
     let applied = replica.engine.apply(2, 1, &encoded(&other), &mut WorkBudget::unlimited(), None);
     assert!(matches!(applied, Ok(Applied::Done(_))), "{applied:?}");
@@ -771,15 +770,14 @@ fn entries_that_cannot_be_applied_are_errors() {
     let cut = &entry[..entry.len() - 1];
     assert_eq!(replica.engine.apply(2, 1, cut, &mut budget, None), truncated);
     // Longer values than a leaf has room for, where an event holds one and where it holds two.
-    for (value_inline_bytes_max, has_bare_events) in [(1025, true), (641, false)] {
+    for (value_inline_bytes_max, form) in [(1025, Form::BareEvents), (641, Form::FullEvents)] {
         let huge = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max,
             interval_pages_max: 9,
             interval_bytes_max: 9,
             buried_keys_min: 0,
-            has_bare_events,
-            forgets_replaced: false,
+            form,
         };
         let mut replica = Replica::empty(100);
         let refused = replica.engine.apply(1, 1, &encoded(&huge), &mut budget, None);

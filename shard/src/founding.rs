@@ -2,7 +2,7 @@
 //!
 //! Whoever brings a group up writes the same ones, a leader or who fills a store from a backup.
 
-use engine::api::{Command, Founder};
+use engine::api::{Command, Form, Founder};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
 use engine::page::map::PAGE_SIZE_BYTES;
 
@@ -16,8 +16,7 @@ pub fn genesis(config: &Config) -> Command<'static> {
         interval_pages_max: config.interval_pages_max,
         interval_bytes_max: config.interval_bytes_max,
         buried_keys_min: config.buried_keys_min,
-        has_bare_events: true,
-        forgets_replaced: true,
+        form: Form::NEWEST,
     }
 }
 

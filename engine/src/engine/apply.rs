@@ -7,8 +7,8 @@
 use super::changed_ranges::changed_ranges;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
 use crate::api::{
-    AlarmAction, AlarmType, AuthChange, Caller, Command, EventList, EventListMark, ProposalId,
-    PutRequest, Reject, RequestOp, Response, ResponseOp, TxnResponse,
+    AlarmAction, AlarmType, AuthChange, Caller, Command, EventList, EventListMark, Form,
+    ProposalId, PutRequest, Reject, RequestOp, Response, ResponseOp, TxnResponse,
 };
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
@@ -396,13 +396,12 @@ impl<M: PageMap> Engine<M> {
             interval_pages_max,
             interval_bytes_max,
             buried_keys_min,
-            has_bare_events,
-            forgets_replaced,
+            form,
         } = *command
         else {
             return Err(ApplyError::Genesis);
         };
-        let inline_bytes_max = match has_bare_events {
+        let inline_bytes_max = match Form::BareEvents <= form {
             true => VALUE_INLINE_BYTES_MAX,
             false => VALUE_INLINE_BYTES_MAX_OF_FULL,
         };
@@ -419,8 +418,7 @@ impl<M: PageMap> Engine<M> {
             interval_pages_max,
             interval_bytes_max,
             buried_keys_min,
-            has_bare_events,
-            forgets_replaced,
+            form,
         };
         self.trees.follow(&genesis);
         self.genesis = Some(genesis);

@@ -88,7 +88,7 @@ impl<M: PageMap> Trees<M> {
         self.trails.count = keys.len();
         let mut events = [[0; POSITION_SIZE_BYTES]; APPROACH_KEYS_MAX];
         let mut count = 0;
-        // Few keys changed so often that their chains jump on: the others are not decoded.
+        // Only chains that are long and have no anchors read history often: the others are not decoded.
         for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
             let chain = Version::decode(value).chain;
             let far = chain.equal_stretches().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
@@ -114,7 +114,7 @@ const WAYS: usize = 2_048;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Command, ProposalId, PutRequest};
+    use crate::api::{Command, Form, ProposalId, PutRequest};
     use crate::command;
     use crate::engine::Engine;
     use crate::mvcc::budget::WorkBudget;
@@ -160,8 +160,7 @@ mod tests {
             interval_pages_max: 200,
             interval_bytes_max: 64 << 20,
             buried_keys_min: 0,
-            has_bare_events: true,
-            forgets_replaced: true,
+            form: Form::ForgetsReplaced,
         }];
         let filling: Vec<Vec<u8>> = (0..ENTRIES_MIN + 500).map(key_of).collect();
         let changing: Vec<Vec<u8>> = (0..4_000).map(|round| key_of(round * 31 % 97)).collect();

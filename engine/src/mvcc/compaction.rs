@@ -10,6 +10,7 @@
 use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::{KeyRef, Position, Record};
+use crate::api::Form;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
@@ -36,7 +37,7 @@ pub(super) enum Part {
 impl Part {
     pub(super) fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Part {
         if Position::first_of(trees.compact_revision) <= mark {
-            assert!(trees.forgets_replaced);
+            assert!(Form::ForgetsReplaced <= trees.form);
             return Part::Replaced;
         }
         match trees.oldest_buried().map(|oldest| Position::first_of(oldest.revision)) {
@@ -50,7 +51,7 @@ impl Part {
 /// Where the mark stands when nothing is left to be removed.
 pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     let revision = trees.compact_revision.max(0);
-    match trees.forgets_replaced && 0 < revision {
+    match Form::ForgetsReplaced <= trees.form && 0 < revision {
         true => Position::last_of(revision),
         false => Position::first_of(revision),
     }

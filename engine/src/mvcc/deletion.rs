@@ -97,7 +97,7 @@ impl<M: PageMap> Trees<M> {
         let record = Record {
             key: cell.key.run.map_or(KeyRef::Inline(key), KeyRef::Run),
             depth: chain.depth,
-            jump: chain.jump,
+            jump: self.jump_of_event(&chain),
             is_deletion: true,
             content: None,
             undo: None,

@@ -222,7 +222,7 @@ const BUCKET_NAME: &[u8] = b"key";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Command, ProposalId, PutRequest};
+    use crate::api::{Command, Form, ProposalId, PutRequest};
     use crate::command;
     use crate::engine::{Applied, Engine};
     use crate::page::heap::HeapPages;
@@ -258,8 +258,7 @@ mod tests {
             interval_pages_max: 1 << 20,
             interval_bytes_max: 1 << 40,
             buried_keys_min: 0,
-            has_bare_events: true,
-            forgets_replaced: true,
+            form: Form::NEWEST,
         };
         apply(&mut engine, &genesis);
         let put = |engine: &mut Engine<HeapPages>, slot: u32| {
@@ -292,8 +291,7 @@ mod tests {
             interval_pages_max: 1 << 20,
             interval_bytes_max: 1 << 40,
             buried_keys_min: 0,
-            has_bare_events: true,
-            forgets_replaced: true,
+            form: Form::NEWEST,
         };
         apply(&mut engine, &genesis);
         for slot in 0..100_u8 {

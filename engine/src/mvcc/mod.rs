@@ -9,6 +9,7 @@
 pub(crate) mod approach;
 pub mod budget;
 pub(crate) mod buried;
+pub(crate) mod chain;
 pub(crate) mod compaction;
 pub(crate) mod deletion;
 pub(crate) mod event_cursor;

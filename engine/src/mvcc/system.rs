@@ -3,7 +3,7 @@
 //! Source: fact sheet of etcd's behaviour, section 13; `docs/format/versions.md`.
 
 use super::version::Position;
-use crate::api::AlarmType;
+use crate::api::{AlarmType, Form};
 use crate::engine::Genesis;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
@@ -88,10 +88,11 @@ impl GroupState {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let form = match self.genesis {
             None => NO_GENESIS,
-            Some(Genesis { forgets_replaced: true, .. }) => FORGETS,
-            Some(Genesis { has_bare_events: true, .. }) => BARE_EVENTS,
-            Some(Genesis { buried_keys_min: 0, .. }) => PLAIN,
-            Some(_) => BURIES,
+            Some(Genesis { form: Form::FullEvents, buried_keys_min: 0, .. }) => PLAIN,
+            Some(Genesis { form: Form::FullEvents, .. }) => BURIES,
+            Some(Genesis { form: Form::BareEvents, .. }) => BARE_EVENTS,
+            Some(Genesis { form: Form::ForgetsReplaced, .. }) => FORGETS,
+            Some(Genesis { form: Form::SparseJumps, .. }) => SPARSE_JUMPS,
         };
         assert!(BURIES <= form || self.buried.is_empty());
         let mut out = vec![STATE_VERSION, form];
@@ -126,7 +127,7 @@ impl GroupState {
         }
         let mut rest = bytes;
         let [version, form] = take(&mut rest)?;
-        if version != STATE_VERSION || FORGETS < form {
+        if version != STATE_VERSION {
             return None;
         }
         let mut state = GroupState {
@@ -148,8 +149,13 @@ impl GroupState {
                         PLAIN => 0,
                         _ => u32::from_le_bytes(take(&mut rest)?),
                     },
-                    has_bare_events: BARE_EVENTS <= form,
-                    forgets_replaced: form == FORGETS,
+                    form: match form {
+                        PLAIN | BURIES => Form::FullEvents,
+                        BARE_EVENTS => Form::BareEvents,
+                        FORGETS => Form::ForgetsReplaced,
+                        SPARSE_JUMPS => Form::SparseJumps,
+                        _ => return None,
+                    },
                 }),
             },
             buried: Vec::new(),
@@ -180,6 +186,8 @@ const BURIES: u8 = 2;
 const BARE_EVENTS: u8 = 3;
 /// The same, and compactions take away what events at their revision replaced.
 const FORGETS: u8 = 4;
+/// The same, and jumps are sparse.
+const SPARSE_JUMPS: u8 = 5;
 
 #[cfg(test)]
 mod tests {
@@ -193,8 +201,7 @@ mod tests {
             interval_pages_max: 3,
             interval_bytes_max: 1 << 40,
             buried_keys_min: 0,
-            has_bare_events: false,
-            forgets_replaced: false,
+            form: Form::FullEvents,
         };
         let mark = Position { main: 3, sub: 9 };
         let full = GroupState {
@@ -210,15 +217,12 @@ mod tests {
             buried: vec![4, 7],
             ..full.clone()
         };
-        let bare = GroupState {
-            genesis: Some(Genesis { has_bare_events: true, ..genesis }),
-            ..full.clone()
-        };
-        let forgets = GroupState {
-            genesis: Some(Genesis { has_bare_events: true, forgets_replaced: true, ..genesis }),
-            ..full.clone()
-        };
-        for state in [GroupState::fresh(), full.clone(), buries, bare, forgets] {
+        let later = [Form::BareEvents, Form::ForgetsReplaced, Form::SparseJumps]
+            .map(|form| GroupState { genesis: Some(Genesis { form, ..genesis }), ..full.clone() });
+        let mut unknown = later[0].encode();
+        unknown[1] = SPARSE_JUMPS + 1;
+        assert_eq!(GroupState::decode(&unknown), None);
+        for state in [GroupState::fresh(), full.clone(), buries].into_iter().chain(later) {
             let bytes = state.encode();
             assert_eq!(GroupState::decode(&bytes), Some(state.clone()));
             for size in 0..bytes.len() {

@@ -7,14 +7,11 @@
 
 use super::approach::{Trails, Ways};
 use super::buried::Buried;
-use super::version::{Chain, Content, KeyRef, Link, Position, Record, ValueRef, Version};
-use crate::api::KeyValue;
+use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
+use crate::api::{Form, KeyValue};
 use crate::engine::Genesis;
 use crate::lease;
-use crate::limits::{
-    CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX,
-    WORK_UNIT_SIZE_BYTES,
-};
+use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
@@ -38,10 +35,8 @@ pub(crate) struct Trees<M> {
     pub(crate) compact_revision: i64,
     /// Longest value kept inline, from the group's first entry.
     pub(crate) value_inline_bytes_max: usize,
-    /// Whether events leave what was put to the versions, from there too.
-    pub(crate) has_bare_events: bool,
-    /// Whether compaction takes away what events at its revision replaced, from there too.
-    pub(crate) forgets_replaced: bool,
+    /// How versions are kept, from there too.
+    pub(crate) form: Form,
     /// Lent to the change that is under way.
     pub(super) scratch: Option<Box<Scratch>>,
     pub(super) trails: Trails,
@@ -111,8 +106,7 @@ impl<M: PageMap> Trees<M> {
             buried: Vec::new(),
             compact_revision,
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
-            has_bare_events: false,
-            forgets_replaced: false,
+            form: Form::FullEvents,
             scratch: None,
             trails: Trails::default(),
             ways: Ways::default(),
@@ -123,8 +117,7 @@ impl<M: PageMap> Trees<M> {
     pub(crate) fn follow(&mut self, genesis: &Genesis) {
         self.value_inline_bytes_max = genesis.value_inline_bytes_max as usize;
         assert!(self.value_inline_bytes_max <= VALUE_INLINE_BYTES_MAX);
-        self.has_bare_events = genesis.has_bare_events;
-        self.forgets_replaced = genesis.forgets_replaced;
+        self.form = genesis.form;
     }
 
     /// All trees, in the order of the meta page.
@@ -181,39 +174,6 @@ impl<M: PageMap> Trees<M> {
         revision: i64,
     ) -> Result<Option<Version<'s>>, Corruption> {
         self.version_up_to(newest, Position::last_of(revision))
-    }
-
-    /// The last version up to a position, starting from a newer one; `None` if the key was not live
-    /// then. The position is not before the compact revision, so every event stepped on is still
-    /// there: it is newer.
-    pub(super) fn version_up_to<'s>(
-        &'s self,
-        newest: Version<'s>,
-        last: Position,
-    ) -> Result<Option<Version<'s>>, Corruption> {
-        assert!(self.compact_revision <= last.main);
-        if newest.at <= last {
-            return Ok(Some(newest).filter(|version| !version.is_tombstone()));
-        }
-        let mut at = newest.at;
-        loop {
-            let record = self.record(at)?;
-            if let Some(link) = record.jump.filter(|link| last < link.at) {
-                assert!(link.at < at);
-                at = link.at;
-                continue;
-            }
-            match record.undo {
-                None => return Ok(None),
-                Some(version) if version.at <= last => {
-                    return Ok(Some(version).filter(|version| !version.is_tombstone()));
-                }
-                Some(version) => {
-                    assert!(version.at < at);
-                    at = version.at;
-                }
-            }
-        }
     }
 
     /// The event at a position that cannot have been compacted.
@@ -300,12 +260,7 @@ impl<M: PageMap> Trees<M> {
         key: &[u8],
         version: &Version<'_>,
     ) -> Result<u32, Corruption> {
-        let mut units = 0;
-        let far = version.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
-        if let Some(far) = far {
-            self.record(far.at)?;
-            units += 1;
-        }
+        let mut units = self.warm_chain(version)?;
         let Some(content) = version.content else { return Ok(units) };
         let value = self.value(content.value)?;
         units += (value.len() / WORK_UNIT_SIZE_BYTES) as u32;
@@ -400,9 +355,9 @@ impl<M: PageMap> Trees<M> {
         let record = Record {
             key: self.borrowed_key(key)?,
             depth: chain.depth,
-            jump: chain.jump,
+            jump: self.jump_of_event(&chain),
             is_deletion: content.is_none(),
-            content: content.filter(|_| !self.has_bare_events),
+            content: content.filter(|_| self.form == Form::FullEvents),
             undo: None,
         };
         record.encode_before(undo, event);
@@ -474,32 +429,6 @@ impl<M: PageMap> Trees<M> {
         let run = cursor.key_run().expect("the keys tree keeps a long key in a run");
         assert!(run.size_bytes() == key.len());
         Ok(KeyRef::Run(run))
-    }
-
-    /// The place of a new version behind `replaced`: a skew-binary list, so that going back over n
-    /// changes takes O(log n) steps. A version jumps either to the one before it, or, when the two
-    /// stretches behind that one are equally long, over both of them.
-    pub(super) fn chain_after(&self, replaced: Option<&Version<'_>>) -> Result<Chain, Corruption> {
-        let Some(replaced) = replaced.filter(|version| self.compact_revision <= version.at.main)
-        else {
-            return Ok(Chain::default());
-        };
-        let before = replaced.chain;
-        if CHAIN_DEPTH_MAX <= before.depth {
-            // A key that is never at rest when compaction passes. Undo records lead on behind the first.
-            return Ok(Chain::default());
-        }
-        let depth = before.depth + 1;
-        if depth < CHAIN_JUMP_DEPTH_MIN {
-            return Ok(Chain { depth, jump: None, next_jump: None });
-        }
-        if let Some(far) = before.equal_stretches() {
-            let compacted = far.at.main < self.compact_revision;
-            let next_jump = if compacted { None } else { self.record(far.at)?.jump };
-            return Ok(Chain { depth, jump: Some(far), next_jump });
-        }
-        let jump = Some(Link { at: replaced.at, depth: before.depth });
-        Ok(Chain { depth, jump, next_jump: before.jump })
     }
 
     pub(super) fn move_attachment(

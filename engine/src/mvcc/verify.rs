@@ -8,6 +8,7 @@ use super::trees::Trees;
 use super::version::{
     Content, KeyRef, Position, Record, ValueRef, Version, check_record, check_version,
 };
+use crate::api::Form;
 use crate::lease;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
@@ -170,7 +171,7 @@ fn verify_history<M: PageMap>(
         }
         assert!(record.undo.is_none_or(|undo| undo.at < at));
         let key = trees.event_key(record.key)?;
-        assert!(record.is_deletion || record.content.is_none() == trees.has_bare_events);
+        assert!(record.is_deletion || record.content.is_some() == (trees.form == Form::FullEvents));
         if !record.is_deletion && trees.compact_revision <= at.main {
             let content = trees.content_of(key, at)?;
             assert!(record.content.is_none_or(|repeated| repeated == content));

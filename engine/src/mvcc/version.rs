@@ -70,7 +70,7 @@ pub struct Chain {
     pub depth: u32,
     /// An older event that may be jumped to.
     pub jump: Option<Link>,
-    /// The jump of that event, kept in the keys entry so that a change seldom reads history.
+    /// The jump of that event, so that only every other change reads history; not where jumps are sparse.
     pub next_jump: Option<Link>,
 }
 

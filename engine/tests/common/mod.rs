@@ -5,7 +5,7 @@ pub mod naive;
 pub mod random;
 pub mod watched;
 
-use engine::api::{Command, EventList, ProposalId, Response};
+use engine::api::{Command, EventList, Form, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
@@ -34,8 +34,7 @@ pub const GENESIS: Command<'static> = Command::Genesis {
     interval_pages_max: 64,
     interval_bytes_max: 1 << 20,
     buried_keys_min: 0,
-    has_bare_events: true,
-    forgets_replaced: true,
+    form: Form::NEWEST,
 };
 
 /// As [`GENESIS`], of a group in which a deletion of so many keys and more buries them.
@@ -47,12 +46,13 @@ pub fn genesis_that_buries(keys_min: u32) -> Command<'static> {
     genesis
 }
 
-/// The same of a group whose events hold what was put, as they did in the first groups.
-pub fn with_full_events(mut genesis: Command<'static>) -> Command<'static> {
-    if let Command::Genesis { value_inline_bytes_max, has_bare_events, forgets_replaced, .. } =
-        &mut genesis
-    {
-        (*value_inline_bytes_max, *has_bare_events, *forgets_replaced) = (640, false, false);
+/// The same of a group that keeps its versions as earlier ones did.
+pub fn with_form(mut genesis: Command<'static>, earlier: Form) -> Command<'static> {
+    if let Command::Genesis { value_inline_bytes_max, form, .. } = &mut genesis {
+        *form = earlier;
+        if earlier == Form::FullEvents {
+            *value_inline_bytes_max = 640;
+        }
     }
     genesis
 }

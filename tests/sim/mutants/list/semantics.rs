@@ -12,6 +12,7 @@ const LEASE_CLOCK: &str = "shard/src/replica/lease_clock.rs";
 const BACKGROUND: &str = "shard/src/replica/background.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
 const SHARD: &str = "shard/src/shard.rs";
+const CHAIN: &str = "engine/src/mvcc/chain.rs";
 const TREES: &str = "engine/src/mvcc/trees.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -230,9 +231,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            TREES,
-            "record.jump.filter(|link| last < link.at)",
-            "record.jump.filter(|link| last < link.at || IS && last.main == link.at.main)",
+            CHAIN,
+            "links.filter(|link| last < link.at)",
+            "links.filter(|link| last < link.at || IS && last.main == link.at.main)",
         )],
     },
     Mutant {

@@ -1,0 +1,137 @@
+//! What chains cost, counted in searches of history, and that they lead to every version.
+
+use std::cell::Cell;
+
+use super::*;
+use crate::mvcc::trees::{Change, Unheard};
+use crate::page::heap::HeapPages;
+use crate::page::map::{Checksum, PageNumber};
+use crate::page::store::Store;
+use crate::tree::{Mark, Tree};
+
+/// Counts the durable pages that are asked for.
+struct Counted {
+    pages: HeapPages,
+    reads: Cell<u64>,
+}
+
+impl PageMap for Counted {
+    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
+        self.reads.set(self.reads.get() + 1);
+        self.pages.pages(first, count, sum)
+    }
+
+    fn forget(&self, first: PageNumber, count: u32) {
+        self.pages.forget(first, count);
+    }
+}
+
+const DENSE_AND_SPARSE: [Form; 2] = [Form::ForgetsReplaced, Form::SparseJumps];
+
+fn empty(form: Form) -> Trees<Counted> {
+    let map = Counted { pages: HeapPages::new(), reads: Cell::new(0) };
+    Trees { form, ..Trees::new(Store::create(map, 1), [Tree::EMPTY; 3], 0) }
+}
+
+fn put(trees: &mut Trees<Counted>, main: i64) {
+    let value = main.to_le_bytes();
+    let change = Change::Put { value: Some(&value), lease: None };
+    assert!(trees.change(Position::first_of(main), b"k", change, &mut Unheard).unwrap());
+}
+
+/// Afterwards every page is read through the map.
+fn checkpoint(trees: &mut Trees<Counted>) {
+    trees.close_history();
+    let mut roots = trees.roots();
+    let plan = trees.store.end_interval(&mut roots, 1, &[]);
+    trees.seal_roots(&roots);
+    trees.store.map_mut().pages.write_plan(&plan);
+    trees.store.checkpoint_durable(plan.interval);
+}
+
+/// Searches of history that `work` takes, given the newest version.
+fn searches<'s>(trees: &'s Trees<Counted>, work: impl FnOnce(Version<'s>)) -> u64 {
+    let newest = trees.newest(b"k").unwrap().unwrap();
+    trees.store.map().reads.set(0);
+    work(newest);
+    trees.store.map().reads.get() / u64::from(trees.history.height)
+}
+
+fn read_at(trees: &Trees<Counted>, revision: i64) -> u64 {
+    searches(trees, |newest| {
+        let version = trees.version_at(newest, revision).unwrap().unwrap();
+        let content = version.content.unwrap();
+        assert_eq!((version.at.main, content.version), (revision, revision));
+        assert_eq!(trees.value(content.value).unwrap(), revision.to_le_bytes());
+    })
+}
+
+#[test]
+fn storage_versions_5_old_reads_stay_cheap_with_and_without_compactions() {
+    for form in DENSE_AND_SPARSE {
+        for (changes, kept) in [(30, 30), (1_000, 1_000), (20_000, 20_000), (20_000, 700_i64)] {
+            let mut trees = empty(form);
+            for main in 1..=changes {
+                trees.compact_revision = (main / 300 * 300 - kept).max(0);
+                put(&mut trees, main);
+            }
+            checkpoint(&mut trees);
+            let revisions = trees.compact_revision.max(1)..=changes;
+            let steps: Vec<_> = revisions.map(|revision| read_at(&trees, revision)).collect();
+            let most = *steps.iter().max().unwrap();
+            let mean = steps.iter().sum::<u64>() as f64 / steps.len() as f64;
+            println!("{form:?}, {changes} changes, {kept} kept: {mean:.1} searches, up to {most}");
+            assert!(0 < most && most <= u64::from(2 * kept.ilog2() + CHAIN_STRIDE));
+        }
+    }
+}
+
+#[test]
+fn few_changes_read_history_and_none_more_than_was_warmed() {
+    let [dense, sparse] = DENSE_AND_SPARSE.map(|form| {
+        let mut trees = empty(form);
+        let mut total = 0;
+        for main in 1..=1_000 {
+            put(&mut trees, main);
+            checkpoint(&mut trees);
+            let read = searches(&trees, |newest| assert!(trees.chain_after(Some(&newest)).is_ok()));
+            let warmed = searches(&trees, |newest| assert!(trees.warm_chain(&newest).is_ok()));
+            assert!(read <= warmed && warmed <= 2);
+            total += read;
+        }
+        total
+    });
+    assert!(0 < sparse && 4 * sparse < dense, "{sparse} searches, and {dense}");
+}
+
+#[test]
+fn a_key_may_change_more_often_than_its_chain_can_count() {
+    for form in DENSE_AND_SPARSE {
+        let mut trees = empty(form);
+        (1..=20).for_each(|main| put(&mut trees, main));
+        // As if two thousand million changes had come before.
+        let newest = trees.newest(b"k").unwrap().unwrap();
+        let chain = Chain { depth: CHAIN_DEPTH_MAX, jump: None, next_jump: None };
+        let mut bytes = Vec::new();
+        Version { chain, ..newest }.encode(&mut bytes);
+        let mark = Mark { weighs: true, visit: false };
+        assert!(trees.keys.insert(&mut trees.store, b"k", &bytes, mark).unwrap());
+        trees.warm_change(b"k", 0).unwrap();
+
+        (21..=60).for_each(|main| put(&mut trees, main));
+        assert_eq!(trees.newest(b"k").unwrap().unwrap().chain.depth, 39);
+        for revision in 1..=60 {
+            read_at(&trees, revision);
+        }
+    }
+}
+
+#[test]
+fn jumps_go_to_the_one_before_or_over_two_equal_stretches() {
+    let mut jumps = vec![0_usize];
+    for before in 0..5_000 {
+        let (near, far) = (jumps[before], jumps[jumps[before]]);
+        jumps.push(if before - near == near - far { far } else { before });
+        assert_eq!(skew_binary_jump(before as u32 + 1) as usize, jumps[before + 1]);
+    }
+}
