@@ -3,16 +3,19 @@
 //! How to drive one: `feed` what the socket gave while [`Http1::wants_input`]; take requests with
 //! [`Http1::next_request`] until there is none; answer each, at once or later, with
 //! [`Http1::respond`] or in chunks; write what is in [`Http1::output`]; close when
-//! [`Http1::is_finished`] and that is empty.
+//! [`Http1::is_finished`] and that is empty. A request may ask for [`Http1::upgrade`] to WebSocket.
 //!
 //! Invariants: one request is open at a time, so that answers leave in the order of their
 //! requests; a head has at most 64 KiB, a body has its bound, and what cannot be told apart from
 //! the next request ends the connection.
 //! Source: RFC 9112 (syntax, framing), RFC 9110 section 10.1.1 (Expect).
 
+mod websocket;
+
 use std::fmt::Write as _;
 
 use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
+use websocket::{BETWEEN_MESSAGES, Offer, Payload};
 
 /// What the first bytes of a connection are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,8 @@ pub struct Request<'a> {
     pub body: &'a [u8],
     /// Whether the connection goes on after the answer.
     pub keep_alive: bool,
+    /// Whether it asks for [`Http1::upgrade`]; it may be answered as any other all the same.
+    pub asks_for_websocket: bool,
 }
 
 /// A server connection.
@@ -80,6 +85,8 @@ pub struct Http1 {
     /// Of every answer.
     fields: HttpFields,
     body_bound: Option<BodyBound>,
+    /// It speaks WebSocket.
+    is_upgraded: bool,
 }
 
 /// Another bound of bodies than [`BODY_SIZE_BYTES_MAX`].
@@ -114,6 +121,12 @@ enum Stage {
     Taken,
     /// Its answer is being sent in chunks.
     Answering,
+    /// Of WebSocket: a frame is awaited, maybe one that goes on with a message.
+    Frame { is_continued: bool },
+    /// The rest of one is.
+    Payload(Payload),
+    /// A message is whole and waits to be taken.
+    Message,
     /// Nothing more is read; what is left in the output is to be written.
     Over,
 }
@@ -128,6 +141,7 @@ struct Head {
     timeout: String,
     keep_alive: bool,
     is_http_1_0: bool,
+    offer: Option<Offer>,
 }
 
 /// How a request's body ends.
@@ -189,8 +203,10 @@ impl Http1 {
     /// Hands in the time (monotonic, any origin), at least each second.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        let is_coming = !matches!(self.stage, Stage::Whole | Stage::Taken | Stage::Answering);
-        let is_begun = self.stage != Stage::Head || !self.unread().is_empty();
+        let is_coming =
+            !matches!(self.stage, Stage::Whole | Stage::Taken | Stage::Answering | Stage::Message);
+        let is_begun =
+            !matches!(self.stage, Stage::Head | BETWEEN_MESSAGES) || !self.unread().is_empty();
         if !is_coming || !is_begun {
             self.begun_ms = None;
             return;
@@ -215,11 +231,16 @@ impl Http1 {
             timeout: &self.head.timeout,
             body: &self.body,
             keep_alive: self.head.keep_alive,
+            asks_for_websocket: self.head.offer.is_some(),
         })
     }
 
     /// Answers the request taken last, in full.
     pub fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
+        if self.is_upgraded {
+            self.send_text(body);
+            return self.end_chunks();
+        }
         if self.stage != Stage::Taken {
             assert!(self.stage == Stage::Over, "a request was taken");
             return;
@@ -233,6 +254,9 @@ impl Http1 {
 
     /// Begins an answer whose size is not known; [`Http1::send_chunk`] goes on with it.
     pub fn begin_chunks(&mut self, status: u16, content_type: &str) {
+        if self.is_upgraded {
+            return;
+        }
         if self.stage != Stage::Taken {
             assert!(self.stage == Stage::Over, "a request was taken");
             return;
@@ -245,6 +269,9 @@ impl Http1 {
 
     /// A piece of the body; an empty one is nothing.
     pub fn send_chunk(&mut self, bytes: &[u8]) {
+        if self.is_upgraded {
+            return self.send_text(bytes);
+        }
         if self.stage != Stage::Answering || bytes.is_empty() || self.head.verb == "HEAD" {
             return;
         }
@@ -258,6 +285,9 @@ impl Http1 {
 
     /// The end of an answer in chunks.
     pub fn end_chunks(&mut self) {
+        if self.is_upgraded {
+            return self.close_socket(200);
+        }
         if self.stage != Stage::Answering {
             return;
         }
@@ -298,6 +328,7 @@ impl Http1 {
     pub fn drain(&mut self) {
         match self.stage {
             Stage::Taken | Stage::Whole | Stage::Answering => self.head.keep_alive = false,
+            _ if self.is_upgraded => {}
             _ => self.stage = Stage::Over,
         }
     }
@@ -337,7 +368,11 @@ impl Http1 {
                 Stage::ChunkSize => self.read_chunk_size(),
                 Stage::Chunk { left } => self.read_chunk(left),
                 Stage::ChunkTrailers { size_bytes } => self.read_trailers(size_bytes),
-                Stage::Whole | Stage::Taken | Stage::Answering | Stage::Over => return,
+                Stage::Frame { is_continued } => self.read_frame(is_continued),
+                Stage::Payload(payload) => self.read_payload(payload),
+                Stage::Whole | Stage::Taken | Stage::Answering | Stage::Message | Stage::Over => {
+                    return;
+                }
             };
             if let Err(status) = outcome {
                 return self.refuse(status);
@@ -355,6 +390,9 @@ impl Http1 {
 
     /// Ends the connection with an error of the request.
     pub fn refuse(&mut self, status: u16) {
+        if self.is_upgraded {
+            return self.close_socket(status);
+        }
         self.head.keep_alive = false;
         let (status, content_type, text) = match self.body_bound.take_if(|_| status == 413) {
             Some(BodyBound { refusal: (status, json), .. }) => (status, "application/json", json),
@@ -365,6 +403,10 @@ impl Http1 {
         };
         self.write_head(status, content_type, Framing::Size(text.len()));
         self.output.extend_from_slice(&text);
+        self.stop_reading();
+    }
+
+    fn stop_reading(&mut self) {
         self.input = Vec::new();
         self.read_bytes = 0;
         self.body = Vec::new();
@@ -542,11 +584,13 @@ impl Head {
             authorization =
                 Some(named(name)?).filter(|value| !value.is_empty()).unwrap_or(authorization);
         }
+        self.offer = Offer::of(request);
+        let offered = self.offer.as_ref().and_then(|offer| offer.token.as_deref());
         for (text, value) in [
             (&mut self.verb, verb),
             (&mut self.path, path),
             (&mut self.query, query),
-            (&mut self.authorization, authorization),
+            (&mut self.authorization, offered.unwrap_or(authorization)),
             (&mut self.timeout, named("grpc-timeout")?),
         ] {
             text.clear();

@@ -4,6 +4,7 @@
 //! Invariant of absence: no time, no disk, no sockets; `feed` bytes in, take bytes out.
 #![forbid(unsafe_code)]
 
+mod base64;
 pub mod etcd;
 pub mod grpc;
 pub mod http1;

@@ -66,15 +66,9 @@ pub fn switched_off(program: &Program) {
 /// Who asks, and for how long he waits, may stand in the head of a request; proxies add a lot to it.
 pub fn fields(program: &Program) {
     let member = Member::start(program, &[]);
-    let url = member.client_url();
-    let address = url.strip_prefix("http://").unwrap();
     block_on(async {
-        let post = async |path: &str, fields: &str, body: &str| {
-            let size = body.len();
-            let head =
-                format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
-            ask(address, &format!("{head}Content-Length: {size}\r\n\r\n{body}")).await
-        };
+        let post =
+            async |path: &str, fields: &str, body: &str| post(&member, path, fields, body).await;
         assert!(post("lock/lock", "", r#"{"name":"bA=="}"#).await.contains(" 200 OK"));
         let late = post("lock/lock", "Grpc-Timeout: 300m\r\n", r#"{"name":"bA=="}"#).await;
         assert!(late.contains(" 504 ") && late.contains("context deadline exceeded"), "{late}");
@@ -94,22 +88,34 @@ pub fn fields(program: &Program) {
             assert!(post("kv/range", &fields, GET).await.contains(" 200 OK"));
         }
 
-        let root = r#"{"name":"root","password":"pw"}"#;
-        for (path, body) in [
-            ("auth/user/add", root),
-            ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
-            ("auth/enable", "{}"),
-        ] {
-            assert!(post(path, "", body).await.contains(" 200 OK"));
-        }
-        let answer = post("auth/authenticate", "", root).await;
-        let token = answer.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap();
+        let token = switch_auth_on(&member).await;
         for name in ["Authorization", "Grpc-Metadata-Token", "Grpc-Metadata-Authorization"] {
             let answer = post("kv/range", &format!("{name}: {token}\r\n"), GET).await;
             assert!(answer.contains(" 200 OK"), "{name}: {answer}");
         }
         assert!(post("kv/range", "", GET).await.contains(" 400 "));
     });
+}
+
+/// All of the answer to a call with these fields in its head.
+async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
+    let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    ask(member.client_url().strip_prefix("http://").unwrap(), &request).await
+}
+
+/// Answers root's token.
+pub async fn switch_auth_on(member: &Member) -> String {
+    let root = r#"{"name":"root","password":"pw"}"#;
+    for (path, body) in [
+        ("auth/user/add", root),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("auth/enable", "{}"),
+    ] {
+        assert!(post(member, path, "", body).await.contains(" 200 OK"));
+    }
+    let answer = post(member, "auth/authenticate", "", root).await;
+    answer.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap().to_owned()
 }
 
 /// A watch tells every change, more than it is given credit for at once, and ends with its client;
@@ -155,7 +161,7 @@ pub fn streams(program: &Program) {
 }
 
 /// Waits until so many hold or want the lock.
-async fn keys_of_lock(client: &Client, count: usize) {
+pub async fn keys_of_lock(client: &Client, count: usize) {
     let all = r#"key: "l/" range_end: "l0""#;
     within(async {
         while list(&client.ask("KV.Range", all).await.unwrap(), "kvs").len() != count {}
@@ -198,7 +204,7 @@ async fn ask(address: &str, request: &str) -> String {
 }
 
 /// One of the member's metrics, named with its labels.
-async fn figure(member: &Member, name: &str) -> u64 {
+pub async fn figure(member: &Member, name: &str) -> u64 {
     let url = member.client_url();
     let text = get(url.strip_prefix("http://").unwrap(), "/metrics").await;
     text.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()

@@ -20,6 +20,7 @@ mod read;
 mod script;
 mod stopping;
 mod tls;
+mod websocket;
 
 use std::future::Future;
 use std::sync::OnceLock;
@@ -92,6 +93,8 @@ tests! {
     fn tls_self_made(program) { tls::check_self_made(program) }
     fn txn(program) { script::check("txn", program) }
     fn watch(program) { script::check("watch", program) }
+    fn websocket_streams(program) { websocket::streams(program) }
+    fn websocket_tokens(program) { websocket::tokens(program) }
 }
 
 /// The same list through each of three members in turn: it makes no difference who leads.
@@ -143,6 +146,11 @@ fn the_binary_protocol_asks_for_passwords() {
 #[test]
 fn the_binary_protocol_asks_for_certificates() {
     binary::check_certificates();
+}
+
+#[test]
+fn a_websocket_carries_single_calls_too() {
+    [portable()].into_iter().chain(uring()).for_each(|program| websocket::single_calls(&program));
 }
 
 #[test]

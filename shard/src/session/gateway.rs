@@ -3,6 +3,7 @@
 //! Invariants: the request's JSON becomes the bytes of a gRPC message and takes its way from there on;
 //! a unary call has one answer; a stream is lines of `{"result":...}`, and lasts until its requests
 //! are answered, or the client goes; what a watch was sent is credited once the output was taken.
+//! Over WebSocket the first message is the body, and a stream of requests goes on in the later ones.
 //! Source: fact sheet of the etcd v3 API, section 1; tests/etcd/scripts/gateway.txt.
 
 use net::etcd::json;
@@ -38,6 +39,10 @@ pub(super) trait Reply {
     fn end_chunks(&mut self);
     /// Whether so much waits for the client already that nothing large is to be added.
     fn is_full(&self) -> bool;
+    /// Whether more requests may follow those of the body.
+    fn is_open_ended(&self) -> bool {
+        false
+    }
 }
 
 impl Reply for Http1 {
@@ -60,6 +65,10 @@ impl Reply for Http1 {
     fn is_full(&self) -> bool {
         // One request after the other.
         false
+    }
+
+    fn is_open_ended(&self) -> bool {
+        self.is_upgraded()
     }
 }
 
@@ -164,37 +173,63 @@ impl GatewayCall {
             owes_piece: false,
         };
         context.metrics.grpc_started(method.id() as usize - 1);
-        let is_bidi = method.kind() == Kind::BidiStream;
+        call.ask_all(body, http, context);
+        call
+    }
+
+    /// A later message of an open-ended call. To one that has a single request it means nothing.
+    pub fn on_more(&mut self, message: &[u8], http: &mut dyn Reply, context: &mut Context) {
+        assert!(http.is_open_ended() && self.takes_more());
+        if self.method.kind() == Kind::BidiStream {
+            self.ask_all(message, http, context);
+        }
+    }
+
+    /// Whether there is room for such a message; answers make it.
+    pub fn takes_more(&self) -> bool {
+        self.owed < REQUESTS_MAX / 2
+    }
+
+    fn ask_all(&mut self, body: &[u8], http: &mut dyn Reply, context: &mut Context) {
+        let is_bidi = self.method.kind() == Kind::BidiStream;
         let mut rest = body;
-        while !call.is_over {
-            if REQUESTS_MAX <= call.owed {
-                call.fail(&status::TOO_MANY_REQUESTS, http, context);
+        while !self.is_over {
+            if REQUESTS_MAX <= self.owed {
+                self.fail(&status::TOO_MANY_REQUESTS, http, context);
                 break;
             }
             let mut message = Vec::new();
-            match json::next_request(method, rest, &mut message) {
+            match json::next_request(self.method, rest, &mut message) {
                 Ok(Some(size_bytes)) => rest = &rest[size_bytes..],
                 Ok(None) if is_bidi => break,
                 // A request without fields.
                 Ok(None) => {}
                 // Of a body that says nothing no stream begins.
-                Err(status) if !call.is_begun => {
+                Err(status) if !self.is_begun => {
                     refuse(http, &status);
-                    call.finish(&status, context);
+                    self.finish(&status, context);
                 }
-                Err(status) => call.fail(&status, http, context),
+                Err(status) => self.fail(&status, http, context),
             }
-            if !call.is_over {
-                call.ask(&message, http, context);
+            if !self.is_over {
+                self.ask(&message, http, context);
             }
             if !is_bidi {
                 break;
             }
         }
-        if method == Method::LeaseKeepAlive && call.owed == 0 && !call.is_over {
-            call.end_stream(http, context);
+        if self.method == Method::Watch {
+            // Not each of its requests has an answer: they are counted body by body.
+            self.owed = 0;
         }
-        call
+        self.end_if_answered(http, context);
+    }
+
+    fn end_if_answered(&mut self, http: &mut dyn Reply, context: &mut Context) {
+        let is_answered = self.method == Method::LeaseKeepAlive && self.owed == 0;
+        if is_answered && !self.is_over && !http.is_open_ended() {
+            self.end_stream(http, context);
+        }
     }
 
     /// Whether nothing more is to be said.
@@ -264,9 +299,7 @@ impl GatewayCall {
         grpc_answer::encode(&mut message, &responder, &answer.outcome, context);
         self.tell(&message, http, context);
         self.owed = self.owed.saturating_sub(1);
-        if self.method == Method::LeaseKeepAlive && self.owed == 0 {
-            self.end_stream(http, context);
-        }
+        self.end_if_answered(http, context);
     }
 
     /// Events of a watch of this call.

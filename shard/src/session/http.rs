@@ -1,6 +1,7 @@
-//! A connection that speaks HTTP/1: probes, metrics, versions, and the JSON gateway.
+//! A connection that speaks HTTP/1: probes, metrics, versions, and the JSON gateway, over WebSocket too.
 //!
-//! Invariants: one request at a time, answers in the order of requests.
+//! Invariants: one request at a time, answers in the order of requests; a WebSocket carries one call, and each
+//! ends with the other.
 
 use net::etcd::status::Status;
 use net::grpc::metadata::{decode_timeout, strip_bearer};
@@ -35,6 +36,8 @@ pub(super) struct HttpSession {
 /// What the newest request is.
 enum Asked {
     Probe(Probe),
+    /// A call over WebSocket, before its first message.
+    Upgraded(GatewayRequest),
     Gateway(Box<GatewayCall>),
 }
 
@@ -77,8 +80,36 @@ impl HttpSession {
         self.reserved_bytes = held_bytes;
     }
 
-    /// Takes requests until one has to wait.
+    /// Takes what came, as far as it can be taken now.
     fn run(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.take_requests(connection, context);
+        if self.http.is_upgraded() {
+            self.take_messages(connection, context);
+        }
+    }
+
+    fn take_messages(&mut self, connection: ConnectionId, context: &mut Context) {
+        while !matches!(&self.asked, Some(Asked::Gateway(call)) if !call.takes_more())
+            && let Some(message) = self.http.next_message()
+        {
+            match self.asked.take() {
+                Some(Asked::Upgraded(request)) => {
+                    self.call(Ok(request), &message, connection, context)
+                }
+                Some(Asked::Gateway(mut call)) => {
+                    call.on_more(&message, &mut self.http, context);
+                    self.asked = (!call.is_over()).then_some(Asked::Gateway(call));
+                }
+                Some(Asked::Probe(_)) | None => unreachable!("a WebSocket ends with its call"),
+            }
+        }
+        if self.http.is_finished() {
+            self.on_closed(context);
+        }
+    }
+
+    /// Takes requests until one has to wait.
+    fn take_requests(&mut self, connection: ConnectionId, context: &mut Context) {
         while self.asked.is_none() {
             let Some(request) = self.http.next_request() else { return };
             self.number += 1;
@@ -93,12 +124,15 @@ impl HttpSession {
                 let timeout =
                     Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
                 let asked = GatewayRequest::new(
-                    request.verb,
+                    if request.asks_for_websocket { "POST" } else { request.verb },
                     request.path,
                     strip_bearer(request.authorization.as_bytes()),
                     timeout.map(decode_timeout),
                     context.now_us,
                 );
+                if request.asks_for_websocket {
+                    return self.upgrade(asked);
+                }
                 let body = request.body.to_vec();
                 self.call(asked, &body, connection, context);
                 continue;
@@ -112,6 +146,16 @@ impl HttpSession {
             match probe.ask((connection, self.number), context) {
                 Some(reply) => self.respond(&reply),
                 None => self.asked = Some(Asked::Probe(probe)),
+            }
+        }
+    }
+
+    /// A refusal is told in a message too, as by etcd: a page cannot read the answer to a handshake.
+    fn upgrade(&mut self, asked: Result<GatewayRequest, Status>) {
+        if self.http.upgrade() {
+            match asked {
+                Ok(request) => self.asked = Some(Asked::Upgraded(request)),
+                Err(status) => gateway::refuse(&mut self.http, &status),
             }
         }
     }

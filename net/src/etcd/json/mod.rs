@@ -7,7 +7,6 @@
 //! Source: fact sheets of the etcd v3 API (section 1, gateway) and of etcd's behaviour (seen with
 //! real clients and applications); proto3's mapping to JSON.
 
-mod base64;
 mod command;
 mod reader;
 mod request;
@@ -21,6 +20,7 @@ pub use request::next_request;
 pub use response::{write_error, write_response, write_stream_error, write_stream_response};
 pub use route::method_of_path;
 
+use crate::base64;
 use crate::etcd::method::Method;
 
 /// A message's fields, in the order of declaration.

@@ -1,0 +1,239 @@
+//! A connection that was upgraded to WebSocket: messages come in, and the pieces of one answer go out as such.
+//!
+//! A message is gathered where a body is, so it has the same bounds of size and time. Pings are answered here.
+//! Invariants: nothing is held for a frame but what came of it; behind a close frame nothing is sent or read; no
+//! extension is agreed on. Whether a text is UTF-8 is for its reader to judge.
+//! Source: RFC 6455, sections 4.2 (handshake), 5 (frames) and 7.4 (codes).
+
+use sha1::{Digest, Sha1};
+
+use super::{Http1, Stage, field, lists};
+use crate::base64;
+
+/// What a request that asks for the upgrade says of it.
+#[derive(Debug)]
+pub(super) struct Offer {
+    /// `None` where the request is no valid handshake.
+    key: Option<String>,
+    /// A browser cannot set `Authorization`: it offers the subprotocols `Bearer` and its token.
+    pub token: Option<String>,
+}
+
+/// The rest of a data frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Payload {
+    left: usize,
+    /// Turned so that its first byte is that of the next one to come.
+    mask: [u8; 4],
+    is_last: bool,
+}
+
+/// What stands before a payload.
+struct FrameHead {
+    opcode: u8,
+    size_bytes: usize,
+    payload: Payload,
+}
+
+impl Offer {
+    /// That of a request, if it makes one.
+    pub fn of(request: &httparse::Request<'_, '_>) -> Option<Offer> {
+        let fields = &*request.headers;
+        if !lists(fields, "upgrade", "websocket") || !lists(fields, "connection", "upgrade") {
+            return None;
+        }
+        let named = |name| field(fields, name).ok().flatten();
+        let is_valid = (request.method, request.version) == (Some("GET"), Some(1))
+            && lists(fields, "sec-websocket-version", VERSION);
+        let is_nonce = |key: &&str| base64::decode(key.as_bytes()).is_some_and(|it| it.len() == 16);
+        let key = named("sec-websocket-key").filter(|key| is_valid && is_nonce(key));
+        let token = named("sec-websocket-protocol").and_then(|names| names.strip_prefix("Bearer,"));
+        Some(Offer { key: key.map(str::to_owned), token: token.map(|it| it.trim().to_owned()) })
+    }
+}
+
+impl Http1 {
+    /// Agrees to the upgrade that the request taken last asks for. From then on [`Http1::next_message`] gives
+    /// what the client says, each piece of the answer is a text message, and its end is the connection's.
+    /// False where the handshake is not valid: that is refused, and ends the connection.
+    pub fn upgrade(&mut self) -> bool {
+        assert!(self.stage == Stage::Taken && !self.is_upgraded);
+        let offer = self.head.offer.take().expect("the request asks for it");
+        let Some(key) = offer.key.filter(|_| self.body.is_empty()) else {
+            self.set_header("Sec-WebSocket-Version", VERSION.to_owned());
+            self.refuse(400);
+            return false;
+        };
+        self.output.extend_from_slice(SWITCHING);
+        base64::encode(&mut self.output, &Sha1::digest(key + KEY_SUFFIX));
+        if offer.token.is_some() {
+            self.output.extend_from_slice(b"\r\nSec-WebSocket-Protocol: Bearer");
+        }
+        self.output.extend_from_slice(b"\r\n\r\n");
+        self.is_upgraded = true;
+        self.await_message();
+        true
+    }
+
+    /// Whether it speaks WebSocket.
+    pub fn is_upgraded(&self) -> bool {
+        self.is_upgraded
+    }
+
+    /// The next message, text or binary, when it is whole. Nothing behind it is read until it is taken.
+    pub fn next_message(&mut self) -> Option<Vec<u8>> {
+        if self.stage != Stage::Message {
+            return None;
+        }
+        let message = std::mem::take(&mut self.body);
+        self.await_message();
+        Some(message)
+    }
+
+    fn await_message(&mut self) {
+        assert!(self.is_upgraded && self.body.is_empty());
+        (self.stage, self.begun_ms) = (BETWEEN_MESSAGES, None);
+        self.advance();
+    }
+
+    /// Reads the head of a data frame, or all of a control frame. Errors are statuses, as those of a request.
+    pub(super) fn read_frame(&mut self, is_continued: bool) -> Result<(), u16> {
+        let Some(head) = FrameHead::parse(self.unread())? else { return Ok(()) };
+        match (head.opcode, is_continued) {
+            (TEXT | BINARY, false) | (CONTINUATION, true) => {}
+            (CLOSE | PING | PONG, _) => return self.read_control(&head),
+            _ => return Err(400),
+        }
+        if self.body_size_bytes_max() < self.body.len().saturating_add(head.payload.left) {
+            return Err(413);
+        }
+        self.read_bytes += head.size_bytes;
+        self.stage = Stage::Payload(head.payload);
+        Ok(())
+    }
+
+    fn read_control(&mut self, head: &FrameHead) -> Result<(), u16> {
+        let Payload { left, mask, is_last } = head.payload;
+        if !is_last || SHORT_SIZE_BYTES_MAX < left {
+            return Err(400);
+        }
+        let Some(masked) = self.unread()[head.size_bytes..].get(..left) else { return Ok(()) };
+        let mut said = masked.to_vec();
+        unmask(&mut said, mask);
+        self.read_bytes += head.size_bytes + left;
+        match head.opcode {
+            PING => self.write_frame(PONG, &said),
+            CLOSE => self.close_socket(200),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_payload(&mut self, mut payload: Payload) -> Result<(), u16> {
+        let begin = self.body.len();
+        let count = self.read_into_body(payload.left);
+        unmask(&mut self.body[begin..], payload.mask);
+        payload.mask.rotate_left(count % 4);
+        payload.left -= count;
+        self.stage = match payload {
+            Payload { left: 0, is_last: true, .. } => Stage::Message,
+            Payload { left: 0, .. } => Stage::Frame { is_continued: true },
+            _ => Stage::Payload(payload),
+        };
+        Ok(())
+    }
+
+    /// A line of the answer, without its end.
+    pub(super) fn send_text(&mut self, line: &[u8]) {
+        self.write_frame(TEXT, line.trim_ascii_end());
+    }
+
+    /// Ends the connection with the code that says what a request's status would.
+    pub(super) fn close_socket(&mut self, status: u16) {
+        let code: u16 = match status {
+            200 => 1000,
+            408 => 1008,
+            413 => 1009,
+            503 => 1013,
+            _ => 1002,
+        };
+        self.write_frame(CLOSE, &code.to_be_bytes());
+        self.stop_reading();
+    }
+
+    fn write_frame(&mut self, opcode: u8, payload: &[u8]) {
+        assert!(self.is_upgraded);
+        if self.stage == Stage::Over {
+            return;
+        }
+        self.output.push(LAST | opcode);
+        if payload.len() <= SHORT_SIZE_BYTES_MAX {
+            self.output.push(payload.len() as u8);
+        } else if let Ok(size) = u16::try_from(payload.len()) {
+            self.output.push(SIZE_OF_2_BYTES);
+            self.output.extend_from_slice(&size.to_be_bytes());
+        } else {
+            self.output.push(SIZE_OF_8_BYTES);
+            self.output.extend_from_slice(&(payload.len() as u64).to_be_bytes());
+        }
+        self.output.extend_from_slice(payload);
+    }
+}
+
+impl FrameHead {
+    /// That of a client's frame; `None` while some of it is missing.
+    fn parse(bytes: &[u8]) -> Result<Option<FrameHead>, u16> {
+        let Some((&[first, second], rest)) = bytes.split_first_chunk() else { return Ok(None) };
+        if first & RESERVED != 0 || second & MASKED == 0 {
+            return Err(400);
+        }
+        let sized = match second & !MASKED {
+            SIZE_OF_2_BYTES => {
+                rest.split_first_chunk().map(|(it, rest)| (u16::from_be_bytes(*it).into(), rest))
+            }
+            SIZE_OF_8_BYTES => {
+                rest.split_first_chunk().map(|(it, rest)| (u64::from_be_bytes(*it), rest))
+            }
+            size => Some((size.into(), rest)),
+        };
+        let Some((size, rest)) = sized else { return Ok(None) };
+        let Some((&mask, rest)) = rest.split_first_chunk() else { return Ok(None) };
+        let left = usize::try_from(size).unwrap_or(usize::MAX);
+        let payload = Payload { left, mask, is_last: first & LAST != 0 };
+        Ok(Some(FrameHead { opcode: first & !LAST, size_bytes: bytes.len() - rest.len(), payload }))
+    }
+}
+
+fn unmask(bytes: &mut [u8], mask: [u8; 4]) {
+    for (at, byte) in bytes.iter_mut().enumerate() {
+        *byte ^= mask[at % 4];
+    }
+}
+
+/// Here a client may be silent for as long as it likes.
+pub(super) const BETWEEN_MESSAGES: Stage = Stage::Frame { is_continued: false };
+
+const VERSION: &str = "13";
+const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const SWITCHING: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
+    Connection: Upgrade\r\nSec-WebSocket-Accept: ";
+
+/// A frame's first byte: these flags, and an opcode.
+const LAST: u8 = 0x80;
+const RESERVED: u8 = 0x70;
+const CONTINUATION: u8 = 0;
+const TEXT: u8 = 1;
+const BINARY: u8 = 2;
+const CLOSE: u8 = 8;
+const PING: u8 = 9;
+const PONG: u8 = 10;
+
+/// Its second: this flag, and the payload's size or how long that is.
+const MASKED: u8 = 0x80;
+const SHORT_SIZE_BYTES_MAX: usize = 125;
+const SIZE_OF_2_BYTES: u8 = 126;
+const SIZE_OF_8_BYTES: u8 = 127;
+
+#[cfg(test)]
+#[path = "websocket_test.rs"]
+mod tests;

@@ -1,0 +1,116 @@
+//! The JSON gateway over WebSocket, as a page in a browser uses it.
+
+use std::net::TcpStream;
+use std::time::Duration;
+
+use ::tests::process::{Member, Program};
+use tungstenite::{ClientRequestBuilder, Message, WebSocket};
+
+use crate::client::Client;
+use crate::gateway::{figure, keys_of_lock};
+use crate::{block_on, within};
+
+struct Socket(WebSocket<TcpStream>);
+
+impl Socket {
+    fn open(member: &Member, path: &str, subprotocols: &[&str]) -> Socket {
+        let address = member.client_url().replace("http://", "");
+        let stream = TcpStream::connect(&address).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let request =
+            ClientRequestBuilder::new(format!("ws://{address}/v3/{path}").parse().unwrap());
+        let request = subprotocols.iter().fold(request, |it, name| it.with_sub_protocol(*name));
+        Socket(tungstenite::client(request, stream).unwrap().0)
+    }
+
+    fn say(&mut self, text: &str) {
+        self.0.send(Message::text(text)).unwrap();
+    }
+
+    /// The next message, which is one line with `part` in it.
+    #[track_caller]
+    fn hears(&mut self, part: &str) -> String {
+        let Message::Text(text) = self.0.read().unwrap() else { panic!("no text") };
+        assert!(text.contains(part) && text.ends_with('}') && !text.contains('\n'), "{text}");
+        text.to_string()
+    }
+}
+
+const CREATE: &str = r#"{"create_request":{"key":"YQ=="}}"#;
+
+/// Watches are made and canceled, and leases kept alive, for as long as the client stays.
+pub fn streams(program: &Program) {
+    let member = Member::start(program, &[]);
+    block_on(async {
+        let client = Client::connect(&member.client_url()).await;
+        let mut watch = Socket::open(&member, "watch", &[]);
+        watch.say(CREATE);
+        watch.hears(r#""created":true"#);
+        // More than a watch is given credit for at once.
+        for size_bytes in [1].into_iter().chain([300_000; 20]) {
+            let put = format!(r#"key: "a" value: "{}""#, "x".repeat(size_bytes));
+            client.ask("KV.Put", &put).await.unwrap();
+            assert!(size_bytes < watch.hears(r#""events""#).len());
+        }
+        watch.0.send(Message::Ping("there?".into())).unwrap();
+        assert_eq!(watch.0.read().unwrap(), Message::Pong("there?".into()));
+        // More than one body may ask for.
+        for id in 0..600 {
+            watch.say(&format!(r#"{{"cancel_request":{{"watch_id":{id}}}}}"#));
+            watch.hears(r#""canceled":true"#);
+            watch.say(CREATE);
+            watch.hears(r#""created":true"#);
+        }
+        watch.0.close(None).unwrap();
+        let name = "etcd_debugging_mvcc_watcher_total";
+        within(async { while figure(&member, name).await != 0 {} }).await;
+
+        client.ask("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
+        let mut keeper = Socket::open(&member, "lease/keepalive", &[]);
+        for burst in [1, 1, 2_000] {
+            (0..burst).for_each(|_| keeper.0.write(Message::text(r#"{"ID":1}"#)).unwrap());
+            keeper.0.flush().unwrap();
+            (0..burst).for_each(|_| drop(keeper.hears(r#""TTL":"100""#)));
+        }
+        Socket::open(&member, "nothing", &[]).hears("Not Found");
+    });
+}
+
+/// A browser names its token as a subprotocol.
+pub fn tokens(program: &Program) {
+    let member = Member::start(program, &[]);
+    let token = block_on(crate::gateway::switch_auth_on(&member));
+    for (subprotocols, is_let_in) in
+        [(&[][..], false), (&["Bearer", "guessed.1"], false), (&["Bearer", &token], true)]
+    {
+        let mut watch = Socket::open(&member, "watch", subprotocols);
+        watch.say(CREATE);
+        let answer = watch.hears(r#""created":true"#);
+        assert_eq!(!answer.contains("cancel_reason"), is_let_in, "{answer}");
+    }
+}
+
+/// Calls of one request, and what is no request. etcd 3.7 answers neither: it waits for the end of a body.
+pub fn single_calls(program: &Program) {
+    let member = Member::start(program, &[]);
+    for (path, request, part) in [
+        ("lease/grant", r#"{"ID":1,"TTL":100}"#, r#""TTL":"100""#),
+        ("lock/lock", r#"{"name":"bA==","lease":1}"#, r#""key":"bC8x""#),
+        ("kv/range", "{}", "key is not provided"),
+        ("watch", "nonsense", r#""code":3"#),
+    ] {
+        let mut socket = Socket::open(&member, path, &[]);
+        socket.say(request);
+        socket.hears(part);
+        assert!(socket.0.read().unwrap().is_close());
+    }
+    block_on(async {
+        let client = Client::connect(&member.client_url()).await;
+        let mut waits = Socket::open(&member, "lock/lock", &[]);
+        // The second one is no request, and does not hide the close behind it.
+        (0..2).for_each(|_| waits.say(r#"{"name":"bA=="}"#));
+        keys_of_lock(&client, 2).await;
+        waits.0.close(None).unwrap();
+        keys_of_lock(&client, 1).await;
+    });
+}
