@@ -223,7 +223,7 @@ impl<M: PageMap> Store<M> {
     /// changes have undone a quarter of that: few leaves are changed over and over.
     pub fn seal_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
-        let is_in_vain = self.dirty_seen < 4 * self.arena.seals_undone();
+        let is_in_vain = self.dirty_seen.max(AHEAD_SAMPLE_PAGES) < 4 * self.arena.seals_undone();
         if self.sealing.is_some() || is_in_vain {
             return;
         }
@@ -447,6 +447,9 @@ fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corrup
     Ok(freelist)
 }
 
+/// Sealing ahead is judged by so many pages at least: the first ones of an interval are the hottest.
+const AHEAD_SAMPLE_PAGES: usize = 2_048;
+
 /// Images of a durable checkpoint that are let go at once.
 const LEAVING_AT_ONCE: usize = 4096;
 
@@ -457,4 +460,25 @@ const LEAVING_PER_PAGE: usize = 4;
 fn zeros(size_bytes: usize) -> Box<[u8]> {
     assert!(PAGE_HEADER_BYTES < size_bytes);
     vec![0; size_bytes].into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page::heap::HeapPages;
+
+    #[test]
+    fn sealing_ahead_is_given_up_for_many_hot_leaves_but_not_for_few() {
+        for (hot_leaves, goes_on) in [(100, true), (AHEAD_SAMPLE_PAGES / 2, false)] {
+            let mut store = Store::create(HeapPages::new(), 1);
+            let leaves: Vec<_> =
+                (0..=hot_leaves).map(|_| store.allocate(PageKind::Leaf, 0)).collect();
+            for leaf in &leaves[..hot_leaves] {
+                store.seal_ahead(1_000, 1);
+                store.image_mut(*leaf);
+            }
+            store.seal_ahead(1_000, leaves.len());
+            assert_eq!(store.arena.seal_of(leaves[hot_leaves]).is_some(), goes_on);
+        }
+    }
 }
