@@ -7,7 +7,7 @@ use engine::api::{Event, EventList, EventType, KeyRange, KeyValue, range_contain
 use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};
-use engine::watch::registry::{Registry, WatchReject};
+use engine::watch::registry::{Registry, WATCHED_SIZE_BYTES_MAX, WatchReject};
 use engine::watch::watcher::*;
 use std::collections::BTreeMap;
 
@@ -603,4 +603,22 @@ fn watchers_without_credit_are_looked_at_once_and_not_in_every_step() {
         assert!(registry.remove(*id));
     }
     assert!(looks(&mut catch_up, &mut registry, Some(9_500)).1);
+}
+
+#[test]
+fn watched_keys_have_a_bound_in_bytes() {
+    let mut registry = Registry::new(1, 0);
+    let spec = WatcherSpec {
+        key: &vec![7; WATCHED_SIZE_BYTES_MAX / 256],
+        range_end: b"",
+        start_revision: 0,
+        filters: WatchFilters::default(),
+        prev_kv: PrevKv::Omit,
+        progress_notify: ProgressNotify::OnRequest,
+        owner: WatchOwner::default(),
+        tag: 0,
+    };
+    let ids: Vec<_> = (0..256).map(|_| registry.add(&spec).unwrap()).collect();
+    assert_eq!(registry.add(&spec), Err(WatchReject::TooMany));
+    assert!(registry.remove(ids[0]) && registry.add(&spec).is_ok());
 }

@@ -19,7 +19,7 @@ pub enum WatchReject {
     NegativeStart,
     /// The range's end is not behind its key.
     EmptyRange,
-    /// `WATCHERS_MAX` are there.
+    /// `WATCHERS_MAX` are there, or their keys would take more than `WATCHED_SIZE_BYTES_MAX`.
     TooMany,
 }
 
@@ -58,6 +58,8 @@ pub struct Registry {
     /// Of a slot that is made anew. Invariant: no watcher that left a slot which is gone had it.
     first_generation: u32,
     count: usize,
+    /// Keys and range ends of all watchers.
+    watched_size_bytes: usize,
     index: Index,
     owners: BTreeMap<WatchOwner, OwnerState>,
     /// Watchers whose start revision is still to come.
@@ -114,7 +116,10 @@ impl Registry {
         if is_bounded && spec.range_end <= spec.key {
             return Err(WatchReject::EmptyRange);
         }
-        if WATCHERS_MAX <= self.count {
+        let size_bytes = spec.key.len() + spec.range_end.len();
+        if WATCHERS_MAX <= self.count
+            || WATCHED_SIZE_BYTES_MAX < self.watched_size_bytes + size_bytes
+        {
             return Err(WatchReject::TooMany);
         }
         let slot = match self.free.pop() {
@@ -132,6 +137,7 @@ impl Registry {
             tag: spec.tag,
             target,
             place,
+            size_bytes: size_bytes as u32,
             start_revision: spec.start_revision,
             filters: spec.filters,
             prev_kv: spec.prev_kv,
@@ -140,6 +146,7 @@ impl Registry {
             has_news: false,
         });
         self.count += 1;
+        self.watched_size_bytes += size_bytes;
         let id = WatcherId { slot, generation };
         let owner = self.owners.entry(spec.owner).or_default();
         owner.watchers += 1;
@@ -162,6 +169,8 @@ impl Registry {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(id.slot);
         self.count -= 1;
+        self.watched_size_bytes -= watcher.size_bytes as usize;
+        assert!(0 < self.count || self.watched_size_bytes == 0);
         if let Some(moved) = self.index.remove(watcher.target, watcher.place) {
             let moved = self.slots[moved as usize].watcher.as_mut();
             moved.expect("the index lists watchers that are there").place = watcher.place;
@@ -460,6 +469,8 @@ pub(crate) fn passes(
 
 /// Watchers of one keyspace.
 pub const WATCHERS_MAX: usize = 1 << 20;
+/// Their keys and range ends, all together: 256 bytes for each of so many.
+pub const WATCHED_SIZE_BYTES_MAX: usize = 256 << 20;
 
 /// Ids of watchers that left may lie in the queue, this many beside the double.
 const QUEUE_SLACK: usize = 64;

@@ -95,6 +95,8 @@ pub(crate) struct Watcher {
     /// Where it is listed in the index, and at which place of that list.
     pub target: u32,
     pub place: u32,
+    /// Of its key and range end.
+    pub size_bytes: u32,
     /// Nothing older is ever delivered.
     pub start_revision: i64,
     pub filters: WatchFilters,
