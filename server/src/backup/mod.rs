@@ -233,6 +233,13 @@ mod tests {
         assert!(!base.path().join("data").exists());
     }
 
+    fn begin_member(site: &Site<'_>, settings: &Settings) {
+        let born = || crate::bootstrap::found_member(settings, 1);
+        let mut member = DataDirectory::open::<StartError>(&site.making, site.wal, born).unwrap();
+        member.settle().unwrap();
+        member.wal_directory(DEFAULT_KEYSPACE).unwrap();
+    }
+
     /// One that was killed: the next takes away what it left, and nothing else.
     #[test]
     fn an_earlier_try_is_not_in_the_way() {
@@ -243,12 +250,9 @@ mod tests {
         let site = || Site::check(&settings).and_then(|site| site.prepare(&settings));
         let tried = site().unwrap();
         assert!(site().is_err(), "one at a time");
-        let born = || crate::bootstrap::found_member(&settings, 1);
-        let mut member = DataDirectory::open::<StartError>(&tried.making, tried.wal, born).unwrap();
-        member.settle().unwrap();
-        member.wal_directory(DEFAULT_KEYSPACE).unwrap();
+        begin_member(&tried, &settings);
         std::fs::write(data.join("default.pages"), "moved up already").unwrap();
-        drop((member, tried));
+        drop(tried);
         drop(site().unwrap());
         let names = |path: &Path| {
             let entries = path.read_dir().unwrap();
@@ -263,6 +267,24 @@ mod tests {
         std::fs::write(data.join("default.pages"), "somebody's").unwrap();
         assert!(site().is_err());
         assert!(data.join("default.pages").exists());
+    }
+
+    #[test]
+    fn an_earlier_try_may_have_its_log_inside_of_the_data_directory() {
+        for foreign in ["member/snap", "member/wal/0.wal"] {
+            let data = tempfile::tempdir().unwrap();
+            let flag = format!("--wal-dir={}/member/wal", data.path().display());
+            let settings = settings_of(&asked(data.path(), &[&flag])).unwrap();
+            for is_killed in [true, false, false] {
+                let site = Site::check(&settings).and_then(|it| it.prepare(&settings)).unwrap();
+                begin_member(&site, &settings);
+                if !is_killed {
+                    site.give_up();
+                }
+            }
+            std::fs::write(data.path().join(foreign), "etcd's").unwrap();
+            assert!(Site::check(&settings).is_err());
+        }
     }
 
     #[test]

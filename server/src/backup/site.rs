@@ -37,7 +37,8 @@ impl Site<'_> {
         let wal = settings.wal_directory.as_deref().filter(|wal| *wal != data);
         let making = data.join(MAKING_NAME);
         let site = Site { data, wal, making, is_given: data.exists(), lock: None };
-        let left = if site.making.exists() { site.made() } else { Vec::new() };
+        let mut left = if site.making.exists() { site.made() } else { Vec::new() };
+        left.extend(site.way_to_wal());
         if !is_free(data, &left) {
             let reason = format!("data-dir \"{}\" not empty or could not be read", data.display());
             return Err(SnapshotError::Usage(reason));
@@ -106,6 +107,22 @@ impl Site<'_> {
         let log = self.wal.is_none().then(|| wal_name(DEFAULT_KEYSPACE));
         let pages = [page_file_name(DEFAULT_KEYSPACE), MAKING_NAME.to_owned()];
         log.into_iter().chain(pages).collect()
+    }
+
+    /// Where the WAL lies inside of the data directory: the name there that leads to it, and to nothing else.
+    fn way_to_wal(&self) -> Option<String> {
+        let (data, wal) = (self.data.canonicalize().ok()?, self.wal?.canonicalize().ok()?);
+        let mut place = Some(wal.as_path()).filter(|wal| wal.starts_with(&data))?;
+        loop {
+            let name = place.file_name()?.to_string_lossy().into_owned();
+            place = place.parent()?;
+            if place == data {
+                return Some(name);
+            }
+            if !is_free(place, &[name]) {
+                return None;
+            }
+        }
     }
 
     /// Names of what an earlier try made in the WAL's own directory.
