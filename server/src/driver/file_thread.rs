@@ -3,14 +3,15 @@
 //! Invariants: orders are done in the order given; each order is answered at most once; an error
 //! ends the thread's work and is the last thing it reports. What finds the queue full waits in the
 //! core's backlog, which the arena (pages) and the segment limit (WAL) bound; orders that nothing else
-//! bounds are merged there.
+//! bounds are merged there. The core is woken for a report, for room that its backlog waits for, and for the
+//! end of all work once it has asked for that: for nothing else.
 
 use std::{
     collections::VecDeque,
     io,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
@@ -31,6 +32,9 @@ pub trait Worker: Send + 'static {
     const NAME: &'static str;
     /// It rests after this long without orders.
     const REST_AFTER: Duration = Duration::from_secs(2);
+    /// So often it lets the core run before it sleeps, which may share its processor: that saves a sleep
+    /// where a report brings the next order at once.
+    const YIELDS: u32 = 0;
 
     /// Does one order.
     fn work(&mut self, order: Self::Order) -> Result<Option<Self::Report>, Fault>;
@@ -53,12 +57,13 @@ pub struct FileThread<W: Worker> {
     reports: Receiver<Result<W::Report, Fault>>,
     /// Orders given and not yet done.
     pending: Arc<AtomicUsize>,
+    /// The core has asked whether there are any.
+    is_end_awaited: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The next order; `None` when the core is gone. The worker rests once while it waits. Before it
-/// sleeps it lets the core run, which may share its processor and have the next order at once: under
-/// load that saves a sleep. The queue's own way of waiting would spin besides, which saves nothing.
+/// The next order; `None` when the core is gone. The worker rests once while it waits. The queue's
+/// own way of waiting would spin, which saves nothing.
 fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W::Order> {
     let mut rest_at = None;
     let mut has_rested = false;
@@ -67,7 +72,7 @@ fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W
         match queue.try_recv() {
             Ok(order) => return Some(order),
             Err(TryRecvError::Disconnected) => return None,
-            Err(TryRecvError::Empty) if yields < YIELDS_MAX => {
+            Err(TryRecvError::Empty) if yields < W::YIELDS => {
                 yields += 1;
                 std::thread::yield_now();
             }
@@ -87,9 +92,6 @@ fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W
     }
 }
 
-/// So often the thread lets others run before it sleeps.
-const YIELDS_MAX: u32 = 2;
-
 impl<W: Worker> FileThread<W> {
     /// Starts the thread.
     pub fn start(mut worker: W, waker: Waker) -> io::Result<FileThread<W>> {
@@ -97,6 +99,8 @@ impl<W: Worker> FileThread<W> {
         let (report, reports) = bounded(ORDERS_MAX);
         let pending = Arc::new(AtomicUsize::new(0));
         let done = Arc::clone(&pending);
+        let is_end_awaited = Arc::new(AtomicBool::new(false));
+        let is_asked = Arc::clone(&is_end_awaited);
         let thread = std::thread::Builder::new().name(W::NAME.to_owned()).spawn(move || {
             while let Some(order) = next_order(&queue, &mut worker) {
                 let outcome = worker.work(order);
@@ -108,10 +112,12 @@ impl<W: Worker> FileThread<W> {
                         return;
                     }
                 }
-                done.fetch_sub(1, Ordering::SeqCst);
-                // The core hears of reports, and that there is nothing left in the queue: it may have a
-                // backlog for it, and a stop waits for the end of all work.
-                if has_news || queue.is_empty() {
+                let is_awaited = match done.fetch_sub(1, Ordering::SeqCst) {
+                    1 => is_asked.load(Ordering::SeqCst),
+                    // What is left, and not in the queue, is in the backlog.
+                    _ => queue.is_empty(),
+                };
+                if has_news || is_awaited {
                     waker.wake();
                 }
                 if failed {
@@ -124,6 +130,7 @@ impl<W: Worker> FileThread<W> {
             backlog: VecDeque::new(),
             reports,
             pending,
+            is_end_awaited,
             thread: Some(thread),
         })
     }
@@ -186,8 +193,10 @@ impl<W: Worker> FileThread<W> {
         self.reports.is_empty()
     }
 
-    /// Whether every order given is done and reported.
+    /// Whether every order given is done and reported. From now on the core is woken when the last one is done.
     pub fn is_idle(&self) -> bool {
+        // Said first, so that this sees the end or the thread sees this.
+        self.is_end_awaited.store(true, Ordering::SeqCst);
         self.pending.load(Ordering::SeqCst) == 0 && self.reports.is_empty()
     }
 
@@ -313,6 +322,21 @@ mod tests {
             assert!(thread.report().unwrap().is_none());
         }
         assert_eq!(summed.len() as u64, count);
+    }
+
+    #[test]
+    fn work_without_a_report_wakes_only_a_core_that_waits_for_its_end() {
+        for is_awaited in [false, true] {
+            let (open, gate) = bounded(0);
+            let (sums, _summed) = bounded(1);
+            let waker = Waker::new().unwrap();
+            let mut thread = FileThread::start(Adder { gate, sums }, waker.clone()).unwrap();
+            thread.order(1);
+            assert!(!is_awaited || !thread.is_idle());
+            drop(open);
+            thread.stop();
+            assert_eq!(waker.has_word(), is_awaited);
+        }
     }
 
     fn next(thread: &mut FileThread<Echo>) -> Result<u64, Fault> {

@@ -71,6 +71,7 @@ impl Worker for WalWorker {
     type Order = WalOrder;
     type Report = WalWrite;
     const NAME: &'static str = "wal";
+    const YIELDS: u32 = 2;
 
     fn work(&mut self, order: WalOrder) -> Result<Option<WalWrite>, Fault> {
         let WalOrder { file, way, write } = order;
