@@ -37,6 +37,8 @@ pub enum Message {
     KeyspaceMembers(CoreId, Vec<u64>),
     /// The same way: this member is no longer needed by that group either.
     Parted(CoreId),
+    /// The same way, the last word of a core without a keyspace: it asks for nothing more.
+    Stopped,
 }
 
 impl Message {

@@ -47,6 +47,8 @@ pub struct Shard<M> {
     told: LeaderNews,
     /// Groups that go on without this member, by the cores of their keyspaces.
     parted: BTreeSet<CoreId>,
+    /// Cores without a keyspace that ask this one for their clients, and have not stopped.
+    asking_cores: usize,
     stopping: Option<Stopping>,
     is_stopped: bool,
 }
@@ -103,10 +105,22 @@ impl<M: PageMap> Shard<M> {
 
     fn new(config: Config, home: Option<Home<M>>) -> Shard<M> {
         let core = config.core;
+        let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
+        let asking_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
         let front = Front::new(Context::new(config, Method::ALL.len()));
         let (told, parted) = (LeaderNews::default(), BTreeSet::new());
         let coalescing = Coalescing::default();
-        Shard { front, coalescing, home, core, told, parted, stopping: None, is_stopped: false }
+        Shard {
+            front,
+            coalescing,
+            home,
+            core,
+            told,
+            parted,
+            asking_cores,
+            stopping: None,
+            is_stopped: false,
+        }
     }
 
     /// Takes everything that happened and says what is to be done.
@@ -335,6 +349,9 @@ impl<M: PageMap> Shard<M> {
                 home.replica.on_keyspace_members(core, ids);
             }
             (Message::Parted(core), Some(_)) => self.on_parted(core, fx),
+            (Message::Stopped, Some(_)) => {
+                self.asking_cores = self.asking_cores.checked_sub(1).expect("each stops once");
+            }
             (mut answer, _) => self.on_answer(&mut answer),
         }
     }
@@ -480,9 +497,12 @@ impl<M: PageMap> Shard<M> {
         }
         let is_quiet =
             self.home.as_ref().is_none_or(|home| home.replica.is_quiet() && home.wal.is_quiet());
-        let are_clients_gone = self.front.session_count() == 0;
+        let are_clients_gone = self.front.session_count() == 0 && self.asking_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
+            if self.home.is_none() {
+                fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(Message::Stopped) });
+            }
             return fx.push(Effect::Stop);
         }
         fx.wake_at(self.front.context.now_us + 20_000);

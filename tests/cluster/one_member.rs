@@ -1,7 +1,12 @@
 //! One member in the simulated world: writes, reads, leases, crashes, restarts, checkpoints.
 
 use engine::api::{KvList, PutRequest, RangeRequest};
+use engine::page::heap::HeapPages;
 use net::wire::{Answer, Request};
+use shard::Shard;
+use shard::config::Config;
+use shard::effect::{Effect, Effects};
+use shard::input::{CoreId, Door, Input};
 use tests::sim::client::SimClient;
 use tests::sim::member::{SimMember, Storage, config};
 
@@ -99,6 +104,28 @@ fn a_clean_stop_answers_what_is_pending() {
 }
 
 #[test]
+fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
+    let config = Config { cores: 3, ..config() };
+    let mut owner = SimMember::start(config.clone(), Storage::default(), 0).unwrap();
+    owner.settle();
+    owner.shut_down();
+    for core in [1, 2].map(CoreId) {
+        owner.advance(100_000);
+        assert!(!owner.is_stopped, "clients of {core:?} may still ask");
+        let mut other = Shard::<HeapPages>::without_groups(config.clone().on_core(core));
+        let mut fx = Effects::default();
+        other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);
+        for effect in fx.list {
+            if let Effect::Forward { message, .. } = effect {
+                owner.hear(core, message);
+            }
+        }
+    }
+    owner.settle();
+    assert!(owner.is_stopped);
+}
+
+#[test]
 fn a_lease_expires_with_its_keys() {
     let (mut member, mut client) = started(Storage::default());
     let granted = client.call(&mut member, &Request::LeaseGrant { id: 0, ttl_s: 5 });
@@ -118,4 +145,24 @@ fn a_lease_expires_with_its_keys() {
     assert!(get(&mut client, &mut member, b"k").is_empty());
     let kept = client.call(&mut member, &Request::LeaseKeepAlive { id });
     assert!(matches!(kept, Ok((_, Answer::LeaseKeepAlive { ttl_s: 0, .. }))), "{kept:?}");
+}
+
+/// It has begun a message, which takes of what all clients share, and more waits for it than is handed over.
+#[test]
+fn a_websocket_that_neither_speaks_on_nor_reads_is_closed() {
+    let (mut member, mut client) = started(Storage::default());
+    let socket = member.connect(Door::Client);
+    let handshake =
+        b"GET /v3/watch HTTP/1.1\r\nHost: m\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+    let create = br#"{"create_request":{"key":"YQ=="}}"#;
+    let frame_head = [0x81, 0x80 | create.len() as u8, 0, 0, 0, 0];
+    member.receive(socket, [&handshake[..], &frame_head, create, &frame_head].concat());
+    member.settle();
+    member.stall(socket);
+    put(&mut client, &mut member, b"a", &vec![7; shard::limits::UNSENT_BYTES_MAX]);
+    (0..20).for_each(|_| member.advance(1_000_000));
+    assert!(member.is_connected(socket));
+    (0..40).for_each(|_| member.advance(1_000_000));
+    assert!(!member.is_connected(socket));
 }

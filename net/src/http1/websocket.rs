@@ -121,6 +121,9 @@ impl Http1 {
         let mut said = masked.to_vec();
         unmask(&mut said, mask);
         self.read_bytes += head.size_bytes + left;
+        if self.stage == BETWEEN_MESSAGES {
+            self.begun_ms = None;
+        }
         match head.opcode {
             PING => self.write_frame(PONG, &said),
             CLOSE => self.close_socket(200),

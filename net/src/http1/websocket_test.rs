@@ -109,6 +109,17 @@ fn silence_is_allowed_between_messages_only() {
 }
 
 #[test]
+fn each_ping_has_its_own_time() {
+    let (mut server, _) = shake_hands(HANDSHAKE);
+    let pings = frame(LAST | PING, b"").repeat(5);
+    for (turn, piece) in (0..).zip(pings.chunks(7)) {
+        server.feed(piece);
+        server.tick(turn * REQUEST_MS_MAX / 2);
+    }
+    assert_eq!(*server.output(), [LAST | PONG, 0].repeat(5));
+}
+
+#[test]
 fn pongs_and_messages_that_nobody_takes_stop_the_input() {
     for opcode in [PING, TEXT] {
         let (mut server, _) = shake_hands(HANDSHAKE);

@@ -12,8 +12,8 @@ use engine::auth::KeyRange;
 pub enum Claim {
     /// It did not say.
     Nobody,
-    /// The user of this token.
-    Token(Box<[u8]>),
+    /// The user of this token, which all calls of a stream share: it may be long.
+    Token(Arc<[u8]>),
     /// The user that its certificate names.
     Certified(Arc<str>),
     /// The user whose password it gave, on the same connection.

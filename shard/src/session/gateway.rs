@@ -187,14 +187,14 @@ impl GatewayCall {
 
     /// Whether there is room for such a message; answers make it.
     pub fn takes_more(&self) -> bool {
-        self.owed < REQUESTS_MAX / 2
+        self.owed < REQUESTS_MAX
     }
 
     fn ask_all(&mut self, body: &[u8], http: &mut dyn Reply, context: &mut Context) {
         let is_bidi = self.method.kind() == Kind::BidiStream;
-        let mut rest = body;
+        let (mut rest, owed_before) = (body, self.owed);
         while !self.is_over {
-            if REQUESTS_MAX <= self.owed {
+            if REQUESTS_MAX <= self.owed - owed_before {
                 self.fail(&status::TOO_MANY_REQUESTS, http, context);
                 break;
             }

@@ -193,6 +193,8 @@ impl GrpcSession {
         self.connection.drain();
     }
 
+    /// The member stops. Who waits for a lock keeps its key: it asks another member for the same one at once, and
+    /// a deletion that came late would leave the lock with two holders.
     pub fn end_streams(&mut self, context: &mut Context) {
         self.plain.end_all(self.connection.transmit(), context);
         let mut streams = std::mem::take(&mut self.streams);

@@ -280,6 +280,11 @@ impl HttpSession {
                 call.fail(&DEADLINE_EXCEEDED, http, context);
             }
         });
+        if self.http.is_upgraded() {
+            // Of a client that does not read no output is taken, and nothing else would let go of what it holds.
+            self.take_messages(connection, context);
+            self.reserve(context);
+        }
     }
 
     pub fn drain(&mut self) {

@@ -249,7 +249,8 @@ impl Front {
             Message::Call(..)
             | Message::MembersChanged { .. }
             | Message::KeyspaceMembers(..)
-            | Message::Parted(_) => {
+            | Message::Parted(_)
+            | Message::Stopped => {
                 unreachable!("calls and news of members go to replicas")
             }
         }
