@@ -23,23 +23,14 @@ pub fn full(program: &Program) {
     match &error {
         Error::Status { message, .. } => {
             assert!(message.contains("space exceeded"), "{error:?}");
-            assert!(member.is_running(), "{}", member.log().tail(5));
-            witness.check_reads(&member);
-            member.kill();
+            reads_or_ends_for_space(&mut member, &witness);
         }
-        _ => {
-            assert!(member.wait_until_ended(crate::PATIENCE).is_some(), "{error:?}");
-            let log = member.log().tail(5);
-            assert!(log.contains("space") && log.contains(r#""level":"error""#), "{log}");
-        }
+        _ => ends_for_space(&mut member, &error),
     }
     // Still full, it starts with what it has, or says why it cannot.
     match member.try_restart() {
-        Ok(()) => witness.check_reads(&member),
+        Ok(()) => reads_or_ends_for_space(&mut member, &witness),
         Err(error) => assert!(format!("{error:?}").contains("space"), "{error:?}"),
-    }
-    if member.is_running() {
-        member.kill();
     }
     mount.change("remount,size=600m");
     member.restart();
@@ -47,6 +38,22 @@ pub fn full(program: &Program) {
     println!("{} keys were acknowledged before the disk was full", witness.count());
     drop(member);
     drop(mount);
+}
+
+/// Without a reserve, what a member writes by itself (its next segment, a checkpoint) may end it at any
+/// moment, also after it said that it is ready. It does not run afterwards.
+fn reads_or_ends_for_space(member: &mut Member, witness: &Witness) {
+    match witness.try_reads(member) {
+        Ok(()) => member.kill(),
+        Err(error) => ends_for_space(member, &error),
+    }
+}
+
+/// A client got `error` because the member ended, with a line that says why.
+fn ends_for_space(member: &mut Member, error: &Error) {
+    assert!(member.wait_until_ended(crate::PATIENCE).is_some(), "{error:?}");
+    let line = member.log().wait_for("the member ends", crate::PATIENCE);
+    assert!(line.is_some_and(|line| line.contains("space")), "{}", member.log().tail(5));
 }
 
 #[test]

@@ -68,14 +68,20 @@ impl Witness {
 
     /// Everything written is there.
     pub fn check_reads(&self, member: &Member) {
+        self.try_reads(member).unwrap();
+    }
+
+    /// Everything written is there, up to the first read that gets no answer; the error of that one.
+    pub fn try_reads(&self, member: &Member) -> Result<(), Error> {
         block_on(async {
-            let client = connect(member).await;
+            let client = try_connect(member).await?;
             for (key, value) in &self.written {
-                let answer = client.get(key).await.unwrap();
+                let answer = client.get(key).await?;
                 let found = answer.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
                 assert!(found.value == value, "{key} has another value");
             }
-        });
+            Ok(())
+        })
     }
 
     /// Reads everything from a member that may refuse some of it, but answers nothing wrong; the
@@ -111,8 +117,12 @@ fn value_of(slot: usize, size_bytes: usize) -> Vec<u8> {
 
 /// A client with long patience.
 pub async fn connect(member: &Member) -> Client {
+    try_connect(member).await.unwrap()
+}
+
+async fn try_connect(member: &Member) -> Result<Client, Error> {
     let options = Options { request_timeout: PATIENCE, ..Options::new([binary_endpoint(member)]) };
-    Client::connect_with(options).await.unwrap()
+    Client::connect_with(options).await
 }
 
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
