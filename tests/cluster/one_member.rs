@@ -6,7 +6,7 @@ use net::wire::{Answer, Request};
 use shard::Shard;
 use shard::config::Config;
 use shard::effect::{Effect, Effects};
-use shard::input::{CoreId, Door, Input};
+use shard::input::{ConnectionId, CoreId, Door, Input};
 use tests::sim::client::SimClient;
 use tests::sim::member::{SimMember, Storage, config};
 
@@ -151,13 +151,8 @@ fn a_lease_expires_with_its_keys() {
 #[test]
 fn a_websocket_that_neither_speaks_on_nor_reads_is_closed() {
     let (mut member, mut client) = started(Storage::default());
-    let socket = member.connect(Door::Client);
-    let handshake =
-        b"GET /v3/watch HTTP/1.1\r\nHost: m\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\
-        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
-    let create = br#"{"create_request":{"key":"YQ=="}}"#;
-    let frame_head = [0x81, 0x80 | create.len() as u8, 0, 0, 0, 0];
-    member.receive(socket, [&handshake[..], &frame_head, create, &frame_head].concat());
+    let socket = websocket(&mut member, "/v3/watch", WATCH_OF_A);
+    member.receive(socket, text_head(WATCH_OF_A));
     member.settle();
     member.stall(socket);
     put(&mut client, &mut member, b"a", &vec![7; shard::limits::UNSENT_BYTES_MAX]);
@@ -166,3 +161,65 @@ fn a_websocket_that_neither_speaks_on_nor_reads_is_closed() {
     (0..40).for_each(|_| member.advance(1_000_000));
     assert!(!member.is_connected(socket));
 }
+
+/// It asks another member for the same key at once: a deletion that came late would leave two holders.
+#[test]
+fn who_waits_for_a_lock_through_the_gateway_keeps_its_key_at_a_stop() {
+    let (mut member, mut client) = started(Storage::default());
+    let [_, waiter] = [1, 2].map(|id| {
+        client.call(&mut member, &Request::LeaseGrant { id, ttl_s: 60 }).unwrap();
+        let body = format!(r#"{{"name":"YQ==","lease":{id}}}"#);
+        let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: m\r\nContent-Length";
+        let connection = member.connect(Door::Client);
+        member.receive(connection, format!("{head}: {}\r\n\r\n{body}", body.len()).into_bytes());
+        member.settle();
+        connection
+    });
+    assert!(member.take_sent(waiter).is_empty());
+    member.shut_down();
+    (0..20).for_each(|_| member.advance(100_000));
+    let said = String::from_utf8(member.take_sent(waiter)).unwrap();
+    let (mut member, mut client) = started(member.kill());
+    assert_eq!(get(&mut client, &mut member, b"a/2").len(), 1);
+    assert!(said.starts_with("HTTP/1.1 503") && said.contains("server stopped"), "{said}");
+}
+
+#[test]
+fn websockets_are_told_of_a_stop_and_begin_no_call_in_it() {
+    let (mut member, _client) = started(Storage::default());
+    let silent = websocket(&mut member, "/v3/kv/put", "");
+    let watching = websocket(&mut member, "/v3/watch", WATCH_OF_A);
+    let is_told = |member: &mut SimMember, socket| {
+        let sent = member.take_sent(socket);
+        let has_close_frame = sent.ends_with(&[0x88, 2, 0x03, 0xe8]);
+        String::from_utf8_lossy(&sent).contains("server stopped") && has_close_frame
+    };
+    member.shut_down();
+    member.settle();
+    assert!(is_told(&mut member, silent));
+    assert!(member.is_connected(watching), "what runs has a second");
+    (0..11).for_each(|_| member.advance(100_000));
+    assert!(is_told(&mut member, watching));
+}
+
+/// A WebSocket to `path`, over which `message` was sent unless that is empty.
+fn websocket(member: &mut SimMember, path: &str, message: &str) -> ConnectionId {
+    let socket = member.connect(Door::Client);
+    let handshake = format!(
+        "GET {path} HTTP/1.1\r\nHost: m\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+    );
+    member.receive(socket, handshake.into_bytes());
+    if !message.is_empty() {
+        member.receive(socket, [text_head(message), message.into()].concat());
+    }
+    member.settle();
+    socket
+}
+
+/// What stands before a short message, masked by zeros.
+fn text_head(message: &str) -> Vec<u8> {
+    vec![0x81, 0x80 | message.len() as u8, 0, 0, 0, 0]
+}
+
+const WATCH_OF_A: &str = r#"{"create_request":{"key":"YQ=="}}"#;

@@ -469,7 +469,7 @@ pub(crate) fn passes(
 
 /// Watchers of one keyspace.
 pub const WATCHERS_MAX: usize = 1 << 20;
-/// Their keys and range ends, all together: 256 bytes for each of so many.
+/// Their keys and range ends, all together: 256 bytes for each of so many. The index holds each twice.
 pub const WATCHED_SIZE_BYTES_MAX: usize = 256 << 20;
 
 /// Ids of watchers that left may lie in the queue, this many beside the double.

@@ -193,8 +193,7 @@ impl GrpcSession {
         self.connection.drain();
     }
 
-    /// The member stops. Who waits for a lock keeps its key: it asks another member for the same one at once, and
-    /// a deletion that came late would leave the lock with two holders.
+    /// Tells what still runs that the member stops.
     pub fn end_streams(&mut self, context: &mut Context) {
         self.plain.end_all(self.connection.transmit(), context);
         let mut streams = std::mem::take(&mut self.streams);

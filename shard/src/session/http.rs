@@ -3,7 +3,7 @@
 //! Invariants: one request at a time, answers in the order of requests; a WebSocket carries one call, and each
 //! ends with the other.
 
-use net::etcd::status::Status;
+use net::etcd::status::{STOPPED, Status};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
 use net::http1::{BodyBound, Http1, HttpFields};
 
@@ -287,8 +287,19 @@ impl HttpSession {
         }
     }
 
+    /// No call begins any more.
     pub fn drain(&mut self) {
         self.http.drain();
+        if self.asked.take_if(|asked| matches!(asked, Asked::Upgraded(_))).is_some() {
+            gateway::refuse(&mut self.http, &STOPPED);
+        }
+    }
+
+    /// Tells a call that still runs that the member stops.
+    pub fn end_call(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.go_on((connection, self.number), context, |call, http, context| {
+            call.fail(&STOPPED, http, context);
+        });
     }
 
     pub fn is_finished(&self) -> bool {

@@ -427,8 +427,10 @@ impl Front {
     pub fn end_streams(&mut self) {
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
-            if let Dialect::Grpc(grpc) = &mut session.dialect {
-                grpc.end_streams(&mut self.context);
+            match &mut session.dialect {
+                Dialect::Grpc(grpc) => grpc.end_streams(&mut self.context),
+                Dialect::Http(http) => http.end_call(connection, &mut self.context),
+                Dialect::Binary(_) | Dialect::Unknown(_) | Dialect::Refused(_) => {}
             }
             session.is_closing = true;
             self.touch(connection);

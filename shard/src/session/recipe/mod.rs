@@ -4,7 +4,7 @@
 //! the same with a value. Each recipe is a row of the calls that a client could make itself, one at a
 //! time. Invariants: the answer to one call, or an event of the newest watch, brings the next; who is
 //! given up while it waits takes its key away; one that had no answer to its first write yet does not,
-//! since the key may be that of a lock it holds.
+//! since the key may be that of a lock it holds, nor does one whose member stops.
 //! Source: fact sheet of semantics, section 8; recorded in tests/etcd/scripts/concurrency.txt.
 
 mod parts;
@@ -298,7 +298,8 @@ impl Recipe {
     }
 
     /// It is over, one way or the other: what the replica holds for it goes. Who `is_given_up` while
-    /// it waits does not stand in the way of others.
+    /// it waits does not stand in the way of others, unless the member stops: then it asks another member for
+    /// the same key at once, and a deletion that came late would leave the lock with two holders.
     pub fn end(&self, is_given_up: bool, context: &mut Context) {
         if self.watch_id != 0 {
             context.call(self.connection, self.stream, Call::WatchStreamClosed);
@@ -307,7 +308,7 @@ impl Recipe {
             self.step,
             Step::Renew | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn
         );
-        if is_given_up && is_waiting {
+        if is_given_up && is_waiting && !context.is_stopping {
             let call = self.change_own(false, context).expect("it was put before");
             context.call_as(self.connection, self.stream, &self.claim, call);
         }
