@@ -275,6 +275,8 @@ mod tests {
             let data = tempfile::tempdir().unwrap();
             let flag = format!("--wal-dir={}/member/wal", data.path().display());
             let settings = settings_of(&asked(data.path(), &[&flag])).unwrap();
+            // The first one got no further than this.
+            std::fs::create_dir(data.path().join("member")).unwrap();
             for is_killed in [true, false, false] {
                 let site = Site::check(&settings).and_then(|it| it.prepare(&settings)).unwrap();
                 begin_member(&site, &settings);
@@ -283,6 +285,9 @@ mod tests {
                 }
             }
             std::fs::write(data.path().join(foreign), "etcd's").unwrap();
+            assert!(Site::check(&settings).is_err());
+            std::fs::rename(data.path().join("member/wal"), data.path().join("member/log"))
+                .unwrap();
             assert!(Site::check(&settings).is_err());
         }
     }

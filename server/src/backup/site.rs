@@ -111,8 +111,13 @@ impl Site<'_> {
 
     /// Where the WAL lies inside of the data directory: the name there that leads to it, and to nothing else.
     fn way_to_wal(&self) -> Option<String> {
-        let (data, wal) = (self.data.canonicalize().ok()?, self.wal?.canonicalize().ok()?);
-        let mut place = Some(wal.as_path()).filter(|wal| wal.starts_with(&data))?;
+        let (data, wal) = (self.data.canonicalize().ok()?, self.wal?);
+        // A try may have ended before all folders on the way were made.
+        let end = wal.ancestors().find_map(|folder| folder.canonicalize().ok())?;
+        if !end.starts_with(&data) || end == data || !(wal.exists() || is_free(&end, &[])) {
+            return None;
+        }
+        let mut place = end.as_path();
         loop {
             let name = place.file_name()?.to_string_lossy().into_owned();
             place = place.parent()?;
