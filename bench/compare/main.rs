@@ -3,7 +3,7 @@
 
 use bench::affinity::{Cores, pin_to};
 use bench::error::{BenchError, io_error};
-use bench::floor::Floor;
+use bench::floor::Gauge;
 use bench::load::{Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
@@ -158,7 +158,8 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Figur
         };
         fill.start()?.join()?;
     }
-    let floor = Floor::measure(&arguments.directory, cores.of_member(1), cores.of_load(1))?;
+    let gauge = Gauge::new(&arguments.directory, cores.of_member(1), cores.of_load(1))?;
+    let floor = gauge.measure(FLOOR_SAMPLES)?;
     let windows = [Duration::from_secs(1), Duration::from_secs_f64(arguments.seconds)];
     let outcome = plan.run(windows, &[member.process()])?;
     if let Some(failure) = outcome.tally.failure {
@@ -215,6 +216,7 @@ fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figu
 }
 
 const KEYS: u64 = 100_000;
+const FLOOR_SAMPLES: u64 = 500;
 
 const TABLE_HEAD: &str = "\
 | load | server | ops/s | p50 us | p99 us | server cpu us/op | floor us |

@@ -1,14 +1,15 @@
-//! `load`: one load on one member, on one line, with the floor measured in the same run.
+//! `load`: one load on one member, on one line, with the floor measured in the same run where one
+//! call is outstanding.
 //!
 //! Without `--address` it starts the `corestone` that was built beside it (or `--program`, or
 //! `--etcd`) with an empty data directory, pinned to `--cores` cores, and runs on the others.
 
 use bench::affinity::{Cores, pin_to};
 use bench::error::BenchError;
-use bench::floor::Floor;
-use bench::load::{Operation, Pacing, Plan, Protocol};
+use bench::floor::{Floor, Gauge};
+use bench::load::{Operation, Pacing, Plan, Protocol, Running};
 use bench::member::{Member, MemberOptions, Program};
-use bench::report;
+use bench::report::{self, median};
 use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 use std::path::PathBuf;
@@ -103,33 +104,45 @@ fn run(arguments: &Arguments) -> Result<String, BenchError> {
             (address, Some(member.process()))
         }
     };
-    let floor = || match arguments.no_floor {
-        true => Ok(None),
-        false => {
-            let (theirs, ours) = (cores.of_member(arguments.cores), cores.of_load(arguments.cores));
-            Floor::measure(&arguments.directory, theirs, ours).map(Some)
-        }
-    };
     let plan = plan_of(arguments, address);
     if arguments.operation != Operation::Put {
         fill(&plan)?;
     }
-    let before = floor()?;
+    let has_floor = plan.pacing == Pacing::Closed { outstanding: 1 } && !arguments.no_floor;
+    let (theirs, ours) = (cores.of_member(arguments.cores), cores.of_load(arguments.cores));
+    let gauge = has_floor.then(|| Gauge::new(&arguments.directory, theirs, ours)).transpose()?;
     let seconds = [arguments.warmup_seconds, arguments.seconds].map(Duration::from_secs_f64);
-    let outcome = plan.run(seconds, process.as_slice())?;
-    let after = floor()?;
-    let mut line = format!("{}: {}", title(arguments), report::line(&outcome));
-    if let Some((before, after)) = before.zip(after) {
-        // The disk is shared: the quieter of both looks is nearer to what it can do.
-        let floor = before.sum().min(after.sum());
-        let multiple = outcome.tally.latency(0.5).as_secs_f64() / floor.as_secs_f64();
-        line += &format!(", floor {} (p50 is {multiple:.2} x)", report::us(floor));
-        let in_turn = before.in_turn.min(after.in_turn);
-        let multiple = outcome.tally.latency(0.5).as_secs_f64() / in_turn.as_secs_f64();
-        line +=
-            &format!(", write and round trip in turn {} ({multiple:.2} x)", report::us(in_turn));
+    let running = plan.start()?;
+    let line = running.measure(seconds, process.as_slice()).and_then(|outcome| {
+        let floor = gauge.map(|gauge| against_floor(&running, &gauge)).transpose()?;
+        Ok(format!("{}: {}{}", title(arguments), report::line(&outcome), floor.unwrap_or_default()))
+    });
+    // What ended the load says more than that it ended.
+    running.stop()?;
+    line
+}
+
+/// The load and the floor in turn, a moment each, and the medians of what each turn showed. A shared disk
+/// changes its pace by half within seconds: a floor from before or after the load is that of another disk.
+fn against_floor(running: &Running, gauge: &Gauge<'_>) -> Result<String, BenchError> {
+    let mut turns = Vec::with_capacity(TURNS);
+    for _ in 0..TURNS {
+        let floor = running.pause_for(|| gauge.measure(TURN_SAMPLES))?;
+        let tally = running.measure([Duration::ZERO, TURN_TIME], &[])?.tally;
+        // Calls that take longer than a turn show in some turns only.
+        turns.extend((0 < tally.calls()).then(|| (tally.latency(0.5), floor)));
     }
-    Ok(line)
+    if turns.is_empty() {
+        return Err(BenchError::Call("no call was answered beside the floor".to_owned()));
+    }
+    let figures = |of: fn(&Floor) -> Duration| {
+        let times = turns.iter().map(|(_, floor)| of(floor).as_secs_f64());
+        let multiples = turns.iter().map(|(p50, floor)| p50.div_duration_f64(of(floor)));
+        let time = Duration::from_secs_f64(median(times.collect()));
+        format!("{} (p50 is {:.2} x)", report::us(time), median(multiples.collect()))
+    };
+    let (floor, echo) = (figures(Floor::sum), figures(|floor| floor.writing_echo));
+    Ok(format!("; in turn with it: floor {floor}, an echo that writes {echo}"))
 }
 
 fn maybe_start(arguments: &Arguments) -> Result<Option<Member>, BenchError> {
@@ -195,3 +208,8 @@ fn title(arguments: &Arguments) -> String {
     };
     format!("{:?} {:?}, {loops}", arguments.operation, arguments.protocol).to_lowercase()
 }
+
+/// Turns of the floor and the load; the floor's samples of each kind in one, and the load's time.
+const TURNS: usize = 60;
+const TURN_SAMPLES: u64 = 60;
+const TURN_TIME: Duration = Duration::from_millis(30);

@@ -2,18 +2,19 @@
 //! over loopback. Nothing that answers after a sync can be faster than both together.
 //!
 //! Each by itself, over and over, is faster than it is in a server, where one waits for the other: a disk
-//! that rested for 50 us takes longer. So the two are also measured in turn, by an echo that
-//! writes before it answers.
+//! that rested for 50 us takes longer. So an echo that writes before it answers is measured too: a server
+//! that does nothing else.
 
 use crate::affinity::pin_to;
 use crate::error::{BenchError, io_error};
 use io_uring::{IoUring, opcode, squeue, types};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
 use rustix::io::{ReadWriteFlags, pwritev2};
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -25,36 +26,67 @@ pub struct Floor {
     /// 64 bytes there and back, between the member's core and the load's.
     pub round_trip: Duration,
     /// A round trip whose answer waits for a write and its sync.
-    pub in_turn: Duration,
+    pub writing_echo: Duration,
 }
 
 impl Floor {
-    /// Measures in `directory`; the echo runs on `member_cores`, the rest where the caller is.
-    ///
-    /// # Errors
-    /// When the file system knows no direct writes, or there is no socket.
-    pub fn measure(
-        directory: &Path,
-        member_cores: &[usize],
-        load_cores: &[usize],
-    ) -> Result<Floor, BenchError> {
-        pin_to(member_cores)?;
-        let path = directory.join("floor");
-        let written = write_prepared(&path).and_then(|()| open_direct(&path));
-        let measured = written.map_err(io_error("preparing a file")).and_then(|file| {
-            let write = measure_write(&file).map_err(io_error("measuring durable writes"))?;
-            let round_trip = measure_echo(None, member_cores, load_cores)?;
-            let in_turn = measure_echo(Some(file), member_cores, load_cores)?;
-            Ok(Floor { write, round_trip, in_turn })
-        });
-        // A leftover of 16 MiB in a temporary directory is no reason to lose the figures.
-        let _ = std::fs::remove_file(&path);
-        measured
-    }
-
     /// Both together, each measured by itself.
     pub fn sum(&self) -> Duration {
         self.write + self.round_trip
+    }
+}
+
+/// What the floor is measured with: a file whose blocks were all written, and where the two ends run.
+#[derive(Debug)]
+pub struct Gauge<'a> {
+    file: File,
+    member_cores: &'a [usize],
+    load_cores: &'a [usize],
+}
+
+impl<'a> Gauge<'a> {
+    /// Makes its file, which has no name, in `directory`.
+    ///
+    /// # Errors
+    /// When the file system knows no direct writes, or has no room.
+    pub fn new(
+        directory: &Path,
+        member_cores: &'a [usize],
+        load_cores: &'a [usize],
+    ) -> Result<Gauge<'a>, BenchError> {
+        let file = prepare_file(directory).map_err(io_error("preparing a file"))?;
+        Ok(Gauge { file, member_cores, load_cores })
+    }
+
+    /// Medians of so many `samples` each. Writes and the echo run on the member's cores; the caller is
+    /// left on the load's.
+    ///
+    /// # Errors
+    /// When a write fails, or there is no socket.
+    pub fn measure(&self, samples: u64) -> Result<Floor, BenchError> {
+        assert!(0 < samples && samples <= FILE_BLOCKS);
+        pin_to(self.member_cores)?;
+        let write = measure_write(&self.file, samples);
+        let write = write.map_err(io_error("measuring durable writes"))?;
+        let round_trip = self.measure_echo(None, samples)?;
+        let writing_echo = self.measure_echo(Some(&self.file), samples)?;
+        Ok(Floor { write, round_trip, writing_echo })
+    }
+
+    /// Round trips between the load's cores and an echo on the member's, which writes to `file` before it
+    /// answers, if there is one.
+    fn measure_echo(&self, file: Option<&File>, samples: u64) -> Result<Duration, BenchError> {
+        let listener = TcpListener::bind("127.0.0.1:0").map_err(io_error("listening"))?;
+        let socket = listener.local_addr().and_then(TcpStream::connect);
+        let socket = socket.map_err(io_error("connecting"))?;
+        pin_to(self.member_cores)?;
+        std::thread::scope(|scope| {
+            let echo = scope.spawn(move || echo_one(&listener, file));
+            pin_to(self.load_cores)?;
+            let round_trip = measure_round_trip(socket, samples);
+            echo.join().expect("the echo reports errors").map_err(io_error("echoing"))?;
+            round_trip.map_err(io_error("round trip"))
+        })
     }
 }
 
@@ -63,52 +95,34 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times[times.len() / 2]
 }
 
-fn open_direct(path: &Path) -> std::io::Result<File> {
-    let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
-    File::options().write(true).custom_flags(flags).open(path)
-}
-
-fn measure_write(file: &File) -> std::io::Result<Duration> {
-    let buffer = AlignedBlock::new();
-    let plain = median(measure_plain(file, buffer.bytes())?);
-    let single = median(measure_single(file, buffer.bytes())?);
-    // Where io_uring is refused, the plain ways are the floor.
-    let linked = measure_linked(file, buffer.bytes()).map_or(plain, median);
-    Ok(plain.min(single).min(linked))
-}
-
-/// Round trips between the load's cores and an echo on the member's, which writes to `file` before it
-/// answers, if there is one.
-fn measure_echo(
-    file: Option<File>,
-    member_cores: &[usize],
-    load_cores: &[usize],
-) -> Result<Duration, BenchError> {
-    pin_to(member_cores)?;
-    let listener = TcpListener::bind("127.0.0.1:0").map_err(io_error("listening"))?;
-    let address = listener.local_addr().map_err(io_error("listening"))?;
-    let echo = std::thread::spawn(move || echo_one(&listener, file.as_ref()));
-    pin_to(load_cores)?;
-    let round_trip = measure_round_trip(address);
-    echo.join().expect("the echo reports errors").map_err(io_error("echoing"))?;
-    round_trip.map_err(io_error("round trip"))
-}
-
-/// Writes every block once, so that a later write changes no metadata.
-fn write_prepared(path: &Path) -> std::io::Result<()> {
-    let mut file = File::create(path)?;
+/// Writes every block once, so that a later write changes no metadata; from then on writes are direct.
+fn prepare_file(directory: &Path) -> std::io::Result<File> {
+    let mut file = tempfile::tempfile_in(directory)?;
     let zeros = vec![0; 1 << 20];
     for _ in 0..FILE_BLOCKS * BLOCK_SIZE_BYTES / zeros.len() as u64 {
         file.write_all(&zeros)?;
     }
-    file.sync_all()
+    file.sync_all()?;
+    // A direct write over a block that is cached would have to take it out of the cache first.
+    fadvise(&file, 0, None, Advice::DontNeed)?;
+    fcntl_setfl(&file, OFlags::DIRECT)?;
+    Ok(file)
 }
 
-fn measure_plain(file: &File, block: &[u8]) -> std::io::Result<Vec<Duration>> {
-    let mut times = Vec::with_capacity(SAMPLES);
-    for sample in 0..SAMPLES as u64 {
+fn measure_write(file: &File, samples: u64) -> std::io::Result<Duration> {
+    let buffer = AlignedBlock::new();
+    let plain = median(measure_plain(file, buffer.bytes(), samples)?);
+    let single = median(measure_single(file, buffer.bytes(), samples)?);
+    // Where io_uring is refused, the plain ways are the floor.
+    let linked = measure_linked(file, buffer.bytes(), samples).map_or(plain, median);
+    Ok(plain.min(single).min(linked))
+}
+
+fn measure_plain(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
+    let mut times = Vec::with_capacity(samples as usize);
+    for sample in 0..samples {
         let begin = Instant::now();
-        file.write_all_at(block, sample % FILE_BLOCKS * BLOCK_SIZE_BYTES)?;
+        file.write_all_at(block, sample * BLOCK_SIZE_BYTES)?;
         file.sync_data()?;
         times.push(begin.elapsed());
     }
@@ -116,11 +130,11 @@ fn measure_plain(file: &File, block: &[u8]) -> std::io::Result<Vec<Duration>> {
 }
 
 /// Writes that are durable by themselves: one command where the disk needs no flush.
-fn measure_single(file: &File, block: &[u8]) -> std::io::Result<Vec<Duration>> {
-    let mut times = Vec::with_capacity(SAMPLES);
-    for sample in 0..SAMPLES as u64 {
+fn measure_single(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
+    let mut times = Vec::with_capacity(samples as usize);
+    for sample in 0..samples {
         let begin = Instant::now();
-        let offset = sample % FILE_BLOCKS * BLOCK_SIZE_BYTES;
+        let offset = sample * BLOCK_SIZE_BYTES;
         write_durably(file, block, offset)?;
         times.push(begin.elapsed());
     }
@@ -133,15 +147,15 @@ fn write_durably(file: &File, block: &[u8], offset: u64) -> std::io::Result<()> 
     Ok(())
 }
 
-fn measure_linked(file: &File, block: &[u8]) -> std::io::Result<Vec<Duration>> {
+fn measure_linked(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
     let mut ring: IoUring =
         IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(4)?;
     let descriptor = types::Fd(file.as_raw_fd());
-    let mut times = Vec::with_capacity(SAMPLES);
-    for sample in 0..SAMPLES as u64 {
+    let mut times = Vec::with_capacity(samples as usize);
+    for sample in 0..samples {
         let begin = Instant::now();
         let write = opcode::Write::new(descriptor, block.as_ptr(), block.len() as u32)
-            .offset(sample % FILE_BLOCKS * BLOCK_SIZE_BYTES)
+            .offset(sample * BLOCK_SIZE_BYTES)
             .build()
             .flags(squeue::Flags::IO_LINK);
         let sync =
@@ -183,12 +197,11 @@ fn echo_one(listener: &TcpListener, file: Option<&File>) -> std::io::Result<()> 
     }
 }
 
-fn measure_round_trip(address: std::net::SocketAddr) -> std::io::Result<Duration> {
-    let mut socket = TcpStream::connect(address)?;
+fn measure_round_trip(mut socket: TcpStream, samples: u64) -> std::io::Result<Duration> {
     socket.set_nodelay(true)?;
     let mut message = [7; MESSAGE_SIZE_BYTES];
-    let mut times = Vec::with_capacity(SAMPLES);
-    for _ in 0..SAMPLES {
+    let mut times = Vec::with_capacity(samples as usize);
+    for _ in 0..samples {
         let begin = Instant::now();
         socket.write_all(&message)?;
         socket.read_exact(&mut message)?;
@@ -219,4 +232,3 @@ impl AlignedBlock {
 const BLOCK_SIZE_BYTES: u64 = 4096;
 const FILE_BLOCKS: u64 = 4096;
 const MESSAGE_SIZE_BYTES: usize = 64;
-const SAMPLES: usize = 500;

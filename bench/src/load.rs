@@ -132,6 +132,13 @@ impl Running {
         Ok(Outcome { elapsed, tally, member_cpu })
     }
 
+    /// Does `work` while the load stands still, from its next answer on. The latency of that call is
+    /// taken before; that of others which are outstanding includes the pause.
+    pub fn pause_for<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _held = self.shared.tally();
+        work()
+    }
+
     /// Ends the load: what is outstanding is still waited for.
     ///
     /// # Errors

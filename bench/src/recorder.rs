@@ -65,7 +65,8 @@ impl Shared {
         std::mem::take(&mut self.tally())
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
+    /// While this is held, the load's thread stands still at its next answer.
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
