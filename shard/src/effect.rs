@@ -270,8 +270,9 @@ pub enum WriteWay {
     /// Other things happen meanwhile.
     #[default]
     Beside,
-    /// Hardly anything happens before it ends: the fewer wake-ups it takes, the better.
-    Alone,
+    /// The core sleeps meanwhile, or applies what was written before and then sleeps: the less the write
+    /// needs of it on its way, the better.
+    Unattended,
     /// Who waits for this core waits for it, and for nothing else: it may be done in place, which saves
     /// handing it over and being woken.
     InPlace,

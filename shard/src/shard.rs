@@ -161,7 +161,7 @@ impl<M: PageMap> Shard<M> {
         if let Some(home) = &mut self.home {
             home.peers.flush(fx);
             home.peers.publish(&mut self.front.context.metrics);
-            home.replica.offer_ways(&home.wal, fx);
+            home.replica.offer_ways(&mut home.wal, fx);
             fx.step_again |= home.replica.needs_step_again();
         }
         fx.is_crowded = self.front.is_crowded();

@@ -2,6 +2,7 @@
 
 use engine::api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
 use net::wire::{Answer, Request};
+use shard::effect::WriteWay;
 use tests::sim::client::{Outcome, SimClient};
 use tests::sim::member::{Deed, SimMember, Storage, config};
 
@@ -326,6 +327,73 @@ fn runtime_step_1_who_follows_waits_for_its_disk_and_a_leader_of_others_never() 
     let before = group.member(follower).lone_writes;
     group.call(leader, &mut client, &put).expect("the others are there");
     assert_eq!(group.member(follower).lone_writes, before);
+}
+
+/// Their flush may wait behind a busy process; a disk that never looks quick again would keep them so.
+#[test]
+fn runtime_step_1_unattended_writes_that_come_late_are_given_up_for_a_while() {
+    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    member.hold_disk(true);
+    let mut write = |member: &mut SimMember| {
+        // Who reads keeps writes from being done in place.
+        client.send(&Request::Status);
+        client.send(&put);
+        client.flush(member);
+        member.step();
+        let way = member.write_way();
+        member.advance(4_000);
+        assert!(member.sync_one());
+        member.settle();
+        way
+    };
+    let ways: Vec<_> = (0..10).map(|_| write(&mut member)).collect();
+    assert_eq!(ways[..4], [WriteWay::Unattended; 4]);
+    assert_eq!(ways[4..8], [WriteWay::Beside; 4]);
+    assert_eq!(ways[9], WriteWay::Unattended);
+}
+
+/// The disk works while entries are applied, and nobody's answer waits for more than one step.
+#[test]
+fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    for (batch, is_read_beside, way) in [
+        (63, false, None),
+        (64, false, Some(WriteWay::Unattended)),
+        (64, true, Some(WriteWay::Beside)),
+    ] {
+        let (mut member, mut client) = filled(config(), 100, &[7; 10]);
+        member.advance(1_000_000);
+        member.hold_disk(true);
+        let send = |member: &mut SimMember, client: &mut SimClient| {
+            let ids: Vec<_> = (0..batch).map(|_| client.send(&put)).collect();
+            client.flush(member);
+            ids
+        };
+        let answered = |member: &mut SimMember, client: &mut SimClient, ids: &[u64]| {
+            member.step();
+            client.fetch(member);
+            ids.iter().filter(|id| client.outcome(**id).is_some()).count()
+        };
+        if is_read_beside {
+            client.send(&Request::Status);
+        }
+        let first = send(&mut member, &mut client);
+        assert_eq!(answered(&mut member, &mut client, &first), 0);
+        let second = send(&mut member, &mut client);
+        assert!(member.sync_one());
+        let at_once = answered(&mut member, &mut client, &first);
+        assert_eq!(member.deeds.last(), Some(&Deed::WalWrite));
+        let Some(way) = way else {
+            assert_eq!(at_once, batch);
+            continue;
+        };
+        assert_eq!((at_once, member.write_way()), (0, way));
+        // A disk that is done already, and more to write: apply is not put off again.
+        send(&mut member, &mut client);
+        assert!(member.sync_one());
+        assert_eq!(answered(&mut member, &mut client, &[first, second].concat()), 2 * batch);
+    }
 }
 
 #[test]

@@ -397,6 +397,11 @@ impl SimMember {
         self.effects.coalesce_until_us
     }
 
+    /// How the last step offered its write of the log to be done.
+    pub fn write_way(&self) -> WriteWay {
+        self.effects.write_way
+    }
+
     /// One step of the shard, and what it asked for.
     pub fn step(&mut self) {
         if self.has_failed {

@@ -467,19 +467,23 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         // answers would hold it up.
         if SENDS_FIRST_MAX < self.connections.touched_count()
             && self.effects.write_way != WriteWay::InPlace
-            && let Some(write) = self.wal_write.take()
         {
-            self.wal.write(write)?;
+            self.begin_wal_write()?;
         }
         self.connections.flush(&self.epoll);
         self.connections.take_emptied(&mut self.effects.emptied);
         for _ in 0..self.connections.take_ended() {
             self.parts.mesh.departed(self.parts.core);
         }
+        self.begin_wal_write()
+    }
+
+    /// The step's write of the WAL, in the way that was offered, if it is not begun yet.
+    fn begin_wal_write(&mut self) -> Result<(), Fault> {
         let Some(write) = self.wal_write.take() else { return Ok(()) };
         match self.effects.write_way {
             WriteWay::Beside => self.wal.write(write),
-            WriteWay::Alone => self.wal.write_alone(write),
+            WriteWay::Unattended => self.wal.write_unattended(write),
             // Last, so that nothing waits for it that was asked for before.
             WriteWay::InPlace => {
                 self.is_written_in_place = true;

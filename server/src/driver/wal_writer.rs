@@ -31,8 +31,8 @@ pub trait WalWriter {
     fn detach(&mut self, segment: SegmentId);
     /// Starts a write and its sync.
     fn write(&mut self, write: WalWrite) -> Result<(), Fault>;
-    /// Starts a write and its sync beside which hardly anything happens.
-    fn write_alone(&mut self, write: WalWrite) -> Result<(), Fault> {
+    /// Starts a write and its sync that go on without the core.
+    fn write_unattended(&mut self, write: WalWrite) -> Result<(), Fault> {
         self.write(write)
     }
     /// Does a write and its sync before it returns, if no other is under way; `completed` tells of it.

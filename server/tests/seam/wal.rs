@@ -183,7 +183,7 @@ fn a_write_that_is_awaited_alone_is_done_and_told(driver: Driver) {
                         // The ways may alternate.
                         effects.write_way = match slot % 5 {
                             0 => WriteWay::Beside,
-                            1 => WriteWay::Alone,
+                            1 => WriteWay::Unattended,
                             _ => WriteWay::InPlace,
                         };
                         slot += 1;

@@ -17,6 +17,7 @@ use crate::effect::{Effects, LogLevel};
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::message::{Outcome, ProposalClass};
 use crate::metrics::{Metrics, Scalar};
+use crate::wal::ShardWal;
 
 /// Entries kept in memory while a member is sent the state that they go on from.
 const TRANSFER_LOG_BYTES_MAX: usize = 512 << 20;
@@ -24,13 +25,22 @@ const TRANSFER_LOG_BYTES_MAX: usize = 512 << 20;
 const LOG_COMPACT_STRIDE: u64 = 256;
 
 impl<M: PageMap> Replica<M> {
-    /// Applies what is committed, within the step's budget.
-    pub(super) fn apply_committed(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+    /// Applies what is committed, within the step's budget, unless a write of the log goes first.
+    pub(super) fn apply_committed(
+        &mut self,
+        wal: &ShardWal,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
         if self.is_store_away() {
             return;
         }
         if self.committed.is_empty() && self.engine.is_at_rest() {
             return self.health.observe_apply(false, self.now_us);
+        }
+        if self.overlap.lets_write_go_first(self.committed.len(), wal.is_write_due()) {
+            self.needs_step = true;
+            return;
         }
         self.apply_on(metrics, fx);
     }

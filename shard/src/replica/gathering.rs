@@ -79,10 +79,10 @@ impl Gathering {
 
 impl<M: PageMap> Replica<M> {
     /// Tells the driver what it may do, if the log is being written.
-    pub fn offer_ways(&self, wal: &ShardWal, fx: &mut Effects) {
+    pub fn offer_ways(&self, wal: &mut ShardWal, fx: &mut Effects) {
         if wal.is_in_flight() {
             fx.gather_until_us = self.gather_until_us(wal);
-            fx.write_way = self.write_way(wal, fx.coalesce_until_us);
+            fx.write_way = wal.settle_way(self.write_way(wal, fx.coalesce_until_us));
             fx.sync_may_wait_until_us = self.sync_may_wait_until_us(wal);
         }
     }
@@ -118,6 +118,11 @@ impl<M: PageMap> Replica<M> {
         if self.stage != Stage::Serving || !wal.begins_all_at(self.now_us) {
             return WriteWay::Beside;
         }
+        let is_write_only = self.gathering.is_write_only(self.now_us);
+        if self.overlap.is_write_first() {
+            // Readers could keep the core busy beyond the apply, and the kernel's part of the write waiting.
+            return if is_write_only { WriteWay::Unattended } else { WriteWay::Beside };
+        }
         // Its own client may be the one that waits, by way of the leader.
         let is_lone = self.pending.len() <= 1 && self.gathering.entries == 1;
         let is_awaited_alone = match self.raft.soft_state().role {
@@ -131,10 +136,10 @@ impl<M: PageMap> Replica<M> {
             Role::Follower => is_lone,
             Role::PreCandidate | Role::Candidate => false,
         };
-        if is_awaited_alone && self.gathering.is_write_only(self.now_us) && wal.is_quick() {
+        if is_awaited_alone && is_write_only && wal.is_quick() {
             WriteWay::InPlace
         } else if is_lone {
-            WriteWay::Alone
+            WriteWay::Unattended
         } else {
             WriteWay::Beside
         }

@@ -30,6 +30,7 @@ mod look_ahead;
 mod maintenance;
 mod membership;
 mod messages;
+mod overlap;
 mod pending;
 mod propose;
 mod read;
@@ -76,6 +77,7 @@ use health::Health;
 use lease_clock::LeaseClock;
 use look_ahead::LookAhead;
 use messages::Messages;
+use overlap::Overlap;
 use pending::{PendingProposals, Waiter};
 use reads::Reads;
 use transfer::install::Installing;
@@ -156,6 +158,7 @@ pub(crate) struct Replica<M> {
     health: Health,
     comparison: Comparison,
     gathering: Gathering,
+    overlap: Overlap,
     commit_telling: CommitTelling,
     gate: Gate,
     random: Random,
@@ -226,6 +229,7 @@ impl<M: PageMap> Replica<M> {
         assert!(self.now_us <= now_us);
         self.now_us = now_us;
         self.gathering.begin_step();
+        self.overlap.begin_step();
     }
 
     /// A step's work, within its budget.
@@ -617,9 +621,9 @@ impl<M: PageMap> Replica<M> {
                 self.reads.lose(context);
             }
             self.ready = Some(ready);
-            self.apply_committed(metrics, fx);
+            self.apply_committed(wal, metrics, fx);
         }
-        self.apply_committed(metrics, fx);
+        self.apply_committed(wal, metrics, fx);
         if std::mem::take(&mut self.is_configuration_new) {
             wal.append_commit();
         }

@@ -40,6 +40,7 @@ use super::lease_clock::LeaseClock;
 use super::look_ahead::LookAhead;
 use super::membership::configuration_of;
 use super::messages::Messages;
+use super::overlap::Overlap;
 use super::pending::PendingProposals;
 use super::reads::Reads;
 use super::transfer::receiving::Receiving;
@@ -368,6 +369,7 @@ impl<M: PageMap> Replica<M> {
             health: Health::default(),
             comparison: Comparison::default(),
             gathering: Gathering::default(),
+            overlap: Overlap::default(),
             gate: Gate::default(),
             random: Random::new(config.seed ^ 0x6d65_6d62),
             started_us: now_us,

@@ -179,8 +179,8 @@ impl WalWriter for RingWalWriter {
     }
 
     /// Where the disk needs a flush, a kernel thread makes it behind a write that is to be durable by itself. It
-    /// may wait behind a busy core; one that sleeps meanwhile is woken once instead of twice.
-    fn write_alone(&mut self, write: WalWrite) -> Result<(), Fault> {
+    /// may wait behind a core that stays busy; but a linked sync does not even begin before the core enters the ring.
+    fn write_unattended(&mut self, write: WalWrite) -> Result<(), Fault> {
         self.start(SyncWay::Write, write)
     }
 
