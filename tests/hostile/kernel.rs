@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use ::tests::process::{IoDriver, Member, Program};
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;
 
@@ -98,6 +98,8 @@ fn install_filter() -> io::Result<()> {
 
 /// `ulimit -l`, in bytes, also for root.
 fn lock_at_most(command: &mut Command, size_bytes: u64) {
+    // The shell's own limit may be lower, and cannot be raised.
+    let size_bytes = size_bytes.min(getrlimit(Resource::Memlock).maximum.unwrap_or(u64::MAX));
     // SAFETY: between fork and exec only async-signal-safe calls are made: setrlimit and prctl.
     unsafe {
         command.pre_exec(move || {
