@@ -4,7 +4,8 @@
 //! that took the disk's interrupt. Behind a process that keeps this processor busy it waits for a tick of the
 //! scheduler, twenty times the write. Nobody tells a member of such a neighbour: it sees its writes come late.
 //! Invariants: single late writes change nothing; every pause ends, and a neighbour who stays costs
-//! [`LATE_WRITES_MAX`] late writes in [`PAUSE_US_MAX`]. A slow disk looks the same, and loses a wake-up a write.
+//! [`LATE_WRITES_MAX`] late writes in [`PAUSE_US_MAX`]. Where other writes come late too it is the disk, and
+//! pauses stay short.
 //! Source: docs/decisions/2026-12-25-the-write-goes-first.md.
 
 /// How the last unattended writes went.
@@ -12,6 +13,8 @@
 pub(crate) struct UnattendedWrites {
     /// One bit for each of the last eight: it came late.
     late: u8,
+    /// The same of the writes that went another way.
+    others_late: u8,
     /// The last pause, less a share for each write in time since.
     pause_us: u64,
     paused_until_us: u64,
@@ -36,6 +39,14 @@ impl UnattendedWrites {
             self.pause_us -= self.pause_us / FORGIVEN_SHARE;
         }
     }
+
+    /// A write that went another way has ended.
+    pub fn on_other_synced(&mut self, took_us: u64) {
+        self.others_late = self.others_late << 1 | u8::from(LATE_US <= took_us);
+        if LATE_WRITES_MAX <= self.others_late.count_ones() {
+            self.pause_us = 0;
+        }
+    }
 }
 
 /// The shortest tick of a scheduler.
@@ -58,6 +69,7 @@ mod tests {
         let (mut writes, mut now_us, mut begun) = (UnattendedWrites::default(), 0, Vec::new());
         while now_us < 60 * SECOND_US {
             if !writes.are_allowed(now_us) {
+                writes.on_other_synced(250);
                 now_us += 250;
                 continue;
             }
@@ -92,6 +104,16 @@ mod tests {
         let begun = unattended(|number, now_us| if is_late(number, now_us) { 4_000 } else { 200 });
         assert_eq!(longest_gap_us(&begun, 0), 4_000 + PAUSE_US_MAX);
         assert_eq!(longest_gap_us(&begun, 45 * SECOND_US), 4_000 + PAUSE_US_MIN);
+    }
+
+    #[test]
+    fn a_disk_that_is_late_either_way_makes_no_pause_longer() {
+        let mut writes = UnattendedWrites::default();
+        for now_us in (0..10).map(|round| round * SECOND_US) {
+            (0..LATE_WRITES_MAX).for_each(|_| writes.on_synced(4_000, now_us));
+            assert!(!writes.are_allowed(now_us) && writes.are_allowed(now_us + PAUSE_US_MIN));
+            (0..LATE_WRITES_MAX).for_each(|_| writes.on_other_synced(4_000));
+        }
     }
 
     const SECOND_US: u64 = 1_000_000;

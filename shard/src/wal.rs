@@ -379,6 +379,8 @@ impl ShardWal {
         self.quick_syncs = if took_us < QUICK_SYNC_US { self.quick_syncs + 1 } else { 0 };
         if flight.is_unattended {
             self.unattended.on_synced(took_us, now_us);
+        } else {
+            self.unattended.on_other_synced(took_us);
         }
         // Half of the writes push it up and half down, so it settles at their median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
