@@ -507,7 +507,9 @@ pub(crate) fn shard_config(
     let identity = &directory.identity;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let random = draw_random().map_err(system("read /dev/urandom"))?;
-    let memory = machine::memory_limit_bytes();
+    let response_memory_bytes = settings
+        .response_memory_bytes
+        .unwrap_or_else(|| machine::memory_limit_bytes() / ANSWER_BUDGET_SHARE);
     let default = Keyspace::of_cluster(identity.cluster_id);
     let named = identity.keyspaces.iter().map(|name| Keyspace::named(name, identity.cluster_id));
     Ok(Config {
@@ -544,7 +546,7 @@ pub(crate) fn shard_config(
         watch_progress_interval_us: settings.watch_progress_interval_us,
         auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
         has_signed_tokens: settings.token_files.is_some(),
-        answer_budget_bytes: memory / ANSWER_BUDGET_SHARE / usize::from(cores),
+        answer_budget_bytes: response_memory_bytes / usize::from(cores),
         server_version: ETCD_VERSION.to_owned(),
         interval_bytes_max: INTERVAL_BYTES_MAX,
         interval_pages_max: INTERVAL_PAGES_MAX,

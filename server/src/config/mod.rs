@@ -116,6 +116,8 @@ pub struct Settings {
     pub is_log_retained: bool,
     /// Space held back on the disk; `None` is the usual size, 0 is none.
     pub space_reserve_bytes: Option<u64>,
+    /// Memory for responses and watch events; `None` is an eighth of the process's memory limit.
+    pub response_memory_bytes: Option<usize>,
     /// Bytes, as etcd: 0 is the default, negative none.
     pub quota_backend_bytes: i64,
     /// Operations of one transaction list.
@@ -262,6 +264,10 @@ impl Settings {
             is_compared_first,
             is_force_new_cluster: switch("force-new-cluster")?,
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
+            response_memory_bytes: match values.text("response-memory-bytes") {
+                "" => None,
+                _ => Some(number(&values, "response-memory-bytes", 1 << 20, 1 << 50)? as usize),
+            },
             space_reserve_bytes: match values.text("space-reserve-bytes") {
                 "" => None,
                 _ => Some(number(&values, "space-reserve-bytes", 0, 1 << 50)? as u64),

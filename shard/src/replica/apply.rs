@@ -204,10 +204,7 @@ impl<M: PageMap> Replica<M> {
                 let members = self.member_list();
                 self.answer(origin, Outcome::MembersChanged { kind, members });
             }
-            Some(Waiter::Call { origin, .. }) => match outcome.open {
-                Some(txn) => self.read_open_txn(origin, txn),
-                None => self.answer(origin, Outcome::Applied(outcome.response)),
-            },
+            Some(Waiter::Call { origin, .. }) => self.answer_write(origin, outcome),
             Some(Waiter::Expiry { lease }) => {
                 match outcome.response {
                     Response::Rejected { reject: Reject::LeaseNotFound, .. } => {

@@ -66,6 +66,15 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
+    /// Sends the response of an applied entry to the client that proposed it.
+    #[inline]
+    pub(super) fn answer_write(&mut self, origin: Origin, applied: engine::engine::Outcome) {
+        match applied.open {
+            Some(txn) => self.read_open_txn(origin, txn),
+            None => self.answer(origin, Outcome::Applied(applied.response)),
+        }
+    }
+
     /// A transaction is applied; its caller is answered once its ranges are read.
     #[inline(never)]
     pub(super) fn read_open_txn(&mut self, origin: Origin, txn: Box<OpenTxn>) {

@@ -68,6 +68,9 @@ pub(super) fn delete_range(
     request: &DeleteRangeRequest<'_>,
 ) -> Result<Call, Status> {
     check::check_delete(request)?;
+    if returns_list(request) && context.is_response_memory_low() {
+        return Err(status::TOO_MANY_REQUESTS);
+    }
     encode(context, &Command::DeleteRange(*request), ProposalClass::Other)
 }
 
@@ -85,7 +88,7 @@ pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, St
         check_size(context, bytes.len())?;
         return Ok(Call::ReadTxn { command: bytes, serializable });
     }
-    if 0 < context.crowded_out_bytes && has_list(&request) {
+    if has_list(&request) && context.is_response_memory_low() {
         // Once it is applied, there is nothing left to refuse.
         return Err(status::TOO_MANY_REQUESTS);
     }
@@ -196,8 +199,14 @@ fn has_list(request: &TxnRequest<'_>) -> bool {
             !range.range_end.is_empty() && !range.count_only && range.limit != 1
         }
         RequestOp::Txn(nested) => has_list(nested),
-        RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+        RequestOp::DeleteRange(delete) => returns_list(delete),
+        RequestOp::Put(_) => false,
     })
+}
+
+/// Whether a deletion may return more than one key-value.
+fn returns_list(request: &DeleteRangeRequest<'_>) -> bool {
+    request.prev_kv && !request.range_end.is_empty()
 }
 
 fn put_cost_bytes(request: &PutRequest<'_>) -> u64 {

@@ -129,6 +129,11 @@ impl Context {
         self.leaderless_since_us.is_some_and(|since_us| since_us + bound_us <= self.now_us)
     }
 
+    /// Whether a list that a write returns would probably find no memory.
+    pub fn is_response_memory_low(&self) -> bool {
+        0 < self.crowded_out_bytes
+    }
+
     /// This core.
     pub fn core(&self) -> CoreId {
         self.config.core
