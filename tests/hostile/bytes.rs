@@ -80,7 +80,6 @@ pub fn large_requests_allowed(program: &Program) {
     let error = witness.write_until_refused(&member, 1, (2 << 20) + 1);
     assert!(error.to_string().contains("etcdserver: request is too large"), "{error}");
     witness.check(&mut member);
-    assert!(member.log().contains("--max-request-bytes=8388608: a key or a value larger than"));
 }
 
 /// Clients of versions that are not spoken here are told so.

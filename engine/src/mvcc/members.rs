@@ -8,13 +8,15 @@
 use crate::api::{Founder, Reject};
 use crate::engine::Member;
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
-use crate::page::limits::{RUN_SIZE_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
+use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Mark, Tree};
 
 const MEMBER_PREFIX: u8 = b'M';
 const REMOVED_PREFIX: u8 = b'R';
+/// Largest record of a member. A larger one is rejected at apply, so this is part of the log's meaning.
+const RECORD_SIZE_BYTES_MAX: usize = (2 << 20) + 4096;
 
 /// The group's first members. A second founding changes nothing.
 pub(crate) fn found<M: PageMap>(
@@ -234,7 +236,7 @@ fn store_member<M: PageMap>(
         value.extend_from_slice(&(urls.len() as u32).to_le_bytes());
         urls.iter().for_each(|url| put_text(url, &mut value));
     }
-    if RUN_SIZE_BYTES_MAX < value.len() - 1 {
+    if RECORD_SIZE_BYTES_MAX < value.len() - 1 {
         return Ok(Err(Reject::NoSpace));
     }
     if VALUE_INLINE_BYTES_MAX < value.len() {

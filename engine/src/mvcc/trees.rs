@@ -63,6 +63,8 @@ pub(crate) enum Change<'a> {
     Delete,
     /// A put with all that another store says of it.
     Loaded(KeyValue<'a>),
+    /// A deletion from a backup. The version that it deleted may have been compacted away.
+    LoadedDeletion,
 }
 
 /// Where a change tells what it did.
@@ -318,7 +320,7 @@ impl<M: PageMap> Trees<M> {
         let kept_value;
         let (content, new_value) = match change {
             Change::Delete if before.is_none() => return Ok(false),
-            Change::Delete => (None, None),
+            Change::Delete | Change::LoadedDeletion => (None, None),
             Change::Put { value, lease } => {
                 let old = before.and_then(|version| version.content.as_ref());
                 // A value that is kept is copied: a run has one owner.

@@ -5,7 +5,6 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
 use net::http2::Limits;
 use shard::config::AutoCompaction;
@@ -199,8 +198,7 @@ pub(super) fn check_one_of(
     Err(ConfigError::Invalid(format!("--{name}={text} must be one of {}", choices.join(", "))))
 }
 
-/// etcd's flag and its warning, and what is different here: no value is larger than a page file can
-/// hold, and no request larger than an entry of the log.
+/// etcd's flag and its warning. Unlike in etcd, a request is never larger than a log entry can hold.
 pub(super) fn max_request_bytes(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -209,10 +207,10 @@ pub(super) fn max_request_bytes(
     if 10 << 20 < stated {
         warnings.push(format!("exceeded recommended request limit: --max-request-bytes={stated}"));
     }
-    if VALUE_SIZE_BYTES_MAX < stated {
+    if REQUEST_BYTES_MAX < stated {
         warnings.push(format!(
-            "--max-request-bytes={stated}: a key or a value larger than {VALUE_SIZE_BYTES_MAX} bytes \
-             is refused all the same, and so is a request larger than {REQUEST_BYTES_MAX}"
+            "--max-request-bytes={stated} is above the supported maximum: requests larger than \
+             {REQUEST_BYTES_MAX} bytes are refused"
         ));
     }
     Ok(stated.min(REQUEST_BYTES_MAX))

@@ -56,7 +56,7 @@ impl LookAhead {
 
     fn has_room(&self, size_bytes: usize) -> bool {
         let count = self.looks.len() + self.waiting.len();
-        count < LOOKS_MAX && self.size_bytes + size_bytes <= LOOKS_SIZE_BYTES_MAX
+        count == 0 || (count < LOOKS_MAX && self.size_bytes + size_bytes <= LOOKS_SIZE_BYTES_MAX)
     }
 
     /// A page was mended: what waits for it goes on.

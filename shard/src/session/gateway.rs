@@ -288,7 +288,10 @@ impl GatewayCall {
         }
         // What was written is told, however large the answer.
         let is_read = matches!(answer.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
-        if is_read && ANSWER_BYTES_MAX < grpc_answer::key_values_bytes_of(&answer.outcome) {
+        // Whatever one request may write can be read back, also a value of 16 MiB.
+        let size_bytes_max =
+            ANSWER_BYTES_MAX.max(context.config.max_request_bytes + grpc::MESSAGE_SLACK_BYTES);
+        if is_read && size_bytes_max < grpc_answer::key_values_bytes_of(&answer.outcome) {
             return self.fail(&ANSWER_TOO_LARGE, http, context);
         }
         if is_read && http.is_full() {

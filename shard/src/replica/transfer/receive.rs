@@ -37,6 +37,9 @@ const WALK_PAGES_MAX: usize = 512;
 const SYNC_SIZE_BYTES: usize = 8 << 20;
 /// Bytes in the side file that are not known to be synced; nothing more is asked for above.
 const UNSYNCED_SIZE_BYTES_MAX: usize = 32 << 20;
+/// No further request is sent while this many pages are outstanding. With the largest run on top they
+/// still fit the sender's bulk lane.
+const OUTSTANDING_PAGES_MAX: u32 = 1_024;
 
 impl<M: PageMap> Replica<M> {
     /// A leader says that this member lacks what only its pages hold.
@@ -251,7 +254,7 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         // An answer to what was asked for an earlier target is not waited for any more.
-        let Some(slot) = attempt.requests.iter().position(|known| *known == sequence) else {
+        let Some(slot) = attempt.requests.iter().position(|(known, _)| *known == sequence) else {
             return;
         };
         attempt.requests.swap_remove(slot);
@@ -335,10 +338,12 @@ impl<M: PageMap> Replica<M> {
         let attempt = receiving.attempt.as_mut().expect("the caller looked at it");
         let Some(connection) = attempt.connection else { return };
         while attempt.requests.len() < REQUESTS_MAX
+            && attempt.requests.iter().map(|(_, pages)| pages).sum::<u32>() < OUTSTANDING_PAGES_MAX
             && receiving.unsynced_size_bytes < UNSYNCED_SIZE_BYTES_MAX
         {
             let mut wanted = Vec::new();
-            receiving.sink.take_wanted(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut wanted);
+            let count =
+                receiving.sink.take_wanted(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut wanted);
             if wanted.is_empty() {
                 break;
             }
@@ -354,7 +359,7 @@ impl<M: PageMap> Replica<M> {
             if peers.send_by(connection, &request).is_err() {
                 return self.end_attempt("the connection takes nothing", peers, fx);
             }
-            attempt.requests.push(sequence);
+            attempt.requests.push((sequence, count));
         }
         if receiving.sink.is_complete() {
             self.finish_side(peers, fx);

@@ -55,8 +55,8 @@ pub(super) struct Attempt {
     pub(super) barrier: Option<u64>,
     pub(super) last: EntryId,
     pub(super) configuration: Configuration,
-    /// Requests on their way.
-    pub(super) requests: Vec<u64>,
+    /// Outstanding requests: sequence number and pages.
+    pub(super) requests: Vec<(u64, u32)>,
     pub(super) pages_received: u64,
     pub(super) started_us: u64,
 }

@@ -36,7 +36,7 @@ const PAGES_PER_STEP_MAX: u64 = 32;
 /// Requests that wait for their answer, of all who ask; a transfer that adds another is closed.
 const REQUESTS_MAX: usize = 64;
 /// Pages that one request may ask for.
-const REQUEST_PAGES_MAX: u64 = 1_024;
+const REQUEST_PAGES_MAX: u64 = engine::page::limits::RUN_PAGES_MAX as u64;
 
 /// Transfers to others.
 #[derive(Debug, Default)]
