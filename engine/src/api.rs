@@ -7,9 +7,11 @@
 //! Source: fact sheet of the etcd v3 API; field names and meanings are etcd's.
 
 mod auth;
+mod cluster_version;
 mod packed;
 
 pub use auth::{Access, AuthChange, Caller};
+pub use cluster_version::ClusterVersion;
 pub use packed::{EventList, EventListMark, KvList, varint_size_bytes};
 
 /// One key's state, borrowed from a page, an entry or a packed list.
@@ -278,6 +280,19 @@ pub enum Command<'a> {
     MemberUpdate {
         member_id: u64,
         peer_urls: Vec<&'a str>,
+    },
+    /// Makes this member the only one, as a voter, even if it was removed before. Since cluster
+    /// version 2; proposed only by `--force-new-cluster`.
+    MembersReset(Founder<'a>),
+    /// Raises the cluster version. A version that is not higher changes nothing.
+    ClusterUpgrade(ClusterVersion),
+    /// Advances the lease clock, by at most `LEASE_TICK_MS_MAX`. Since cluster version 2.
+    LeaseTick {
+        elapsed_ms: u32,
+    },
+    /// Restarts the TTL of these leases; unknown ids are skipped. Since cluster version 2.
+    LeaseRenew {
+        ids: Vec<i64>,
     },
     /// Ends the checkpoint interval after this entry: who wants a checkpoint proposes it.
     Checkpoint,

@@ -9,11 +9,11 @@
 mod auth;
 
 use crate::api::{
-    AlarmAction, AlarmType, Caller, Command, Compare, CompareResult, CompareTarget,
+    AlarmAction, AlarmType, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, Form, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
     RevokeCause, SortOrder, SortTarget, TxnRequest,
 };
-use crate::limits::TXN_DEPTH_MAX;
+use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 use bytes::BufMut;
 use std::fmt;
 
@@ -55,6 +55,12 @@ const KIND_GENESIS_OF_BARE_EVENTS: u8 = 21;
 const KIND_GENESIS_THAT_FORGETS: u8 = 22;
 /// The same of a group whose jumps are sparse.
 const KIND_GENESIS_OF_SPARSE_JUMPS: u8 = 23;
+
+// Cluster version 2.
+const KIND_CLUSTER_UPGRADE: u8 = 24;
+const KIND_LEASE_TICK: u8 = 25;
+const KIND_LEASE_RENEW: u8 = 26;
+const KIND_MEMBERS_RESET: u8 = 27;
 
 /// A founder's id and two sizes.
 const FOUNDER_SIZE_BYTES_MIN: usize = 16;
@@ -154,11 +160,14 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         }
         Command::MembersFound { founders } => {
             put_size(founders.len(), out);
-            for founder in founders {
-                out.extend_from_slice(&founder.member_id.to_le_bytes());
-                put_bytes(founder.name.as_bytes(), out);
-                put_texts(&founder.peer_urls, out);
-            }
+            founders.iter().for_each(|founder| put_founder(founder, out));
+        }
+        Command::MembersReset(founder) => put_founder(founder, out),
+        Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
+        Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
+        Command::LeaseRenew { ids } => {
+            put_size(ids.len(), out);
+            put_i64s(ids, out);
         }
         Command::MemberPublish { member_id, name, client_urls, binary_urls } => {
             out.extend_from_slice(&member_id.to_le_bytes());
@@ -188,6 +197,12 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             put_fields(command, out);
         }
     }
+}
+
+fn put_founder(founder: &Founder<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(&founder.member_id.to_le_bytes());
+    put_bytes(founder.name.as_bytes(), out);
+    put_texts(&founder.peer_urls, out);
 }
 
 /// Appends the entry of a single put, the hot case, without a [`Command`] around it. It takes
@@ -310,6 +325,19 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             peer_urls: reader.texts("peer_urls")?,
         },
         KIND_CHECKPOINT => Command::Checkpoint,
+        KIND_MEMBERS_RESET => Command::MembersReset(take_founder(reader)?),
+        KIND_CLUSTER_UPGRADE => {
+            let version = ClusterVersion::from_number(u16::from_le_bytes(reader.array()?));
+            Command::ClusterUpgrade(version.ok_or(Malformed::Field("cluster version"))?)
+        }
+        KIND_LEASE_TICK => Command::LeaseTick { elapsed_ms: reader.u32()? },
+        KIND_LEASE_RENEW => {
+            let count = reader.count(size_of::<i64>())?;
+            if LEASE_RENEWALS_MAX < count {
+                return Err(Malformed::Field("number of leases"));
+            }
+            Command::LeaseRenew { ids: (0..count).map(|_| reader.i64()).collect::<Result<_, _>>()? }
+        }
         KIND_AUTH => Command::Auth(auth::take(reader)?),
         other => return Err(Malformed::Kind(other)),
     })
@@ -365,6 +393,10 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::MemberPromote { .. } => KIND_MEMBER_PROMOTE,
         Command::MemberUpdate { .. } => KIND_MEMBER_UPDATE,
         Command::Checkpoint => KIND_CHECKPOINT,
+        Command::MembersReset(_) => KIND_MEMBERS_RESET,
+        Command::ClusterUpgrade(_) => KIND_CLUSTER_UPGRADE,
+        Command::LeaseTick { .. } => KIND_LEASE_TICK,
+        Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
         Command::Auth(_) => KIND_AUTH,
         Command::Of { .. } => KIND_OF,
     }
@@ -380,6 +412,11 @@ pub fn changes_configuration(entry: &[u8]) -> bool {
 /// Whether an entry ends an interval and changes nothing else.
 pub fn is_checkpoint(entry: &[u8]) -> bool {
     COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] == KIND_CHECKPOINT
+}
+
+/// Whether an entry only keeps the time of leases: a tick or a renewal.
+pub fn is_lease_time(entry: &[u8]) -> bool {
+    matches!(entry.get(1), Some(&(KIND_LEASE_TICK | KIND_LEASE_RENEW)))
 }
 
 /// Writes another proposal id over that of an entry, in place: who receives a request lays the
@@ -744,14 +781,15 @@ fn take_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, Malformed> {
 
 fn take_founders<'a>(reader: &mut Reader<'a>) -> Result<Vec<Founder<'a>>, Malformed> {
     let count = reader.count(FOUNDER_SIZE_BYTES_MIN)?;
-    let founders = (0..count).map(|_| {
-        Ok(Founder {
-            member_id: reader.u64()?,
-            name: reader.text("name")?,
-            peer_urls: reader.texts("peer_urls")?,
-        })
-    });
-    founders.collect()
+    (0..count).map(|_| take_founder(reader)).collect()
+}
+
+fn take_founder<'a>(reader: &mut Reader<'a>) -> Result<Founder<'a>, Malformed> {
+    Ok(Founder {
+        member_id: reader.u64()?,
+        name: reader.text("name")?,
+        peer_urls: reader.texts("peer_urls")?,
+    })
 }
 
 fn take_alarm<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {

@@ -87,6 +87,10 @@ fn samples() -> Vec<Command<'static>> {
         Command::MemberRemove { member_id: 9 },
         Command::MemberPromote { member_id: 11 },
         Command::MemberUpdate { member_id: 11, peer_urls: vec!["http://d:2380"] },
+        Command::MembersReset(Founder { member_id: 9, name: "m1", peer_urls: vec!["http://a:1"] }),
+        Command::ClusterUpgrade(crate::api::ClusterVersion::V2),
+        Command::LeaseTick { elapsed_ms: 1_001 },
+        Command::LeaseRenew { ids: vec![8, -1] },
         Command::Checkpoint,
         Command::Of {
             caller: Caller { name: "ann", revision: 9 },

@@ -10,8 +10,8 @@ mod changed_ranges;
 mod load;
 
 use crate::api::{
-    Access, AlarmType, Caller, EventListMark, Form, KeyRange, KeyValue, ProposalId, RangeRequest,
-    RangeResponse, Reject, Response, TxnRequest, TxnResponse,
+    Access, AlarmType, Caller, ClusterVersion, EventListMark, Form, KeyRange, KeyValue, ProposalId,
+    RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
 };
 use crate::auth::Auth;
 use crate::command::Malformed;
@@ -51,6 +51,9 @@ pub struct Engine<M> {
     applied_index: u64,
     applied_term: u64,
     genesis: Option<Genesis>,
+    cluster_version: ClusterVersion,
+    /// See [`crate::lease`].
+    lease_clock_ms: u64,
     /// Alarms that are up, as in the system tree; one or two a member.
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
@@ -296,6 +299,8 @@ impl<M: PageMap> Engine<M> {
         self.applied_index = meta.applied_index;
         self.applied_term = state.applied_term;
         self.genesis = state.genesis;
+        self.cluster_version = state.cluster_version;
+        self.lease_clock_ms = state.lease_clock_ms;
         self.interval_bytes = 0;
         self.checkpoint_asked = false;
         self.running = None;
@@ -318,6 +323,8 @@ impl<M: PageMap> Engine<M> {
             applied_index,
             applied_term: state.applied_term,
             genesis: state.genesis,
+            cluster_version: state.cluster_version,
+            lease_clock_ms: state.lease_clock_ms,
             alarms,
             auth: Auth::default(),
             interval_bytes: 0,
@@ -501,6 +508,12 @@ impl<M: PageMap> Engine<M> {
         lease::all(&self.trees.store, &self.trees.system)
     }
 
+    /// All leases by id, each with a lower bound of the milliseconds since its last renewal. The bound is
+    /// 0 in cluster version 1, which does not replicate renewals.
+    pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, Corruption> {
+        lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
+    }
+
     /// Keys attached to a lease, in key order, shown to `sink`.
     pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
         let Trees { store, system, buried, .. } = &self.trees;
@@ -607,6 +620,11 @@ impl<M: PageMap> Engine<M> {
         self.genesis
     }
 
+    /// The cluster version, as applied.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
+    }
+
     /// Live keys; with a long entry under way, as it has left them so far.
     pub fn keys_count(&self) -> u64 {
         self.trees.keys.weight
@@ -698,6 +716,8 @@ impl<M: PageMap> Engine<M> {
             compact_mark: self.compact_mark,
             applied_term: self.applied_term,
             genesis: self.genesis,
+            cluster_version: self.cluster_version,
+            lease_clock_ms: self.lease_clock_ms,
             buried: self.trees.buried.iter().map(|buried| buried.revision).collect(),
         };
         self.trees.close_history();

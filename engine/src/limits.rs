@@ -33,6 +33,12 @@ pub const BURIED_KEYS_PASSED_MAX: usize = 1_000;
 /// Largest TTL of a lease, etcd's.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
+/// The most that one `LeaseTick` advances the lease clock. Part of the log's meaning.
+pub const LEASE_TICK_MS_MAX: u32 = 1_500;
+
+/// Leases in one `LeaseRenew`. Part of the log's meaning: a longer entry is malformed.
+pub const LEASE_RENEWALS_MAX: usize = 1_024;
+
 /// Pages of history that one compaction step reads or frees, about: part of the log's meaning,
 /// since it decides which pages a step changes.
 pub const COMPACT_STEP_PAGES_MAX: usize = 32;

@@ -576,6 +576,8 @@ pub enum Unavailable {
     NoVersion,
     /// It is none that could read the data.
     BadDowngradeTarget,
+    /// The request needs a cluster version that the cluster has not switched to.
+    ClusterVersionTooOld,
 }
 
 /// Remaining time of a lease; `ttl_s` is -1 for an unknown one.

@@ -7,12 +7,14 @@
 use super::changed_ranges::changed_ranges;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
 use crate::api::{
-    AlarmAction, AlarmType, AuthChange, Caller, Command, EventList, EventListMark, Form,
-    ProposalId, PutRequest, Reject, RequestOp, Response, ResponseOp, TxnResponse,
+    AlarmAction, AlarmType, AuthChange, Caller, ClusterVersion, Command, EventList, EventListMark,
+    Form, ProposalId, PutRequest, Reject, RequestOp, Response, ResponseOp, TxnResponse,
 };
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
-use crate::limits::{LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL};
+use crate::limits::{
+    LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL,
+};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction;
 use crate::mvcc::members;
@@ -274,7 +276,23 @@ impl<M: PageMap> Engine<M> {
                 outcome.alarms_changed = true;
                 self.apply_alarm(*action, *member_id, *alarm)?
             }
+            Command::ClusterUpgrade(version) => {
+                self.cluster_version = self.cluster_version.max(*version);
+                self.done()
+            }
+            // No member proposes these before the switch, and version 1 has no place for their effects.
+            Command::LeaseTick { .. } | Command::LeaseRenew { .. } | Command::MembersReset(_)
+                if self.cluster_version < ClusterVersion::V2 =>
+            {
+                self.done()
+            }
+            Command::LeaseTick { elapsed_ms } => {
+                self.lease_clock_ms += u64::from(LEASE_TICK_MS_MAX.min(*elapsed_ms));
+                self.done()
+            }
+            Command::LeaseRenew { ids } => self.apply_lease_renew(ids, budget)?,
             Command::MembersFound { .. }
+            | Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
             | Command::MemberRemove { .. }
@@ -367,6 +385,7 @@ impl<M: PageMap> Engine<M> {
         let Trees { store, system, .. } = &mut self.trees;
         let outcome = match command {
             Command::MembersFound { founders } => members::found(store, system, founders)?,
+            Command::MembersReset(founder) => members::reset(store, system, founder)?,
             Command::MemberPublish { member_id, name, client_urls, binary_urls } => {
                 let told = members::Told { name, client_urls, binary_urls };
                 members::publish(store, system, *member_id, &told)?
@@ -509,10 +528,25 @@ impl<M: PageMap> Engine<M> {
         if self.lease(lease.id)?.is_some() {
             return Ok(self.rejected(Reject::LeaseExists));
         }
+        let clock_ms = (ClusterVersion::V2 <= self.cluster_version).then_some(self.lease_clock_ms);
         let Trees { store, system, .. } = &mut self.trees;
-        lease::grant(store, system, lease)?;
+        lease::grant(store, system, lease, clock_ms)?;
         outcome.lease_change = Some(LeaseChange::Granted(lease));
         Ok(Response::LeaseGrant { revision: self.revision, id: lease.id, ttl_s: lease.ttl_s })
+    }
+
+    #[inline(never)]
+    fn apply_lease_renew(
+        &mut self,
+        ids: &[i64],
+        budget: &mut WorkBudget,
+    ) -> Result<Response, Corruption> {
+        let Trees { store, system, .. } = &mut self.trees;
+        for id in ids {
+            lease::renew(store, system, *id, self.lease_clock_ms)?;
+            budget.spend(1);
+        }
+        Ok(self.done())
     }
 
     #[cold]

@@ -1,11 +1,15 @@
-//! The replicated part of leases: records and attached keys, in the system tree. Time is the
-//! shard's: it decides when a lease has expired and proposes the revoke.
+//! The replicated part of leases: records and attached keys, in the system tree. The leader decides when
+//! a lease has expired and proposes the revoke.
+//!
+//! Since cluster version 2 a record also holds the time of the lease's last renewal on the *lease clock*,
+//! which only `LeaseTick` entries advance. The clock never runs faster than real time and stands still
+//! while the group has no leader, so the age of a lease on it is a lower bound of its real age.
 //!
 //! Invariants: a live key with a lease is attached to it; what else is attached was buried by a
 //! deletion of many keys and is forgotten when that is compacted; a lease's keys stand in key order.
 //! Source: fact sheet of etcd's behaviour, section 7.
 
-use crate::limits::PUT_KEY_SIZE_BYTES_MAX;
+use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
@@ -53,19 +57,52 @@ fn decode_lease(key: &[u8], value: &[u8]) -> Lease {
     assert!(key[0] == LEASE_PREFIX);
     Lease {
         id: i64::from_be_bytes(key[1..].try_into().expect("a lease's key has 9 bytes")),
-        ttl_s: i64::from_le_bytes(value.try_into().expect("a lease's record has 8 bytes")),
+        ttl_s: i64::from_le_bytes(*value.first_chunk().expect("a lease's record holds its TTL")),
     }
 }
 
-/// Adds a lease that is not there.
+/// When the lease was last renewed. A record of cluster version 1 is older than the lease clock.
+fn decode_renewed_ms(value: &[u8]) -> u64 {
+    value[size_of::<i64>()..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+/// Writes a lease's record and returns whether it replaced one.
+fn store_lease<M: PageMap>(
+    store: &mut Store<M>,
+    system: &mut Tree,
+    lease: Lease,
+    clock_ms: Option<u64>,
+) -> Result<bool, Corruption> {
+    let mut value = lease.ttl_s.to_le_bytes().to_vec();
+    if let Some(clock_ms) = clock_ms {
+        // The next tick also counts time that passed before this entry.
+        value.extend_from_slice(&(clock_ms + u64::from(LEASE_TICK_MS_MAX)).to_le_bytes());
+    }
+    system.insert(store, &lease_key(LEASE_PREFIX, lease.id), &value, Mark::default())
+}
+
+/// Adds a lease that is not there. `clock_ms` is the lease clock, if the group has one.
 pub(crate) fn grant<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     lease: Lease,
+    clock_ms: Option<u64>,
 ) -> Result<(), Corruption> {
-    let key = lease_key(LEASE_PREFIX, lease.id);
-    let known = system.insert(store, &key, &lease.ttl_s.to_le_bytes(), Mark::default())?;
+    let known = store_lease(store, system, lease, clock_ms)?;
     assert!(!known);
+    Ok(())
+}
+
+/// Restarts the TTL of a lease, if it exists.
+pub(crate) fn renew<M: PageMap>(
+    store: &mut Store<M>,
+    system: &mut Tree,
+    id: i64,
+    clock_ms: u64,
+) -> Result<(), Corruption> {
+    if let Some(lease) = lookup(store, system, id)? {
+        store_lease(store, system, lease, Some(clock_ms))?;
+    }
     Ok(())
 }
 
@@ -96,6 +133,15 @@ pub(crate) fn lookup<M: PageMap>(
 
 /// All leases.
 pub(crate) fn all<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Vec<Lease>, Corruption> {
+    Ok(ages(store, system, 0)?.into_iter().map(|(lease, _)| lease).collect())
+}
+
+/// All leases, each with the milliseconds since its last renewal on a lease clock that shows `clock_ms`.
+pub(crate) fn ages<M: PageMap>(
+    store: &Store<M>,
+    system: &Tree,
+    clock_ms: u64,
+) -> Result<Vec<(Lease, u64)>, Corruption> {
     let mut leases = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[LEASE_PREFIX])?;
@@ -104,7 +150,8 @@ pub(crate) fn all<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Vec<Lea
         if key[0] != LEASE_PREFIX {
             break;
         }
-        leases.push(decode_lease(key, cursor.value()));
+        let age_ms = clock_ms.saturating_sub(decode_renewed_ms(cursor.value()));
+        leases.push((decode_lease(key, cursor.value()), age_ms));
         on_entry = cursor.next()?;
     }
     Ok(leases)

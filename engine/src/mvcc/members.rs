@@ -1,7 +1,7 @@
 //! The members of the group in the system tree, and the ids of those that were removed.
 //!
-//! Invariants: an id is a member's or a removed one's, never both, and a removed one never comes
-//! back; no two members share a peer URL; a refused change changes nothing.
+//! Invariants: an id is a member's or a removed one's, never both, and only [`reset`] brings a removed
+//! one back; no two members share a peer URL; a refused change changes nothing.
 //! Source: fact sheet of etcd's behaviour, section 11; replication.md, Membership;
 //! `docs/format/versions.md`.
 
@@ -37,6 +37,24 @@ pub(crate) fn found<M: PageMap>(
         if let Err(reject) = store_member(store, system, &member)? {
             return Ok(Err(reject));
         }
+    }
+    Ok(Ok(()))
+}
+
+/// Removes all members but `founder`, and makes `founder` a voter even if it was removed before.
+pub(crate) fn reset<M: PageMap>(
+    store: &mut Store<M>,
+    system: &mut Tree,
+    founder: &Founder<'_>,
+) -> Result<Result<(), Reject>, Corruption> {
+    let (id, name) = (founder.member_id, founder.name.to_string());
+    let member = Member { id, name, peer_urls: owned(&founder.peer_urls), ..Member::default() };
+    if let Err(reject) = store_member(store, system, &member)? {
+        return Ok(Err(reject));
+    }
+    system.remove(store, &removed_key(id))?;
+    for other in members(store, system)?.iter().filter(|other| other.id != id) {
+        remove(store, system, other.id)?.expect("a member can be removed");
     }
     Ok(Ok(()))
 }

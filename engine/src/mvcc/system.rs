@@ -3,7 +3,7 @@
 //! Source: fact sheet of etcd's behaviour, section 13; `docs/format/versions.md`.
 
 use super::version::Position;
-use crate::api::{AlarmType, Form};
+use crate::api::{AlarmType, ClusterVersion, Form};
 use crate::engine::Genesis;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
@@ -70,6 +70,9 @@ pub(crate) struct GroupState {
     pub(crate) genesis: Option<Genesis>,
     /// Revisions of the buried trees, in the order of their roots.
     pub(crate) buried: Vec<i64>,
+    pub(crate) cluster_version: ClusterVersion,
+    /// The lease clock; 0 in cluster version 1.
+    pub(crate) lease_clock_ms: u64,
 }
 
 impl GroupState {
@@ -82,6 +85,8 @@ impl GroupState {
             applied_term: 0,
             genesis: None,
             buried: Vec::new(),
+            cluster_version: ClusterVersion::V1,
+            lease_clock_ms: 0,
         }
     }
 
@@ -95,7 +100,8 @@ impl GroupState {
             Some(Genesis { form: Form::SparseJumps, .. }) => SPARSE_JUMPS,
         };
         assert!(BURIES <= form || self.buried.is_empty());
-        let mut out = vec![STATE_VERSION, form];
+        let version = u8::try_from(self.cluster_version.number()).expect("versions are few");
+        let mut out = vec![version, form];
         for field in [self.revision, self.compact_revision, self.compact_mark.main] {
             out.extend_from_slice(&field.to_le_bytes());
         }
@@ -115,6 +121,9 @@ impl GroupState {
                 self.buried.iter().for_each(|main| out.extend_from_slice(&main.to_le_bytes()));
             }
         }
+        if ClusterVersion::V2 <= self.cluster_version {
+            out.extend_from_slice(&self.lease_clock_ms.to_le_bytes());
+        }
         out
     }
 
@@ -127,9 +136,7 @@ impl GroupState {
         }
         let mut rest = bytes;
         let [version, form] = take(&mut rest)?;
-        if version != STATE_VERSION {
-            return None;
-        }
+        let cluster_version = ClusterVersion::from_number(version.into())?;
         let mut state = GroupState {
             revision: i64::from_le_bytes(take(&mut rest)?),
             compact_revision: i64::from_le_bytes(take(&mut rest)?),
@@ -159,12 +166,17 @@ impl GroupState {
                 }),
             },
             buried: Vec::new(),
+            cluster_version,
+            lease_clock_ms: 0,
         };
         if BURIES <= form {
             let [count] = take(&mut rest)?;
             for _ in 0..count {
                 state.buried.push(i64::from_le_bytes(take(&mut rest)?));
             }
+        }
+        if ClusterVersion::V2 <= cluster_version {
+            state.lease_clock_ms = u64::from_le_bytes(take(&mut rest)?);
         }
         let sound = rest.is_empty()
             && 1 <= state.revision
@@ -176,7 +188,6 @@ impl GroupState {
     }
 }
 
-const STATE_VERSION: u8 = 1;
 /// The second byte of the state: what the group's first entry says, from the oldest kind to the newest.
 const NO_GENESIS: u8 = 0;
 const PLAIN: u8 = 1;
@@ -210,7 +221,7 @@ mod tests {
             compact_mark: mark,
             applied_term: 4,
             genesis: Some(genesis),
-            buried: Vec::new(),
+            ..GroupState::fresh()
         };
         let buries = GroupState {
             genesis: Some(Genesis { buried_keys_min: 9, ..genesis }),
@@ -222,7 +233,13 @@ mod tests {
         let mut unknown = later[0].encode();
         unknown[1] = SPARSE_JUMPS + 1;
         assert_eq!(GroupState::decode(&unknown), None);
-        for state in [GroupState::fresh(), full.clone(), buries].into_iter().chain(later) {
+        let upgraded =
+            GroupState { cluster_version: ClusterVersion::V2, lease_clock_ms: 9, ..buries.clone() };
+        let mut newer = upgraded.encode();
+        newer[0] += 1;
+        assert_eq!(GroupState::decode(&newer), None);
+        for state in [GroupState::fresh(), full.clone(), buries, upgraded].into_iter().chain(later)
+        {
             let bytes = state.encode();
             assert_eq!(GroupState::decode(&bytes), Some(state.clone()));
             for size in 0..bytes.len() {

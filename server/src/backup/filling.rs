@@ -66,6 +66,7 @@ pub(super) fn make_member(
     let engine = Engine::create(map, DEFAULT_GROUP);
     let mut filling = Filling { engine, worker };
     filling.apply(&founding::genesis(&config))?;
+    filling.apply(&Command::ClusterUpgrade(engine::api::ClusterVersion::NEWEST))?;
     filling.apply(&founding::members(members))?;
     for (id, ttl_s) in &contents.leases {
         filling.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;

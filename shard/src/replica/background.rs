@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{AlarmType, Command, ProposalId, Response, RevokeCause};
+use engine::api::{AlarmType, ClusterVersion, Command, ProposalId, Response, RevokeCause};
 use engine::command;
 use engine::engine::CompactMark;
 use engine::page::map::PageMap;
@@ -262,11 +262,15 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn begin_group(&mut self) {
-        if self.engine.genesis().is_some() {
+        let version = ClusterVersion::NEWEST;
+        let command = if self.engine.genesis().is_none() {
+            founding::genesis(&self.config)
+        } else if self.engine.cluster_version() < version {
+            Command::ClusterUpgrade(version)
+        } else {
             return self.found_members();
-        }
-        let genesis = founding::genesis(&self.config);
-        self.background.is_own_pending = self.propose_own(&genesis, Waiter::Background);
+        };
+        self.background.is_own_pending = self.propose_own(&command, Waiter::Background);
     }
 
     fn is_published(&self) -> bool {

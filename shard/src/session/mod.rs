@@ -645,6 +645,12 @@ const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
     "corestone: members are changed through the default keyspace; this one follows by itself",
 );
 
+const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: the request needs a newer cluster version; upgrade every member, then run \
+     `corestone ctl cluster upgrade`",
+);
+
 /// etcd's status for what a replica could not do.
 pub(super) fn status_of(why: Unavailable) -> Status {
     match why {
@@ -672,6 +678,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::LearnerNotReady => status::LEARNER_NOT_READY,
         Unavailable::Learner => status::NOT_SUPPORTED_FOR_LEARNER,
         Unavailable::NotDefaultKeyspace => NOT_DEFAULT_KEYSPACE,
+        Unavailable::ClusterVersionTooOld => CLUSTER_VERSION_TOO_OLD,
         Unavailable::NoVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
         Unavailable::BadDowngradeTarget => status::INVALID_DOWNGRADE_TARGET_VERSION,
     }

@@ -1,0 +1,37 @@
+//! The cluster version: which log entries and stored records a Raft group may use.
+//!
+//! The version is replicated state. It only rises, and only through a log entry, so all members change
+//! their behaviour at the same log index. Source: `docs/format/cluster-version.md`.
+
+use std::fmt;
+
+/// A set of log entries and stored records that every member of a group understands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClusterVersion {
+    /// The format of release 0.1. A group has this version until it applies a switch.
+    #[default]
+    V1 = 1,
+    /// Adds replicated lease time, values over 2 MiB, and forcing a new cluster from a removed member.
+    V2 = 2,
+}
+
+impl ClusterVersion {
+    /// The highest version that this release supports.
+    pub const NEWEST: ClusterVersion = ClusterVersion::V2;
+
+    /// The version with this number, if this release supports it.
+    pub fn from_number(number: u16) -> Option<ClusterVersion> {
+        [ClusterVersion::V1, ClusterVersion::V2].into_iter().find(|it| it.number() == number)
+    }
+
+    /// The number that is stored, sent and shown.
+    pub fn number(self) -> u16 {
+        self as u16
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(f)
+    }
+}
