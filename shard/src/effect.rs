@@ -270,9 +270,6 @@ pub enum WriteWay {
     /// Other things happen meanwhile.
     #[default]
     Beside,
-    /// The core sleeps meanwhile, or applies what was written before and then sleeps: the less the write
-    /// needs of it on its way, the better.
-    Unattended,
     /// Who waits for this core waits for it, and for nothing else: it may be done in place, which saves
     /// handing it over and being woken.
     InPlace,

@@ -27,7 +27,6 @@ mod random;
 mod replica;
 mod session;
 mod shard;
-mod unattended;
 mod wal;
 
 pub use replica::{DEFAULT_GROUP, StartError};

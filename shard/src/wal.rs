@@ -16,9 +16,8 @@ use engine::wal::writer::{SegmentFile, WalWrite, Writer};
 use raft::{Entry, EntryKind, Index, Ready, ReadyNumber};
 
 use crate::config::Config;
-use crate::effect::{Effect, Effects, SegmentOrigin, WriteWay};
+use crate::effect::{Effect, Effects, SegmentOrigin};
 use crate::metrics::{Histogram, Metrics, Scalar};
-use crate::unattended::UnattendedWrites;
 
 /// A frame is covered by an empty one after this long without a next one.
 const COVER_DELAY_US: u64 = 10_000;
@@ -65,15 +64,12 @@ pub(crate) struct ShardWal {
     sync_median_us: u64,
     /// Writes since the last one that was not quick.
     quick_syncs: u64,
-    unattended: UnattendedWrites,
 }
 
 #[derive(Debug)]
 struct Flight {
     end: WalPosition,
     started_us: u64,
-    /// It was offered to the driver as one that goes on without the core.
-    is_unattended: bool,
     /// When the oldest record in it was appended.
     since_us: u64,
     /// What is durable when it is; `None` where that is no more than before.
@@ -121,7 +117,6 @@ impl ShardWal {
             size_bytes,
             sync_median_us: 0,
             quick_syncs: 0,
-            unattended: UnattendedWrites::default(),
         }
     }
 
@@ -335,19 +330,9 @@ impl ShardWal {
         metrics.set(Scalar::WalWriteBytes, bytes);
         let since_us = self.pending_since_us.take().unwrap_or(now_us);
         let (end, started_us) = (write.end, now_us);
-        self.flight = Some(Flight { end, started_us, is_unattended: false, since_us, progress });
+        self.flight = Some(Flight { end, started_us, since_us, progress });
         fx.push(Effect::WalWrite(write));
         self.prepare_segment(fx);
-    }
-
-    /// The way of the write that this step began: the `wanted` one, unless such writes have come late.
-    pub fn settle_way(&mut self, wanted: WriteWay) -> WriteWay {
-        if wanted != WriteWay::Unattended {
-            return wanted;
-        }
-        let flight = self.flight.as_mut().expect("a write has begun");
-        flight.is_unattended = self.unattended.are_allowed(flight.started_us);
-        if flight.is_unattended { wanted } else { WriteWay::Beside }
     }
 
     /// A write begins: with it everything is durable up to its frame, or all there is.
@@ -377,11 +362,6 @@ impl ShardWal {
         let took_us = now_us - flight.started_us;
         metrics.observe_us(Histogram::WalSync, took_us);
         self.quick_syncs = if took_us < QUICK_SYNC_US { self.quick_syncs + 1 } else { 0 };
-        if flight.is_unattended {
-            self.unattended.on_synced(took_us, now_us);
-        } else {
-            self.unattended.on_other_synced(took_us);
-        }
         // Half of the writes push it up and half down, so it settles at their median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
             Ordering::Greater if self.sync_median_us == 0 => took_us,

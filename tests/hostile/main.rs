@@ -11,9 +11,12 @@ mod damaged_pages;
 mod damaged_wal;
 mod directory;
 mod disk;
+mod full_file_system;
 mod kernel;
+mod power_cut;
 mod witness;
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -44,10 +47,15 @@ tests! {
     fn connections_by_the_thousand(program) { connections::thousands(program) }
     fn damaged_pages(program) { damaged_pages::flipped_bytes(program) }
     fn full_disk(program) { disk::full(program) }
+    fn full_btrfs(program) { full_file_system::check(program, "btrfs") }
+    fn full_ext4(program) { full_file_system::check(program, "ext4") }
+    fn full_xfs(program) { full_file_system::check(program, "xfs") }
     fn garbage(program) { bytes::garbage(program) }
     fn half_open_connections(program) { connections::half_open(program) }
     fn large_requests_allowed(program) { bytes::large_requests_allowed(program) }
     fn oversized_frames(program) { bytes::oversized(program) }
+    fn power_cut_under_fuse(program) { power_cut::check(program, power_cut::Layer::Fuse) }
+    fn power_cut_under_overlayfs(program) { power_cut::check(program, power_cut::Layer::Overlay) }
     fn slow_reader_of_a_big_watch(program) { connections::slow_reader(program) }
     fn strangers_at_the_peers_port(program) { connections::strangers_at_the_peers_port(program) }
     fn wal_flipped_in_its_middle(program) { damaged_wal::middle(program) }
@@ -90,6 +98,22 @@ fn dial(endpoint: &str) -> TcpStream {
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.set_write_timeout(Some(PATIENCE)).unwrap();
     socket
+}
+
+/// Posts JSON to the gateway at `url`, with a token unless it is empty; returns the whole response.
+fn post(url: &str, path: &str, token: &str, json: &str) -> String {
+    let mut socket = dial(url.trim_start_matches("http://"));
+    let authorization =
+        if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{authorization}\
+         Content-Length: {}\r\n\r\n{json}",
+        json.len()
+    );
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// For one answer, on a busy machine.

@@ -329,39 +329,13 @@ fn runtime_step_1_who_follows_waits_for_its_disk_and_a_leader_of_others_never() 
     assert_eq!(group.member(follower).lone_writes, before);
 }
 
-/// Their flush may wait behind a busy process; a disk that never looks quick again would keep them so.
-#[test]
-fn runtime_step_1_unattended_writes_that_come_late_are_given_up_for_a_while() {
-    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
-    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    member.hold_disk(true);
-    let mut write = |member: &mut SimMember| {
-        // Who reads keeps writes from being done in place.
-        client.send(&Request::Status);
-        client.send(&put);
-        client.flush(member);
-        member.step();
-        let way = member.write_way();
-        member.advance(4_000);
-        assert!(member.sync_one());
-        member.settle();
-        way
-    };
-    let ways: Vec<_> = (0..10).map(|_| write(&mut member)).collect();
-    assert_eq!(ways[..4], [WriteWay::Unattended; 4]);
-    assert_eq!(ways[4..8], [WriteWay::Beside; 4]);
-    assert_eq!(ways[9], WriteWay::Unattended);
-}
-
 /// The disk works while entries are applied, and nobody's answer waits for more than one step.
 #[test]
 fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    for (batch, is_read_beside, way) in [
-        (63, false, None),
-        (64, false, Some(WriteWay::Unattended)),
-        (64, true, Some(WriteWay::Beside)),
-    ] {
+    for (batch, is_read_beside, way) in
+        [(63, false, None), (64, false, Some(WriteWay::Beside)), (64, true, Some(WriteWay::Beside))]
+    {
         let (mut member, mut client) = filled(config(), 100, &[7; 10]);
         member.advance(1_000_000);
         member.hold_disk(true);

@@ -19,9 +19,39 @@ impl Mount {
         None
     }
 
+    /// Takes over a mount that another program makes at `path`.
+    pub fn adopt(path: &Path) -> Mount {
+        Mount { path: path.to_path_buf() }
+    }
+
     /// A disk in memory, of this size as `mount` takes it.
     pub fn memory(size: &str, path: &Path) -> Option<Mount> {
         Mount::make(&["-t", "tmpfs", "-o", &format!("size={size}"), "corestone"], path)
+    }
+
+    /// Formats a new sparse `image` of `size_bytes` as `file_system` and mounts it through a loop device.
+    ///
+    /// # Panics
+    /// When the image cannot be created.
+    pub fn formatted(
+        file_system: &str,
+        size_bytes: u64,
+        image: &Path,
+        path: &Path,
+    ) -> Option<Mount> {
+        let created = std::fs::File::create(image).and_then(|file| file.set_len(size_bytes));
+        created.expect("a sparse file can be created");
+        let made = Command::new(format!("mkfs.{file_system}")).arg("-q").arg(image).output();
+        if !made.is_ok_and(|output| output.status.success()) {
+            println!("skipped: mkfs.{file_system} is missing or failed");
+            return None;
+        }
+        Mount::image(image, path)
+    }
+
+    /// Mounts a file system image through a loop device.
+    pub fn image(image: &Path, path: &Path) -> Option<Mount> {
+        Mount::make(&["-o", "loop", &image.to_string_lossy()], path)
     }
 
     /// Mounts it again with other options.

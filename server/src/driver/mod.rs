@@ -53,6 +53,7 @@ use dialer::Dialer;
 use file_thread::FileThread;
 use listener::Acceptor;
 use mesh::Mesh;
+use open_segments::OpenSegment;
 use page_file::{PageOrder, PageReport, PageWorker};
 use password::PasswordWorker;
 use rejections::Rejections;
@@ -327,7 +328,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
         if let Some(segments) = &mut self.segments {
             while let Some(ready) = segments.report()? {
-                self.wal.attach(ready.segment, ready.file);
+                self.wal.attach(ready.segment, OpenSegment::new(ready.file, ready.reserve));
                 self.inputs.push(Input::WalSegmentReady { segment: ready.segment });
             }
         }
@@ -483,7 +484,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let Some(write) = self.wal_write.take() else { return Ok(()) };
         match self.effects.write_way {
             WriteWay::Beside => self.wal.write(write),
-            WriteWay::Unattended => self.wal.write_unattended(write),
             // Last, so that nothing waits for it that was asked for before.
             WriteWay::InPlace => {
                 self.is_written_in_place = true;

@@ -66,26 +66,18 @@ pub fn finish_install(
     install: Option<Install>,
     reserve: Option<Arc<SpaceReserve>>,
 ) -> Result<bool, Fault> {
-    let pages = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path)
+    let pages = with_room(reserve.as_ref(), || open_or_create(path))
         .map_err(|error| Fault::Pages { what: "open", first: 0, error })?;
     SideFile::beside(path).with_reserve(reserve).finish(&pages, install)
 }
 
+fn open_or_create(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
 /// Opens the page file and reads its two meta pages.
 pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opened> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path)?;
+    let file = with_room(reserve.as_ref(), || open_or_create(path))?;
     if let Some(parent) = path.parent() {
         crate::data_directory::sync_directory(parent)?;
     }

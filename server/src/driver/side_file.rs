@@ -268,7 +268,8 @@ impl SideFile {
             }
         }
         side.sync_data().map_err(fault("sync of the side file"))?;
-        std::fs::rename(&self.path, &self.pages_path).map_err(fault("rename of the side file"))?;
+        with_room(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
+            .map_err(fault("rename of the side file"))?;
         let parent = self.path.parent().expect("it lies in the data directory");
         sync_directory(parent).map_err(fault("sync of the directory"))?;
         let file = self.file.take();

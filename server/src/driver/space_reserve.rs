@@ -81,7 +81,8 @@ impl SpaceReserve {
             .clamp(SIZE_BYTES_MIN, SIZE_BYTES_MAX)
             .min(disk_bytes / DISK_SHARE_MAX);
         let mut reserve = SpaceReserve {
-            size_bytes: size_bytes.unwrap_or(usual_bytes),
+            // Truncating inside a block rewrites that block, which needs space on btrfs.
+            size_bytes: size_bytes.unwrap_or(usual_bytes).next_multiple_of(disk.f_frsize.max(1)),
             held_bytes: Mutex::new(0),
             given_count: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
@@ -180,12 +181,15 @@ impl SpaceReserve {
     /// Allocates what is missing, all of it or nothing.
     fn extend(&self, held_bytes: u64) -> io::Result<()> {
         assert!(held_bytes <= self.size_bytes);
-        let missing_bytes = self.size_bytes - held_bytes;
-        if missing_bytes == 0 {
-            return Ok(());
-        }
-        let allocated = rustix::io::retry_on_intr(|| {
-            fallocate(&self.file, FallocateFlags::empty(), held_bytes, missing_bytes)
+        // One call per piece, with the boundaries at which `give_up` truncates: btrfs frees an extent
+        // only when no part of it is referenced.
+        let pieces = (self.size_bytes - held_bytes).div_ceil(PIECE_SIZE_BYTES);
+        let allocated = (0..pieces).rev().try_for_each(|pieces_after| {
+            let end = self.size_bytes - pieces_after * PIECE_SIZE_BYTES;
+            let start = end.saturating_sub(PIECE_SIZE_BYTES).max(held_bytes);
+            rustix::io::retry_on_intr(|| {
+                fallocate(&self.file, FallocateFlags::empty(), start, end - start)
+            })
         });
         if allocated.is_err() {
             self.file.set_len(held_bytes)?;

@@ -5,12 +5,12 @@
 //! and the core never waits. Invariants: completions keep their order; each is told once; without
 //! the flags nothing of this stands between the core and its writer.
 
-use std::{collections::VecDeque, fs::File, os::fd::BorrowedFd, path::PathBuf, time::Duration};
+use std::{collections::VecDeque, os::fd::BorrowedFd, path::PathBuf, time::Duration};
 
 use engine::wal::{position::SegmentId, writer::WalWrite};
 use shard::input::Input;
 
-use super::{clock::Clock, wal_writer::WalWriter};
+use super::{clock::Clock, open_segments::OpenSegment, wal_writer::WalWriter};
 use crate::error::Fault;
 
 /// What is wrong with the disk.
@@ -59,8 +59,8 @@ impl<W: WalWriter> FaultyWalWriter<W> {
 }
 
 impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
-    fn attach(&mut self, segment: SegmentId, file: File) {
-        self.writer.attach(segment, file);
+    fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
+        self.writer.attach(segment, open);
     }
 
     fn detach(&mut self, segment: SegmentId) {

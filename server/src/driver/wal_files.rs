@@ -174,6 +174,8 @@ pub struct SegmentReady {
     pub segment: SegmentId,
     /// Its file, open for writing.
     pub file: File,
+    /// The space reserve, if it is on the same file system.
+    pub reserve: Option<Arc<SpaceReserve>>,
 }
 
 /// Makes and deletes segments.
@@ -198,7 +200,9 @@ impl Worker for SegmentWorker {
         match order {
             SegmentOrder::Prepare { segment, size_bytes, origin } => {
                 match self.prepare(segment, size_bytes, origin) {
-                    Ok(file) => Ok(Some(SegmentReady { segment, file })),
+                    Ok(file) => {
+                        Ok(Some(SegmentReady { segment, file, reserve: self.reserve.clone() }))
+                    }
                     Err(error) => Err(Fault::WalSegment { segment: segment.0, error }),
                 }
             }
@@ -231,9 +235,11 @@ impl SegmentWorker {
             SegmentOrigin::Fresh => {
                 let name = format!("{PREPARING_PREFIX}{:016x}", segment.0);
                 let preparing = self.directory.files.directory().join(name);
-                let file = self.directory.open_for_writing(&preparing, true)?;
+                // On a full XFS, creating and renaming a file fail too.
+                let create = || self.directory.open_for_writing(&preparing, true);
+                let file = with_room(self.reserve.as_ref(), create)?;
                 self.fill(&file, 0, size_bytes)?;
-                std::fs::rename(&preparing, &path)?;
+                with_room(self.reserve.as_ref(), || std::fs::rename(&preparing, &path))?;
                 file
             }
             SegmentOrigin::Recycled(old) => {
@@ -241,7 +247,7 @@ impl SegmentWorker {
                 let file = self.directory.open_for_writing(&old_path, false)?;
                 let old_size_bytes = file.metadata()?.len();
                 self.fill(&file, old_size_bytes, size_bytes)?;
-                std::fs::rename(&old_path, &path)?;
+                with_room(self.reserve.as_ref(), || std::fs::rename(&old_path, &path))?;
                 file
             }
         };

@@ -1,24 +1,18 @@
 //! WAL writes and their syncs: what a driver must offer, and the one of the portable driver, a
 //! thread of its own that writes and syncs.
 //!
-//! Invariants: writes are told durable in the order given, each after all before it; a failed or
-//! short write, or a failed sync, is never tried again: it ends the process.
+//! Invariants: writes are reported durable in the order given, each after all before it; a failed
+//! write or sync ends the process, unless the space reserve makes room for the write.
 //! Source: architecture.md section 5; runtime-facts.md, WAL writes.
 
-use std::{
-    fs::File,
-    io::{self, IoSlice},
-    os::{fd::BorrowedFd, unix::fs::FileExt},
-    sync::Arc,
-};
+use std::{io, os::fd::BorrowedFd, sync::Arc};
 
 use engine::wal::{position::SegmentId, writer::WalWrite};
-use rustix::io::{ReadWriteFlags, pwritev2};
 use shard::input::Input;
 
 use super::{
     file_thread::{FileThread, Worker},
-    open_segments::{OpenSegments, SyncWay},
+    open_segments::{OpenSegment, OpenSegments},
     waker::Waker,
 };
 use crate::error::Fault;
@@ -26,15 +20,11 @@ use crate::error::Fault;
 /// Writes and syncs for one shard.
 pub trait WalWriter {
     /// A segment may be written from now on.
-    fn attach(&mut self, segment: SegmentId, file: File);
+    fn attach(&mut self, segment: SegmentId, open: OpenSegment);
     /// A segment is never written again.
     fn detach(&mut self, segment: SegmentId);
     /// Starts a write and its sync.
     fn write(&mut self, write: WalWrite) -> Result<(), Fault>;
-    /// Starts a write and its sync that go on without the core.
-    fn write_unattended(&mut self, write: WalWrite) -> Result<(), Fault> {
-        self.write(write)
-    }
     /// Does a write and its sync before it returns, if no other is under way; `completed` tells of it.
     fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault>;
     /// A file that is ready when it has something to do, unless it wakes the core itself.
@@ -58,8 +48,7 @@ pub trait WalWriter {
 /// A file, a place in it, and the bytes.
 #[derive(Debug)]
 pub struct WalOrder {
-    file: Arc<File>,
-    way: SyncWay,
+    open: Arc<OpenSegment>,
     write: WalWrite,
 }
 
@@ -74,51 +63,10 @@ impl Worker for WalWorker {
     const YIELDS: u32 = 2;
 
     fn work(&mut self, order: WalOrder) -> Result<Option<WalWrite>, Fault> {
-        let WalOrder { file, way, write } = order;
-        write_and_sync(&file, way, &write)?;
+        let WalOrder { open, write } = order;
+        open.write_and_sync(&write)?;
         Ok(Some(write))
     }
-}
-
-/// Writes and syncs on the calling thread.
-pub fn write_and_sync(file: &File, way: SyncWay, write: &WalWrite) -> Result<(), Fault> {
-    let (bytes, offset_bytes) = (write.buffer.as_bytes(), write.offset_bytes);
-    let written = loop {
-        let written = match way {
-            SyncWay::Flush => file.write_at(bytes, offset_bytes),
-            SyncWay::Write => {
-                let bytes = [IoSlice::new(bytes)];
-                pwritev2(file, &bytes, offset_bytes, ReadWriteFlags::DSYNC).map_err(Into::into)
-            }
-        };
-        match written {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            outcome => break outcome,
-        }
-    };
-    check_written(write, written)?;
-    match way {
-        SyncWay::Write => Ok(()),
-        SyncWay::Flush => {
-            file.sync_data().map_err(|error| Fault::WalSync { segment: write.segment.0, error })
-        }
-    }
-}
-
-/// A write counts only when every byte was taken.
-pub fn check_written(write: &WalWrite, written: io::Result<usize>) -> Result<(), Fault> {
-    let size_bytes = write.buffer.size_bytes();
-    let error = match written {
-        Ok(count) if count == size_bytes => return Ok(()),
-        Ok(count) => io::Error::other(format!("only {count} bytes were taken")),
-        Err(error) => error,
-    };
-    Err(Fault::WalWrite {
-        segment: write.segment.0,
-        offset_bytes: write.offset_bytes,
-        size_bytes,
-        error,
-    })
 }
 
 /// The writer of the portable driver.
@@ -139,8 +87,8 @@ impl ThreadWalWriter {
 }
 
 impl WalWriter for ThreadWalWriter {
-    fn attach(&mut self, segment: SegmentId, file: File) {
-        self.segments.attach(segment, file);
+    fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
+        self.segments.attach(segment, open);
     }
 
     fn detach(&mut self, segment: SegmentId) {
@@ -148,8 +96,8 @@ impl WalWriter for ThreadWalWriter {
     }
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {
-        let file = Arc::clone(self.segments.file(write.segment));
-        self.thread.order(WalOrder { file, way: self.segments.way(), write });
+        let open = Arc::clone(self.segments.get(write.segment));
+        self.thread.order(WalOrder { open, write });
         Ok(())
     }
 
@@ -157,7 +105,7 @@ impl WalWriter for ThreadWalWriter {
         if !self.is_idle() {
             return self.write(write);
         }
-        write_and_sync(self.segments.file(write.segment), self.segments.way(), &write)?;
+        self.segments.get(write.segment).write_and_sync(&write)?;
         self.done = Some(write);
         Ok(())
     }

@@ -182,8 +182,7 @@ fn a_write_that_is_awaited_alone_is_done_and_told(driver: Driver) {
                         effects.push(Effect::Transmit { connection, bytes: vec![b'?'] });
                         // The ways may alternate.
                         effects.write_way = match slot % 5 {
-                            0 => WriteWay::Beside,
-                            1 => WriteWay::Unattended,
+                            0 | 1 => WriteWay::Beside,
                             _ => WriteWay::InPlace,
                         };
                         slot += 1;
@@ -226,9 +225,10 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
 }
 
 fn faulty_write_by(driver: Driver, file: File, is_in_place: bool) -> Fault {
+    use server::driver::open_segments::OpenSegment;
     use server::driver::wal_writer::{ThreadWalWriter, WalWriter};
     let drive = |writer: &mut dyn WalWriter, file: File| {
-        writer.attach(SegmentId(1), file);
+        writer.attach(SegmentId(1), OpenSegment::new(file, None));
         let began = Instant::now();
         let write = wal_write(1, 0, 5);
         let begun = if is_in_place { writer.write_in_place(write) } else { writer.write(write) };

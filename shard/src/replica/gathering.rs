@@ -82,7 +82,7 @@ impl<M: PageMap> Replica<M> {
     pub fn offer_ways(&self, wal: &mut ShardWal, fx: &mut Effects) {
         if wal.is_in_flight() {
             fx.gather_until_us = self.gather_until_us(wal);
-            fx.write_way = wal.settle_way(self.write_way(wal, fx.coalesce_until_us));
+            fx.write_way = self.write_way(wal, fx.coalesce_until_us);
             fx.sync_may_wait_until_us = self.sync_may_wait_until_us(wal);
         }
     }
@@ -115,14 +115,11 @@ impl<M: PageMap> Replica<M> {
     /// waits for it; but a leader with others never waits for its disk: it has to go on telling them that
     /// it lives.
     fn write_way(&self, wal: &ShardWal, unheard_until_us: Option<u64>) -> WriteWay {
-        if self.stage != Stage::Serving || !wal.begins_all_at(self.now_us) {
+        let has_more_work = self.overlap.is_write_first() || !wal.begins_all_at(self.now_us);
+        if self.stage != Stage::Serving || has_more_work {
             return WriteWay::Beside;
         }
         let is_write_only = self.gathering.is_write_only(self.now_us);
-        if self.overlap.is_write_first() {
-            // Readers could keep the core busy beyond the apply, and the kernel's part of the write waiting.
-            return if is_write_only { WriteWay::Unattended } else { WriteWay::Beside };
-        }
         // Its own client may be the one that waits, by way of the leader.
         let is_lone = self.pending.len() <= 1 && self.gathering.entries == 1;
         let is_awaited_alone = match self.raft.soft_state().role {
@@ -138,8 +135,6 @@ impl<M: PageMap> Replica<M> {
         };
         if is_awaited_alone && is_write_only && wal.is_quick() {
             WriteWay::InPlace
-        } else if is_lone {
-            WriteWay::Unattended
         } else {
             WriteWay::Beside
         }

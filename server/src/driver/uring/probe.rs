@@ -6,7 +6,7 @@
 
 use std::{
     fmt, fs, io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -21,6 +21,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{executor, ring::RingWalWriter};
 use crate::driver::{
+    open_segments::OpenSegment,
     space_reserve::{SpaceReserve, with_room},
     wal_writer::WalWriter,
 };
@@ -60,16 +61,19 @@ pub fn probe(wal_directory: &Path, reserve: Option<&Arc<SpaceReserve>>) -> Resul
     let path = wal_directory.join("preparing-probe-uring");
     // What the ring writes has its place already: a full disk is no refusal of io_uring.
     let written = with_room(reserve, || fs::write(&path, [0; BLOCK_SIZE_BYTES]));
-    let outcome = written.map_err(refused(FILE)).and_then(|()| probe_on_thread(path.clone()));
+    let outcome = written
+        .and_then(|()| fs::File::options().write(true).open(&path))
+        .map_err(refused(FILE))
+        .and_then(|file| probe_on_thread(OpenSegment::new(file, reserve.cloned())));
     // Cleared at the next start if it stays.
     let _ = fs::remove_file(&path);
     outcome
 }
 
-fn probe_on_thread(path: PathBuf) -> Result<(), Refusal> {
+fn probe_on_thread(open: OpenSegment) -> Result<(), Refusal> {
     let thread = std::thread::Builder::new()
         .name("uring-probe".to_owned())
-        .spawn(move || probe_here(&path))
+        .spawn(move || probe_here(open))
         .map_err(refused("a thread"))?;
     thread.join().expect("a panic ends the process")
 }
@@ -80,14 +84,13 @@ fn refused(what: &'static str) -> impl FnOnce(io::Error) -> Refusal {
     move |error| Refusal { what, error }
 }
 
-fn probe_here(path: &Path) -> Result<(), Refusal> {
+fn probe_here(open: OpenSegment) -> Result<(), Refusal> {
     probe_bare_ring().map_err(refused("io_uring"))?;
     let executor = executor(None).map_err(refused("an executor on io_uring"))?;
     executor.run(async {
         let mut writer = RingWalWriter::new().map_err(refused("a ring for the WAL"))?;
-        let file = fs::File::options().write(true).open(path).map_err(refused(FILE))?;
         let segment = SegmentId(1);
-        writer.attach(segment, file);
+        writer.attach(segment, open);
         write_once(&mut writer, segment).map_err(refused("a linked write and sync"))
     })
 }
@@ -154,7 +157,7 @@ mod tests {
         };
         let in_memory = tempfile::tempfile_in("/dev/shm");
         let file = in_memory.or_else(|_| tempfile::tempfile()).unwrap();
-        writer.attach(SegmentId(1), file);
+        writer.attach(SegmentId(1), OpenSegment::new(file, None));
         for _ in 0..200 {
             let began = Instant::now();
             write_once(&mut writer, SegmentId(1)).unwrap();

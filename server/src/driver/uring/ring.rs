@@ -15,7 +15,6 @@
 
 use std::{
     collections::VecDeque,
-    fs::File,
     io,
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     sync::Arc,
@@ -28,8 +27,8 @@ use shard::input::Input;
 
 use crate::{
     driver::{
-        open_segments::{OpenSegments, SyncWay},
-        wal_writer::{WalWriter, check_written, write_and_sync},
+        open_segments::{OpenSegment, OpenSegments, SyncWay},
+        wal_writer::WalWriter,
     },
     error::Fault,
 };
@@ -45,7 +44,7 @@ pub struct RingWalWriter {
     /// Number of the first of `chains`.
     first_number: u64,
     /// Wait for room in the ring.
-    backlog: VecDeque<(Arc<File>, SyncWay, WalWrite)>,
+    backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
     /// Done in place, not told yet.
     done: Option<WalWrite>,
     /// The eventfd was ready: the ring is to be entered, then the eventfd read.
@@ -56,7 +55,7 @@ pub struct RingWalWriter {
 struct Chain {
     write: WalWrite,
     /// Keeps the file open for the kernel.
-    _file: Arc<File>,
+    open: Arc<OpenSegment>,
     written: Option<i32>,
     synced: Option<i32>,
 }
@@ -88,16 +87,16 @@ impl RingWalWriter {
         self.event.as_fd()
     }
 
-    fn push(&mut self, file: Arc<File>, way: SyncWay, write: WalWrite) {
+    fn push(&mut self, open: Arc<OpenSegment>, write: WalWrite) {
         assert!(self.chains.len() < CHAINS_MAX as usize);
         let number = self.first_number + self.chains.len() as u64;
-        let descriptor = types::Fd(file.as_raw_fd());
+        let descriptor = types::Fd(open.file.as_raw_fd());
         let bytes = write.buffer.as_bytes();
         let size = u32::try_from(bytes.len()).expect("a WAL buffer is smaller than a segment");
         let first = opcode::Write::new(descriptor, bytes.as_ptr(), size).offset(write.offset_bytes);
         let second = opcode::Fsync::new(descriptor).flags(types::FsyncFlags::DATASYNC);
         // A write that is durable by itself leaves nothing to be synced, so that is done already.
-        let (first, second, synced) = match way {
+        let (first, second, synced) = match open.way() {
             SyncWay::Write => (first.rw_flags(libc::RWF_DSYNC).build(), None, Some(0)),
             SyncWay::Flush => {
                 let second = second.build().user_data(number << 1 | 1);
@@ -114,14 +113,14 @@ impl RingWalWriter {
             ring.push(&first).and_then(|()| second.map_or(Ok(()), |second| ring.push(&second)))
         };
         assert!(pushed.is_ok(), "the ring has room for all chains");
-        self.chains.push_back(Chain { write, _file: file, written: None, synced });
+        self.chains.push_back(Chain { write, open, written: None, synced });
     }
 
     fn start_backlog(&mut self) -> io::Result<()> {
         let before = self.chains.len();
         while self.chains.len() < CHAINS_MAX as usize {
-            let Some((file, way, write)) = self.backlog.pop_front() else { break };
-            self.push(file, way, write);
+            let Some((open, write)) = self.backlog.pop_front() else { break };
+            self.push(open, write);
         }
         if before < self.chains.len() { self.enter() } else { Ok(()) }
     }
@@ -142,13 +141,6 @@ impl RingWalWriter {
         self.has_event || self.ring.submission().taskrun() || !self.ring.completion().is_empty()
     }
 
-    fn start(&mut self, way: SyncWay, write: WalWrite) -> Result<(), Fault> {
-        assert!(self.backlog.len() < BACKLOG_MAX);
-        let file = Arc::clone(self.segments.file(write.segment));
-        self.backlog.push_back((file, way, write));
-        self.start_backlog().map_err(Fault::Wait)
-    }
-
     fn reap(&mut self) {
         for completion in self.ring.completion() {
             let number = completion.user_data() >> 1;
@@ -166,8 +158,8 @@ impl RingWalWriter {
 }
 
 impl WalWriter for RingWalWriter {
-    fn attach(&mut self, segment: SegmentId, file: File) {
-        self.segments.attach(segment, file);
+    fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
+        self.segments.attach(segment, open);
     }
 
     fn detach(&mut self, segment: SegmentId) {
@@ -175,20 +167,17 @@ impl WalWriter for RingWalWriter {
     }
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {
-        self.start(self.segments.way(), write)
-    }
-
-    /// Where the disk needs a flush, a kernel thread makes it behind a write that is to be durable by itself. It
-    /// may wait behind a core that stays busy; but a linked sync does not even begin before the core enters the ring.
-    fn write_unattended(&mut self, write: WalWrite) -> Result<(), Fault> {
-        self.start(SyncWay::Write, write)
+        assert!(self.backlog.len() < BACKLOG_MAX);
+        let open = Arc::clone(self.segments.get(write.segment));
+        self.backlog.push_back((open, write));
+        self.start_backlog().map_err(Fault::Wait)
     }
 
     fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault> {
         if !self.is_idle() {
             return self.write(write);
         }
-        write_and_sync(self.segments.file(write.segment), self.segments.way(), &write)?;
+        self.segments.get(write.segment).write_and_sync(&write)?;
         self.done = Some(write);
         Ok(())
     }
@@ -224,9 +213,7 @@ impl WalWriter for RingWalWriter {
             let (written, synced) = (of_result(*written), of_result(*synced));
             let chain = self.chains.pop_front().expect("looked at above");
             self.first_number += 1;
-            check_written(&chain.write, written)?;
-            let segment = chain.write.segment.0;
-            synced.map_err(|error| Fault::WalSync { segment, error })?;
+            chain.open.finish(&chain.write, written, || synced.map(drop))?;
             inputs.push(Input::WalSynced {
                 end: chain.write.end,
                 buffer: chain.write.buffer,
@@ -286,9 +273,8 @@ mod tests {
             let Ok(mut writer) = RingWalWriter::new() else {
                 return println!("skipped: io_uring is refused here");
             };
-            writer.segments = OpenSegments::with(way);
             let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
-            writer.attach(segment, file.try_clone().unwrap());
+            writer.attach(segment, OpenSegment::with_way(file.try_clone().unwrap(), way));
             let count = 2 * u64::from(CHAINS_MAX);
             let block = BLOCK_SIZE_BYTES as u64;
             for slot in 0..count {

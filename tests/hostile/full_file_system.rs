@@ -1,0 +1,78 @@
+//! Another program fills a real file system under a member. File systems differ in what fails then:
+//! on XFS creating a file does, on btrfs overwriting one does. Needs root.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use ::tests::process::{Member, Mount, Program};
+use corestone_client::Error;
+
+use crate::witness::Witness;
+use crate::{PATIENCE, post};
+
+const DISK_BYTES: u64 = 512 << 20;
+/// 128 MiB, of which the next WAL segment may take 64.
+const RESERVE: &str = "--space-reserve-bytes=134217728";
+
+/// The member raises NOSPACE, serves reads, restarts on the full disk, and accepts writes again once
+/// there is space and the alarm is disarmed.
+pub fn check(program: &Program, file_system: &str) {
+    let base = tempfile::tempdir().unwrap();
+    let mut member = Member::unstarted(program, &[RESERVE, "--cores=1"]);
+    let data = member.data_directory();
+    std::fs::create_dir(&data).unwrap();
+    let image = base.path().join("image");
+    let Some(_mount) = Mount::formatted(file_system, DISK_BYTES, &image, &data) else { return };
+    member.restart();
+    let mut witness = Witness::start(&member);
+    let filler = data.join("filler");
+    fill(&filler);
+    assert_no_space(&witness.write_until_refused(&member, 400, 100_000), &member);
+    witness.check_reads(&member);
+    let reserve_bytes = std::fs::metadata(data.join("reserve")).unwrap().len();
+    assert!(32 << 20 <= reserve_bytes, "the reserve is released piece by piece: {reserve_bytes}");
+
+    member.kill();
+    fill(&filler);
+    member.restart();
+    witness.check_reads(&member);
+    assert_no_space(&witness.write_until_refused(&member, 1, 10), &member);
+
+    std::fs::remove_file(&filler).unwrap();
+    rustix::fs::syncfs(File::open(&data).unwrap()).unwrap();
+    let restored = member.log().wait_for("the space reserve is whole", PATIENCE);
+    assert!(restored.is_some(), "{}", member.log().tail(10));
+    let raised = alarm(&member, r#"{"action":"GET"}"#);
+    let id = raised.split(r#""memberID":""#).nth(1).and_then(|rest| rest.split('"').next());
+    let id = id.unwrap_or_else(|| panic!("no alarm: {raised}"));
+    alarm(&member, &format!(r#"{{"action":"DEACTIVATE","alarm":"NOSPACE","memberID":"{id}"}}"#));
+    witness.check(&mut member);
+    member.kill();
+}
+
+fn alarm(member: &Member, request: &str) -> String {
+    post(&member.client_url(), "/v3/maintenance/alarm", "", request)
+}
+
+fn assert_no_space(error: &Error, member: &Member) {
+    let is_no_space =
+        matches!(error, Error::Status { message, .. } if message.contains("space exceeded"));
+    assert!(is_no_space, "{error:?}\n{}", member.log().tail(10));
+}
+
+/// Grows a file until the file system has no block left.
+fn fill(path: &Path) {
+    let mut file = File::options().create(true).append(true).open(path).unwrap();
+    // Allocating is much faster than writing.
+    for step_bytes in [16 << 20, 1 << 20] {
+        let flags = rustix::fs::FallocateFlags::empty();
+        let end = || file.metadata().unwrap().len();
+        while rustix::fs::fallocate(&file, flags, end(), step_bytes).is_ok() {}
+    }
+    // A sync returns space that delayed allocation had set aside.
+    for _ in 0..2 {
+        while file.write_all(&[1; 4096]).is_ok() {}
+        rustix::fs::syncfs(&file).unwrap();
+    }
+}

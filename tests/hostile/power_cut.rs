@@ -1,0 +1,146 @@
+//! Acknowledged writes survive a power cut when another file system lies between the member and the
+//! disk. The disk is ext4 on a loop device, and the cut is ext4's shutdown ioctl, which drops
+//! everything that was not synced. Needs root.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use ::tests::process::{Member, Mount, Program};
+
+use crate::PATIENCE;
+use crate::witness::{block_on, connect};
+
+/// The file system between the member and ext4.
+#[derive(Clone, Copy, Debug)]
+pub enum Layer {
+    /// fuse-overlayfs.
+    Fuse,
+    /// The kernel's overlayfs.
+    Overlay,
+}
+
+/// The client patterns, each of which leads the member to write its WAL differently. Each gets its own
+/// power cut, because the sync of a later write would cover a missing one.
+#[derive(Clone, Copy, Debug)]
+enum Pattern {
+    PutsOnly,
+    GetThenPut,
+    ConcurrentPuts,
+}
+
+pub fn check(program: &Program, layer: Layer) {
+    for pattern in [Pattern::GetThenPut, Pattern::PutsOnly, Pattern::ConcurrentPuts] {
+        let base = tempfile::tempdir().unwrap();
+        let [image, copy, disk] = ["image", "copy", "disk"].map(|name| base.path().join(name));
+        std::fs::create_dir(&disk).unwrap();
+        let Some(ext4) = Mount::formatted("ext4", 256 << 20, &image, &disk) else { return };
+        for name in ["lower", "upper", "work"] {
+            std::fs::create_dir(disk.join(name)).unwrap();
+        }
+        let root = File::open(&disk).unwrap();
+        rustix::fs::syncfs(&root).unwrap();
+        let mut member = Member::unstarted(program, &["--cores=1"]);
+        let data = member.data_directory();
+        std::fs::create_dir(&data).unwrap();
+        let Some(layered) = Layered::mount(layer, &disk, &data) else { return };
+        member.restart();
+        let keys = write(&member, pattern);
+        cut_power(root);
+        member.kill();
+        drop((layered, ext4));
+
+        // A copy, because the unmount is lazy: the image itself may still be mounted, and shut down.
+        let copied = Command::new("cp").arg("--sparse=always").args([&image, &copy]).status();
+        assert!(copied.unwrap().success());
+        let _ext4 = Mount::image(&copy, &disk).unwrap();
+        let _data = Mount::make(&["--bind", &disk.join("upper").to_string_lossy()], &data).unwrap();
+        member.restart();
+        block_on(async {
+            let client = connect(&member).await;
+            for key in &keys {
+                let found = client.get(key).await.unwrap();
+                assert_eq!(found.kvs.len(), 1, "{key} is lost: {layer:?}, {pattern:?}");
+            }
+        });
+        member.kill();
+    }
+}
+
+/// Returns the keys of the acknowledged puts.
+fn write(member: &Member, pattern: Pattern) -> Vec<String> {
+    let count = if let Pattern::ConcurrentPuts = pattern { 1024 } else { 40 };
+    let keys: Vec<_> = (0..count).map(|number| format!("key/{number}")).collect();
+    block_on(async {
+        let client = connect(member).await;
+        let mut puts = tokio::task::JoinSet::new();
+        for key in &keys {
+            if let Pattern::GetThenPut = pattern {
+                client.get(key).await.unwrap();
+            }
+            let (client, key) = (client.clone(), key.clone());
+            puts.spawn(async move { client.put(&key, "value").await.map(drop) });
+            let outstanding_max = if let Pattern::ConcurrentPuts = pattern { 256 } else { 1 };
+            if puts.len() == outstanding_max {
+                puts.join_next().await.unwrap().unwrap().unwrap();
+            }
+        }
+        puts.join_all().await.into_iter().for_each(Result::unwrap);
+    });
+    keys
+}
+
+fn cut_power(root: File) {
+    /// `EXT4_IOC_SHUTDOWN`, with `EXT4_GOING_FLAGS_NOLOGFLUSH`.
+    const SHUTDOWN: libc::Ioctl = 0x8004_587d;
+    let without_flush: u32 = 2;
+    // SAFETY: the request reads one u32 from the pointer, which is valid for the call.
+    let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &raw const without_flush) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// A mounted layer, with the FUSE server if it has one.
+struct Layered {
+    _mount: Mount,
+    server: Option<Child>,
+}
+
+impl Layered {
+    fn mount(layer: Layer, disk: &Path, path: &Path) -> Option<Layered> {
+        let disk = disk.display();
+        let options = format!("lowerdir={disk}/lower,upperdir={disk}/upper,workdir={disk}/work");
+        if let Layer::Overlay = layer {
+            let mount = Mount::make(&["-t", "overlay", "-o", &options, "overlay"], path)?;
+            return Some(Layered { _mount: mount, server: None });
+        }
+        let mut command = Command::new("fuse-overlayfs");
+        command.args(["-f", "-o", &options]).arg(path).stderr(Stdio::null());
+        let Ok(server) = command.spawn() else {
+            println!("skipped: no fuse-overlayfs");
+            return None;
+        };
+        let mut layered = Layered { _mount: Mount::adopt(path), server: Some(server) };
+        let began = Instant::now();
+        while rustix::fs::statfs(path).unwrap().f_type != libc::FUSE_SUPER_MAGIC {
+            if layered.server.as_mut().unwrap().try_wait().unwrap().is_some() {
+                println!("skipped: fuse-overlayfs cannot mount here");
+                return None;
+            }
+            assert!(began.elapsed() < PATIENCE, "fuse-overlayfs did not mount");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Some(layered)
+    }
+}
+
+impl Drop for Layered {
+    fn drop(&mut self) {
+        if let Some(server) = &mut self.server {
+            // An error means that it has ended already.
+            let _ = server.kill();
+            let _ = server.wait();
+        }
+    }
+}
