@@ -2,6 +2,8 @@
 //!
 //! Source: sched_getaffinity(2), cgroups(7) versions 1 and 2, sd_notify(3).
 
+mod memory_limit;
+
 use std::{
     fmt::Write,
     io,
@@ -13,6 +15,8 @@ use rustix::{
     process::{Resource, Rlimit, getrlimit, setrlimit},
     thread::{CpuSet, sched_getaffinity, sched_setaffinity},
 };
+
+pub use memory_limit::memory_limit_bytes;
 
 /// The CPUs this process may run on, and how much of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,36 +134,6 @@ pub fn file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Memory this process may use: the machine's, or less by the tightest control group.
-pub fn memory_limit_bytes() -> usize {
-    let total = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;
-        line.split_whitespace().nth(1)?.parse::<u64>().ok()
-    });
-    let total = total.map_or(MEMORY_BYTES_UNKNOWN, |kib| kib * 1024);
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limit = cgroup_memory(Path::new("/sys/fs/cgroup"), &groups);
-    usize::try_from(total.min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
-}
-
-/// The tightest memory limit from the process's group up to the root.
-fn cgroup_memory(root: &Path, groups: &str) -> Option<u64> {
-    let path = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let mut group = root.join(path.trim_start_matches('/'));
-    let mut tightest: Option<u64> = None;
-    loop {
-        for name in ["memory.max", "memory.high"] {
-            let text = std::fs::read_to_string(group.join(name)).unwrap_or_default();
-            if let Ok(limit) = text.trim().parse::<u64>() {
-                tightest = Some(tightest.map_or(limit, |least| least.min(limit)));
-            }
-        }
-        if group == root || !group.pop() {
-            return tightest;
-        }
-    }
-}
-
 /// Figures of the process in Prometheus' text, under the names of its client libraries.
 pub fn process_figures(start_time_s: f64) -> String {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
@@ -208,7 +182,6 @@ fn notify(path: &Path, state: &[u8]) -> io::Result<()> {
 }
 
 const CORES_MAX_DEFAULT: u16 = 4;
-const MEMORY_BYTES_UNKNOWN: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
@@ -238,19 +211,6 @@ mod tests {
         assert_eq!(cgroup_quota(root.path(), groups), Some(3));
         std::fs::write(group.join("cpu.cfs_quota_us"), "-1\n").unwrap();
         assert_eq!(cgroup_quota(root.path(), groups), None);
-    }
-
-    #[test]
-    fn the_tightest_memory_limit_counts() {
-        let root = tempfile::tempdir().unwrap();
-        let leaf = root.path().join("pods/one");
-        std::fs::create_dir_all(&leaf).unwrap();
-        std::fs::write(leaf.join("memory.max"), "max\n").unwrap();
-        std::fs::write(leaf.join("memory.high"), "9000\n").unwrap();
-        std::fs::write(root.path().join("pods/memory.max"), "8000\n").unwrap();
-        assert_eq!(cgroup_memory(root.path(), "0::/pods/one\n"), Some(8000));
-        assert_eq!(cgroup_memory(root.path(), "0::/\n"), None);
-        assert!(0 < memory_limit_bytes());
     }
 
     #[test]
