@@ -8,10 +8,15 @@
 
 mod auth;
 mod cluster_version;
+mod memory;
 mod packed;
 
 pub use auth::{Access, AuthChange, Caller};
 pub use cluster_version::ClusterVersion;
+pub use memory::{
+    Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize,
+    UNCHARGED_RESPONSE_BYTES_MAX,
+};
 pub use packed::{EventList, EventListMark, KvList, varint_size_bytes};
 
 /// One key's state, borrowed from a page, an entry or a packed list.

@@ -10,8 +10,8 @@ mod changed_ranges;
 mod load;
 
 use crate::api::{
-    Access, AlarmType, Caller, ClusterVersion, EventListMark, Form, KeyRange, KeyValue, ProposalId,
-    RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
+    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
+    OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
 };
 use crate::auth::Auth;
 use crate::command::Malformed;
@@ -115,6 +115,9 @@ pub struct Outcome {
     /// Of a transaction with long ranges: the whole answer, once they are read
     /// ([`Engine::open_txn_step`]). `response` lacks them. Only where answers are wanted.
     pub open: Option<Box<OpenTxn>>,
+    /// The charge for the key-values of the response. After an error the entry is applied in full, but
+    /// `response` lacks key-values and must not be sent.
+    pub memory: Result<Charge, OverBudget>,
     /// What happened to the set of leases.
     pub lease_change: Option<LeaseChange>,
     /// Whether users, roles or whether they count may have changed.
@@ -524,14 +527,17 @@ impl<M: PageMap> Engine<M> {
             return lease::for_each_key(store, system, id, sink);
         }
         // What was buried is attached until that is compacted.
-        let mut keys = Vec::new();
-        lease::for_each_key(store, system, id, &mut |key| keys.push(key.to_vec()))?;
-        for key in keys {
-            if self.trees.is_held(id, &key)? {
-                sink(&key);
+        let mut checked = Ok(());
+        lease::for_each_key(store, system, id, &mut |key| {
+            if checked.is_ok() {
+                checked = self.trees.is_held(id, key).map(|is_held| {
+                    if is_held {
+                        sink(key);
+                    }
+                });
             }
-        }
-        Ok(())
+        })?;
+        checked
     }
 
     /// The first key from `from` on that a lease holds. What was buried is attached until that is

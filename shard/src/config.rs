@@ -1,5 +1,6 @@
 //! What a shard is told at its start; the server maps flags to it one to one.
 
+use engine::api::MemoryBudget;
 use engine::wal::writer::SegmentSizes;
 use net::http2::Limits;
 
@@ -126,7 +127,7 @@ pub struct Config {
     pub has_gateway: bool,
     /// Period of watch progress notices.
     pub watch_progress_interval_us: u64,
-    /// Memory for range answers under way, per core.
+    /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
     pub answer_budget_bytes: usize,
     /// etcd version whose API is served, as in `3.7.0`.
     pub server_version: String,
@@ -163,6 +164,13 @@ impl Config {
         }
         let helpers = (self.keyspaces.len() as u16..self.cores).map(CoreId);
         std::iter::once(DEFAULT_OWNER).chain(helpers).collect()
+    }
+
+    /// A new budget for the responses of the keyspace that this core serves. Its reserve has room for
+    /// small responses beside the copies of one value of the largest size.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        let limit_bytes = self.answer_budget_bytes.saturating_mul(self.companions().len());
+        MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.max_request_bytes)
     }
 
     /// Whether this core has a group.

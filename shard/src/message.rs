@@ -6,8 +6,10 @@
 
 mod auth;
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
-use engine::api::{self, AlarmType, Event, EventList};
+use engine::api::{self, AlarmType, Charge, Event, EventList, MemoryBudget, ResponseSize};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::input::{ConnectionId, CoreId};
@@ -28,6 +30,8 @@ pub enum Message {
     Watch(WatchNotice),
     /// To every other front: what is known of the leader has changed.
     Leader(LeaderNews),
+    /// To the same fronts, once: the budget that they share with the owner of their keyspace.
+    Budget(MemoryBudget),
     /// From the owner of the default keyspace to those of the others: its members may be others now.
     MembersChanged {
         /// This one is none of them any more.
@@ -49,7 +53,9 @@ impl Message {
             Outcome::Applied(api::Response::Put(put)) if put.prev_kv.is_empty() => {
                 Message::Put(PutAnswer { origin, raft_term, revision: put.revision })
             }
-            outcome => Message::Answer(Answer { origin, raft_term, outcome }),
+            outcome => {
+                Message::Answer(Answer { origin, raft_term, outcome, charge: Charge::default() })
+            }
         }
     }
 }
@@ -410,6 +416,8 @@ pub struct WatchCreate {
     pub prev_kv: bool,
     /// Split big responses.
     pub fragment: bool,
+    /// Its stream can send events that were encoded once for many watches.
+    pub shares_events: bool,
 }
 
 /// Where the answers to other members' questions go: the connection is theirs, the stream their
@@ -428,6 +436,8 @@ pub struct Answer {
     pub raft_term: u64,
     /// What.
     pub outcome: Outcome,
+    /// For the memory of `outcome`.
+    pub charge: Charge,
 }
 
 /// The answer to a put that did not ask for what was there before. Nearly all answers are these: they are
@@ -447,7 +457,8 @@ impl From<PutAnswer> for Answer {
     fn from(answer: PutAnswer) -> Answer {
         let PutAnswer { origin, raft_term, revision } = answer;
         let put = api::PutResponse { revision, ..api::PutResponse::default() };
-        Answer { origin, raft_term, outcome: Outcome::Applied(api::Response::Put(put)) }
+        let outcome = Outcome::Applied(api::Response::Put(put));
+        Answer { origin, raft_term, outcome, charge: Charge::default() }
     }
 }
 
@@ -521,6 +532,47 @@ pub enum Outcome {
     Failed(Unavailable),
 }
 
+impl Outcome {
+    /// The memory of the parts that grow with the stored data.
+    pub fn size(&self) -> ResponseSize {
+        match self {
+            Outcome::Range(Ok(range)) => range.kvs.size(),
+            Outcome::ReadTxn(Ok(txn)) => txn.size(),
+            Outcome::Applied(response) => response.size(),
+            Outcome::LeaseTimeToLive(lease) => {
+                let sizes = lease.keys.iter().map(|key| LeaseTimeToLive::key_size(key));
+                sizes.fold(ResponseSize::default(), |sum, size| sum + size)
+            }
+            Outcome::LeaseLeases { ids, .. } => {
+                ResponseSize { bytes: ids.len() * LISTED_LEASE_SIZE_BYTES, items: ids.len() }
+            }
+            _ => ResponseSize::default(),
+        }
+    }
+}
+
+/// What a lease takes in a list of all.
+const LISTED_LEASE_SIZE_BYTES: usize = 12;
+/// What a key takes in the list of a lease besides its bytes: its `Vec` and its allocation.
+const LISTED_KEY_OVERHEAD_BYTES: usize = 48;
+
+impl LeaseTimeToLive {
+    /// What one key adds to the response.
+    pub fn key_size(key: &[u8]) -> ResponseSize {
+        ResponseSize { bytes: key.len() + LISTED_KEY_OVERHEAD_BYTES, items: 1 }
+    }
+}
+
+impl Unavailable {
+    /// The error for a write that was applied and whose response has no room.
+    pub fn of_lost(response: &api::Response) -> Unavailable {
+        match response {
+            api::Response::Txn(_) => Unavailable::AnswerLost,
+            _ => Unavailable::PrevKvLost,
+        }
+    }
+}
+
 /// Why a call was not done, or nobody knows whether it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unavailable {
@@ -542,6 +594,8 @@ pub enum Unavailable {
     AnswerTooLarge,
     /// It is done, and there is no room for what it has read.
     AnswerLost,
+    /// A put or deletion is done, and there is no room for the key-values that it replaced.
+    PrevKvLost,
     /// The leader that had it is not the leader any more, and the next one did not find it.
     LeaderFailed,
     /// Only the leader does this.
@@ -660,9 +714,11 @@ pub struct WatchBatch {
     pub raft_term: u64,
     /// Revision for headers: the store's when these events were read.
     pub header_revision: i64,
-    /// The events.
-    pub events: EventList,
-    /// Slots of events, delivery after delivery.
+    /// The events, shared with the batches of other cores.
+    pub events: Arc<EventList>,
+    /// For the events, and for the copies that the deliveries will make of them.
+    pub charge: Charge,
+    /// Slots of events. Neighbouring deliveries of the same events share theirs.
     pub slots: Vec<u32>,
     /// Who gets what.
     pub deliveries: Vec<WatchDelivery>,
@@ -685,6 +741,8 @@ pub struct WatchDelivery {
     pub prev_kv: bool,
     /// Split if big.
     pub fragment: bool,
+    /// The stream must send the shared encoding of the events: no copy of its own is charged.
+    pub is_shared: bool,
 }
 
 impl WatchDelivery {
@@ -730,6 +788,8 @@ pub enum WatchNoticeKind {
     Compacted {
         /// Smallest revision still watchable.
         compact_revision: i64,
+        /// That revision is not compacted, but its events exceed the memory for them.
+        is_too_large: bool,
     },
     /// Everything up to the header's revision was delivered.
     Progress,

@@ -21,6 +21,7 @@ use crate::coalescing::Coalescing;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Door, Input};
+use crate::limits::MEMORY_POLL_US;
 use crate::message::{Answer, LeaderNews, Message, PutAnswer, REMOTE_CORE, REPLICA_ITSELF};
 use crate::method_metrics::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
@@ -45,6 +46,8 @@ pub struct Shard<M> {
     core: CoreId,
     /// What the other cores were told of the leader.
     told: LeaderNews,
+    /// Whether they were sent the memory budget.
+    is_budget_shared: bool,
     /// Groups that go on without this member, by the cores of their keyspaces.
     parted: BTreeSet<CoreId>,
     /// Cores without a keyspace that ask this one for their clients, and have not stopped.
@@ -103,11 +106,14 @@ impl<M: PageMap> Shard<M> {
         Shard::new(config, None)
     }
 
-    fn new(config: Config, home: Option<Home<M>>) -> Shard<M> {
+    fn new(config: Config, mut home: Option<Home<M>>) -> Shard<M> {
         let core = config.core;
         let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
         let asking_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
         let front = Front::new(Context::new(config, Method::ALL.len()));
+        if let Some(home) = &mut home {
+            home.replica.limit_responses(&front.context.memory);
+        }
         let (told, parted) = (LeaderNews::default(), BTreeSet::new());
         let coalescing = Coalescing::default();
         Shard {
@@ -116,6 +122,7 @@ impl<M: PageMap> Shard<M> {
             home,
             core,
             told,
+            is_budget_shared: false,
             parted,
             asking_cores,
             stopping: None,
@@ -163,6 +170,9 @@ impl<M: PageMap> Shard<M> {
             home.peers.publish(&mut self.front.context.metrics);
             home.replica.offer_ways(&mut home.wal, fx);
             fx.step_again |= home.replica.needs_step_again();
+            if home.replica.waits_for_memory() {
+                fx.wake_at(now_us + MEMORY_POLL_US);
+            }
         }
         fx.is_crowded = self.front.is_crowded();
         self.front.context.metrics.settle();
@@ -431,7 +441,12 @@ impl<M: PageMap> Shard<M> {
         if is_told {
             return;
         }
+        let is_budget_shared = std::mem::replace(&mut self.is_budget_shared, true);
         for core in (owners..config.cores).map(CoreId) {
+            if !is_budget_shared {
+                let message = Box::new(Message::Budget(self.front.context.memory.clone()));
+                fx.push(Effect::Forward { to: core, message });
+            }
             fx.push(Effect::Forward { to: core, message: Box::new(Message::Leader(news)) });
         }
     }

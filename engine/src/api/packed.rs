@@ -17,6 +17,11 @@ pub struct KvList {
 const KV_HEADER_SIZE_BYTES: usize = 40;
 
 impl KvList {
+    /// An empty list with room for so many packed bytes.
+    pub fn with_capacity(size_bytes: usize) -> KvList {
+        KvList { bytes: Vec::with_capacity(size_bytes), ..KvList::default() }
+    }
+
     /// How many key-values there are.
     pub fn len(&self) -> usize {
         self.count
@@ -63,7 +68,7 @@ impl KvList {
 
     /// Adds one at the end.
     pub fn push(&mut self, kv: KeyValue<'_>) {
-        self.bytes.reserve(KV_HEADER_SIZE_BYTES + kv.key.len() + kv.value.len());
+        self.bytes.reserve(kv.packed_size_bytes());
         for field in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
             self.bytes.extend_from_slice(&field.to_le_bytes());
         }
@@ -287,7 +292,19 @@ fn kv_at(bytes: &[u8]) -> (KeyValue<'_>, usize) {
     (kv, key_end + value_size)
 }
 
+impl Event<'_> {
+    /// Its size in an [`EventList`].
+    pub fn packed_size_bytes(&self) -> usize {
+        1 + self.kv.packed_size_bytes() + self.prev_kv.map_or(0, |kv| kv.packed_size_bytes())
+    }
+}
+
 impl KeyValue<'_> {
+    /// Its size in a [`KvList`].
+    pub fn packed_size_bytes(&self) -> usize {
+        KV_HEADER_SIZE_BYTES + self.key.len() + self.value.len()
+    }
+
     /// Its size as `mvccpb.KeyValue`: a byte that names the field before each value, and nothing for what is 0
     /// or empty.
     pub fn message_size_bytes(&self) -> usize {

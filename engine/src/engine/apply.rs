@@ -7,8 +7,9 @@
 use super::changed_ranges::changed_ranges;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
 use crate::api::{
-    AlarmAction, AlarmType, AuthChange, Caller, ClusterVersion, Command, EventList, EventListMark,
-    Form, ProposalId, PutRequest, Reject, RequestOp, Response, ResponseOp, TxnResponse,
+    AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
+    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
+    ResponseOp, TxnResponse,
 };
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
@@ -18,6 +19,7 @@ use crate::limits::{
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction;
 use crate::mvcc::members;
+use crate::mvcc::metered::ResponseMeter;
 use crate::mvcc::open_txn::OpenTxn;
 use crate::mvcc::prefetch::{Outlook, Prefetch};
 use crate::mvcc::range::check_in_txn;
@@ -43,6 +45,12 @@ impl<M: PageMap> Engine<M> {
     /// depend on it.
     pub fn answer_only(&mut self, member_id: u64, incarnation: u64) {
         self.answered = Some((member_id, incarnation));
+    }
+
+    /// Counts the responses of writes against `memory`; see [`Outcome::memory`]. Pages do not depend
+    /// on it.
+    pub fn limit_responses(&mut self, memory: MemoryBudget) {
+        self.trees.memory = memory;
     }
 
     /// Whether a long entry is under way.
@@ -198,6 +206,7 @@ impl<M: PageMap> Engine<M> {
             events: EventsState::Complete,
             changed_ranges: None,
             open: None,
+            memory: Ok(Charge::default()),
             lease_change: None,
             alarms_changed: false,
             auth_changed: false,
@@ -240,7 +249,7 @@ impl<M: PageMap> Engine<M> {
             return Ok(None);
         }
         outcome.response = match command {
-            Command::Put(put) => self.apply_put(put, outcome.proposal, feed, budget)?,
+            Command::Put(put) => self.apply_put(put, outcome, feed, budget)?,
             Command::DeleteRange(delete)
                 if self.trees.buries(delete, self.buried_keys_min())? =>
             {
@@ -447,16 +456,19 @@ impl<M: PageMap> Engine<M> {
     fn apply_put(
         &mut self,
         put: &PutRequest<'_>,
-        proposal: ProposalId,
+        outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<Response, Corruption> {
         if let Some(reject) = self.check_put(put)? {
             return Ok(self.rejected(reject));
         }
-        let context = self.context(proposal);
-        let at = context.position(0);
-        let response = put_at(at, &mut self.trees, put, context, feed, budget)?;
+        let context = self.context(outcome.proposal);
+        let (at, mut meter) = (context.position(0), ResponseMeter::default());
+        let response = put_at(at, &mut self.trees, put, context, feed, &mut meter, budget)?;
+        if put.prev_kv {
+            outcome.memory = meter.finish();
+        }
         assert!(response.revision == self.revision + 1);
         self.revision = response.revision;
         Ok(Response::Put(response))
@@ -602,6 +614,7 @@ impl<M: PageMap> Engine<M> {
             let revision = self.publish(run, context);
             assert!(response.revision == revision);
             outcome.response = Response::DeleteRange(response);
+            outcome.memory = run.meter.finish();
         } else {
             if !self.advance_txn(command, stage, outcome, feed, budget)? {
                 return Ok(false);
@@ -663,6 +676,7 @@ impl<M: PageMap> Engine<M> {
             response = TxnResponse { revision, succeeded, responses: Vec::new() };
         }
         outcome.response = Response::Txn(response);
+        outcome.memory = run.meter.finish();
         Ok(true)
     }
 }

@@ -69,6 +69,14 @@ impl HashRead {
         HashRead { requested, revision, compact_revision, window_size_bytes_max, crc, phase }
     }
 
+    /// Bytes of the keys that are held between slices.
+    pub fn scratch_size_bytes(&self) -> usize {
+        match &self.phase {
+            Phase::Old(read) => read.window_size_bytes(),
+            Phase::Events(_) => 0,
+        }
+    }
+
     /// One slice; `current` is the newest revision.
     pub(crate) fn step<M: PageMap>(
         &mut self,

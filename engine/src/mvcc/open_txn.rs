@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use super::budget::WorkBudget;
 use super::range::RangeRead;
 use super::trees::Trees;
-use crate::api::{RangeResponse, Reject, ResponseOp, TxnResponse};
+use crate::api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
 
@@ -22,19 +22,25 @@ pub struct OpenTxn {
     /// By their place among all answers, ascending.
     ranges: VecDeque<(usize, RangeRead)>,
     read: VecDeque<(usize, RangeResponse)>,
+    /// Of the key-values in `response` and `read`.
+    size: ResponseSize,
 }
 
 impl OpenTxn {
     /// Of an answer that lacks the answers of `ranges`.
     pub(crate) fn new(response: TxnResponse, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
         assert!(ranges.iter().is_sorted_by(|(place, _), (next, _)| place < next));
-        OpenTxn { response, ranges, read: VecDeque::new() }
+        OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
     }
 
-    /// Bytes of what was read so far, for a budget of answers.
-    pub fn gathered_size_bytes(&self) -> usize {
-        let read: usize = self.read.iter().map(|(_, answer)| answer.kvs.size_bytes()).sum();
-        read + self.ranges.front().map_or(0, |(_, range)| range.gathered_size_bytes())
+    /// The rows that are held for the response.
+    pub fn gathered_size(&self) -> ResponseSize {
+        self.ranges.front().map_or(self.size, |(_, range)| self.size + range.gathered_size())
+    }
+
+    /// Bytes of the second copy of rows that sorting makes.
+    pub fn scratch_size_bytes(&self) -> usize {
+        self.ranges.front().map_or(0, |(_, range)| range.scratch_size_bytes())
     }
 
     /// One slice. Refused only if a compaction passed it all the same.
@@ -46,7 +52,10 @@ impl OpenTxn {
         while let Some((place, range)) = self.ranges.front_mut() {
             let at = range.revision();
             match range.step(trees, at, budget)? {
-                Ok(Step::Done(answer)) => self.read.push_back((*place, answer)),
+                Ok(Step::Done(answer)) => {
+                    self.size = self.size + answer.kvs.size();
+                    self.read.push_back((*place, answer));
+                }
                 Ok(Step::More) => return Ok(Ok(Step::More)),
                 Err(reject) => return Ok(Err(reject)),
             }

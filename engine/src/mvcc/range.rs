@@ -6,14 +6,15 @@
 //! Source: fact sheet of etcd's behaviour, section 3.
 
 use super::budget::WorkBudget;
+use super::sort::{Order, Sorter};
 use super::trees::Trees;
 use super::version::{Position, Record, Version};
 use crate::api::{
-    KeyValue, KvList, RangeRequest, RangeResponse, Reject, SortOrder, SortTarget, range_contains,
+    KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
+    range_contains,
 };
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
-use std::cmp::Ordering;
 
 /// A range read under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +33,9 @@ pub struct RangeRead {
     /// Where gathering goes on, later where counting starts.
     next_key: Vec<u8>,
     kvs: KvList,
-    sorted: Vec<Row>,
-    sorted_size_bytes: usize,
-    /// Rows that passed the filters and are or were in `kvs` or `sorted`.
+    /// Holds the rows of a sorted response until they are in order.
+    sorter: Option<Box<Sorter>>,
+    /// Rows that passed the filters and are or were in `kvs` or `sorter`.
     kept: u64,
     /// Bytes of kept rows that no unit was spent on yet.
     unpaid_size_bytes: usize,
@@ -53,6 +54,8 @@ enum Phase {
     CountChoice,
     CountEvents,
     CountKeys,
+    /// All rows are gathered and counted.
+    Sort,
     Finished,
 }
 
@@ -63,23 +66,11 @@ struct OwnedRange {
     limit: u64,
     /// Rows that are kept before the rest of the range is only counted; `None` is all.
     kept_max: Option<u64>,
-    sort_target: SortTarget,
-    sort: Option<SortOrder>,
+    sort: Option<Order>,
     keys_only: bool,
     count_only: bool,
     mod_revisions: [i64; 2],
     create_revisions: [i64; 2],
-}
-
-/// A row of an answer that has to be sorted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
-    key: Vec<u8>,
-    value: Vec<u8>,
-    create: i64,
-    modified: i64,
-    version: i64,
-    lease: i64,
 }
 
 /// The revision that a request reads at.
@@ -126,8 +117,7 @@ impl RangeRead {
         assert!(at <= current);
         let sort = match (request.sort_order, request.sort_target) {
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,
-            (SortOrder::Descend, _) => Some(SortOrder::Descend),
-            _ => Some(SortOrder::Ascend),
+            (order, target) => Some(Order { target, is_descending: order == SortOrder::Descend }),
         };
         let limit = if request.range_end.is_empty() { 0 } else { request.limit.max(0) as u64 };
         let owned = OwnedRange {
@@ -135,7 +125,6 @@ impl RangeRead {
             range_end: request.range_end.to_vec(),
             limit,
             kept_max: kept_max(request, limit, sort.is_some()),
-            sort_target: request.sort_target,
             sort,
             keys_only: request.keys_only,
             count_only: request.count_only,
@@ -151,8 +140,7 @@ impl RangeRead {
             told: current,
             phase: Phase::Gather,
             kvs: KvList::default(),
-            sorted: Vec::new(),
-            sorted_size_bytes: 0,
+            sorter: sort.map(|order| Box::new(Sorter::new(order, limit))),
             kept: 0,
             unpaid_size_bytes: 0,
             matched: 0,
@@ -176,7 +164,24 @@ impl RangeRead {
 
     /// Bytes of what has been gathered and not yet taken, for a budget of answers.
     pub fn gathered_size_bytes(&self) -> usize {
-        self.kvs.size_bytes() + self.sorted_size_bytes
+        self.gathered_size().bytes + self.scratch_size_bytes()
+    }
+
+    /// The rows that are held for the response.
+    pub fn gathered_size(&self) -> ResponseSize {
+        self.kvs.size()
+            + self.sorter.as_ref().map_or_else(ResponseSize::default, |rows| rows.size())
+    }
+
+    /// Bytes of the second copy of rows that sorting makes.
+    pub fn scratch_size_bytes(&self) -> usize {
+        self.sorter.as_ref().map_or(0, |sorter| sorter.merged_size_bytes())
+    }
+
+    /// Frees what was gathered. The next slice starts over at the same revision.
+    pub fn restart(&mut self) {
+        assert!(!self.is_taken, "the client would receive rows twice");
+        self.start();
     }
 
     /// Hands out what has been gathered so far, for a stream; `None` while nothing can be sent yet
@@ -194,9 +199,10 @@ impl RangeRead {
         self.phase = if self.request.count_only { Phase::CountChoice } else { Phase::Gather };
         self.next_key.clear();
         self.next_key.extend_from_slice(&self.request.key);
-        self.kvs.clear();
-        self.sorted.clear();
-        self.sorted_size_bytes = 0;
+        self.kvs = KvList::default();
+        if let Some(sorter) = &mut self.sorter {
+            sorter.clear();
+        }
         (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
         self.next_event = Position::first_of(self.at + 1);
     }
@@ -239,10 +245,18 @@ impl RangeRead {
     ) -> Result<bool, Corruption> {
         loop {
             match self.phase {
-                Phase::Gather => self.gather(trees, budget)?,
+                Phase::Gather => match &mut self.sorter {
+                    Some(sorter) if sorter.needs_cut() => {
+                        if !sorter.cut(budget) {
+                            return Ok(false);
+                        }
+                    }
+                    _ => self.gather(trees, budget)?,
+                },
                 Phase::CountChoice => self.choose_count(trees)?,
                 Phase::CountEvents => self.count_events(trees, budget)?,
                 Phase::CountKeys => self.count_keys(trees, budget)?,
+                Phase::Sort => self.sort(budget),
                 Phase::Finished => return Ok(true),
             }
             if budget.is_spent() && self.phase != Phase::Finished {
@@ -282,13 +296,14 @@ impl RangeRead {
                 self.matched += 1;
             }
             on_entry = cursor.next()?;
-            if budget.is_spent() && on_entry {
+            let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
+            if (budget.is_spent() || needs_cut) && on_entry {
                 let next = cursor.key()?;
                 self.move_to(next);
                 return Ok(());
             }
         }
-        self.phase = Phase::Finished;
+        self.phase = self.phase_after_scan();
         Ok(())
     }
 
@@ -302,7 +317,7 @@ impl RangeRead {
         let gathered = self.gather_key(trees, &key, budget);
         self.request.key = key;
         gathered?;
-        self.phase = Phase::Finished;
+        self.phase = self.phase_after_scan();
         Ok(())
     }
 
@@ -340,13 +355,12 @@ impl RangeRead {
         if !passes {
             return Ok(true);
         }
-        let limit = request.limit;
         if request.kept_max.is_some_and(|max| max <= self.kept) {
             self.more = true;
             return Ok(false);
         }
         let needs_value = !request.keys_only
-            || (request.sort.is_some() && request.sort_target == SortTarget::Value);
+            || request.sort.is_some_and(|order| order.target == SortTarget::Value);
         let value = if needs_value { trees.value(content.value)? } else { &[] };
         self.unpaid_size_bytes += key.len() + value.len();
         budget.spend((self.unpaid_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
@@ -360,42 +374,24 @@ impl RangeRead {
             version: content.version,
             lease: content.lease,
         };
-        if request.sort.is_none() {
-            self.kvs.push(kv);
-            return Ok(true);
-        }
-        self.sorted_size_bytes += Row::size_bytes(key, value);
-        self.sorted.push(Row {
-            key: key.to_vec(),
-            value: value.to_vec(),
-            create: kv.create_revision,
-            modified: kv.mod_revision,
-            version: kv.version,
-            lease: kv.lease,
-        });
-        // Only the best rows up to the limit can be in the answer: memory stays bounded by it.
-        if limit != 0
-            && limit.saturating_mul(2).saturating_add(SORT_SLACK_ROWS) <= self.sorted.len() as u64
-        {
-            self.sort_and_cut();
+        match &mut self.sorter {
+            Some(sorter) => sorter.push(kv, budget),
+            None => self.kvs.push(kv),
         }
         Ok(true)
     }
 
-    fn sort_and_cut(&mut self) {
-        let Some(order) = self.request.sort else { return };
-        let target = self.request.sort_target;
-        // Stable: rows that are equal stay in key order.
-        self.sorted.sort_by(|a, b| match order {
-            SortOrder::Descend => b.compare(a, target),
-            _ => a.compare(b, target),
-        });
-        let limit = self.request.limit;
-        if limit != 0 && limit < self.sorted.len() as u64 {
-            let cut = self.sorted.drain(limit as usize..);
-            self.sorted_size_bytes -=
-                cut.map(|row| Row::size_bytes(&row.key, &row.value)).sum::<usize>();
-            self.more = true;
+    fn phase_after_scan(&self) -> Phase {
+        if self.sorter.is_some() { Phase::Sort } else { Phase::Finished }
+    }
+
+    /// One slice of putting the gathered rows in order.
+    fn sort(&mut self, budget: &mut WorkBudget) {
+        let sorter = self.sorter.as_mut().expect("only sorted ranges have this phase");
+        if let Some(kvs) = sorter.merge(!self.request.keys_only, budget) {
+            self.more |= (kvs.len() as u64) < self.kept;
+            self.kvs = kvs;
+            self.phase = Phase::Finished;
         }
     }
 
@@ -404,7 +400,7 @@ impl RangeRead {
     fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), Corruption> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         if is_empty_range(&self.next_key, end.as_deref()) {
-            self.phase = Phase::Finished;
+            self.phase = self.phase_after_scan();
             return Ok(());
         }
         let from = Position::first_of(self.at + 1).to_key();
@@ -457,7 +453,7 @@ impl RangeRead {
         let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
         assert!(0 <= rest);
         self.matched += rest;
-        self.phase = Phase::Finished;
+        self.phase = self.phase_after_scan();
         Ok(())
     }
 
@@ -488,46 +484,17 @@ impl RangeRead {
                 return Ok(());
             }
         }
-        self.phase = Phase::Finished;
+        self.phase = self.phase_after_scan();
         Ok(())
     }
 
     fn finish(&mut self) -> RangeResponse {
-        self.sort_and_cut();
-        self.sorted_size_bytes = 0;
-        for row in self.sorted.drain(..) {
-            let value: &[u8] = if self.request.keys_only { &[] } else { &row.value };
-            self.kvs.push(KeyValue {
-                key: &row.key,
-                value,
-                create_revision: row.create,
-                mod_revision: row.modified,
-                version: row.version,
-                lease: row.lease,
-            });
-        }
         assert!(self.kvs.len() as i64 <= self.matched);
         RangeResponse {
             revision: self.told,
             kvs: std::mem::take(&mut self.kvs),
             more: self.more,
             count: self.matched,
-        }
-    }
-}
-
-impl Row {
-    fn size_bytes(key: &[u8], value: &[u8]) -> usize {
-        size_of::<Row>() + key.len() + value.len()
-    }
-
-    fn compare(&self, other: &Row, target: SortTarget) -> Ordering {
-        match target {
-            SortTarget::Key => self.key.cmp(&other.key),
-            SortTarget::Version => self.version.cmp(&other.version),
-            SortTarget::Create => self.create.cmp(&other.create),
-            SortTarget::Mod => self.modified.cmp(&other.modified),
-            SortTarget::Value => self.value.cmp(&other.value),
         }
     }
 }
@@ -564,5 +531,3 @@ pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
 const KEPT_PER_UNIT_BYTES: usize = 256;
 /// Neighbours read for one work unit.
 const ENTRIES_PER_UNIT: u32 = 8;
-/// Rows beyond twice the limit before a sorted answer is cut.
-const SORT_SLACK_ROWS: u64 = 1024;

@@ -5,12 +5,14 @@
 //! depend on how they are cut into slices.
 
 use super::budget::WorkBudget;
+use super::metered::ResponseMeter;
 use super::range::{RangeRead, upper_bound};
 use super::trees::{Change, ChangeSink, Trees};
 use super::version::{Position, Version};
 use crate::api::{
     DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
-    KvList, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
+    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
+    ResponseSize,
 };
 use crate::engine::Step;
 use crate::lease;
@@ -39,27 +41,39 @@ impl<'e> EventFeed<'e> {
 
     fn push(&mut self, event: Event<'_>) {
         let Some(list) = self.list.as_deref_mut().filter(|_| !self.too_many) else { return };
-        list.push(event);
-        if ENTRY_EVENTS_SIZE_BYTES_MAX < list.size_bytes() - self.start.size_bytes() {
+        let size_bytes = list.size_bytes() - self.start.size_bytes() + event.packed_size_bytes();
+        if ENTRY_EVENTS_SIZE_BYTES_MAX < size_bytes {
             list.truncate(self.start);
             self.too_many = true;
+        } else {
+            list.push(event);
         }
     }
 }
 
 /// Takes what one change tells: the state before for the answer, the event for the watchers.
 struct Telling<'t, 'e> {
-    previous: Option<&'t mut KvList>,
+    previous: Option<Previous<'t>>,
     feed: &'t mut EventFeed<'e>,
+}
+
+/// Collects the key-values that changes replace, as long as the response has memory for them.
+struct Previous<'t> {
+    list: &'t mut KvList,
+    meter: &'t mut ResponseMeter,
+    memory: MemoryBudget,
 }
 
 impl ChangeSink for Telling<'_, '_> {
     fn wants_previous(&self) -> bool {
-        self.previous.is_some()
+        self.previous.as_ref().is_some_and(|previous| !previous.meter.is_over_budget())
     }
 
     fn on_previous(&mut self, previous: KeyValue<'_>) {
-        if let Some(list) = self.previous.as_deref_mut() {
+        let size = ResponseSize { bytes: previous.packed_size_bytes(), items: 1 };
+        if let Some(Previous { list, meter, memory }) = &mut self.previous
+            && meter.add(memory, size)
+        {
             list.push(previous);
         }
     }
@@ -92,6 +106,8 @@ pub(crate) struct OpRun {
     pub(crate) open: VecDeque<(usize, RangeRead)>,
     /// Answers of the operations that are done.
     pub(crate) answers: Vec<ResponseOp>,
+    /// Counts the key-values of the response.
+    pub(crate) meter: ResponseMeter,
 }
 
 /// What stays the same over an entry's operations.
@@ -129,12 +145,45 @@ impl OpRun {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
+        let was_over_budget = self.meter.is_over_budget();
+        let is_done = self.run_ops(trees, ops, context, feed, budget)?;
+        if self.meter.is_over_budget() && !was_over_budget {
+            self.free_response(&trees.memory);
+        }
+        Ok(is_done)
+    }
+
+    /// Frees the key-values of a response that is over budget. Each operation keeps an empty answer.
+    #[cold]
+    fn free_response(&mut self, memory: &MemoryBudget) {
+        (self.prev_kvs, self.range, self.open) = Default::default();
+        for answer in &mut self.answers {
+            match answer {
+                ResponseOp::Range(range) => range.kvs = KvList::default(),
+                ResponseOp::Put(put) => put.prev_kv = KvList::default(),
+                ResponseOp::DeleteRange(delete) => delete.prev_kvs = KvList::default(),
+                ResponseOp::Txn(_) => panic!("nested transactions are flattened"),
+            }
+        }
+        self.meter.release(memory);
+    }
+
+    fn run_ops<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        ops: &[&RequestOp<'_>],
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
         let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
         let last_change = ops.iter().rposition(|op| !is_range(op));
         while let Some(op) = ops.get(self.slot) {
             // What a range sees that is read later has to be a state that can be read then: before the
             // first change of the entry, or behind the last.
             let is_published = self.changes == 0 || last_change < Some(self.slot);
+            let wants_answer = context.wants_answer && !self.meter.is_over_budget();
+            let context = RunContext { wants_answer, ..context };
             match op {
                 RequestOp::Put(put) => {
                     let response = self.put(trees, put, context, feed, budget)?;
@@ -179,7 +228,8 @@ impl OpRun {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<PutResponse, Corruption> {
-        let response = put_at(self.next_position(context), trees, put, context, feed, budget)?;
+        let at = self.next_position(context);
+        let response = put_at(at, trees, put, context, feed, &mut self.meter, budget)?;
         self.changes += 1;
         Ok(response)
     }
@@ -206,7 +256,11 @@ impl OpRun {
                 Found::Live(key) => {
                     let at = self.next_position(context);
                     let wanted = delete.prev_kv && context.wants_answer;
-                    let previous = wanted.then_some(&mut self.prev_kvs);
+                    let previous = wanted.then(|| Previous {
+                        list: &mut self.prev_kvs,
+                        meter: &mut self.meter,
+                        memory: trees.memory.clone(),
+                    });
                     let mut telling = Telling { previous, feed };
                     let next_key = &mut self.next_key;
                     let done =
@@ -255,10 +309,12 @@ impl OpRun {
         let step = read.step(trees, current, budget)?;
         match step.expect("the revision was checked, and nothing compacts inside of an entry") {
             Step::Done(response) => {
+                self.meter.add(&trees.memory, response.kvs.size());
                 self.answers.push(ResponseOp::Range(response));
                 Ok(true)
             }
             Step::More => {
+                self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
                 self.range = Some(read);
                 Ok(false)
             }
@@ -343,6 +399,7 @@ pub(crate) fn put_at<M: PageMap>(
     put: &PutRequest<'_>,
     context: RunContext,
     feed: &mut EventFeed<'_>,
+    meter: &mut ResponseMeter,
     budget: &mut WorkBudget,
 ) -> Result<PutResponse, Corruption> {
     let change = Change::Put {
@@ -350,7 +407,11 @@ pub(crate) fn put_at<M: PageMap>(
         lease: (!put.ignore_lease).then_some(put.lease),
     };
     let mut prev_kv = KvList::default();
-    let previous = (put.prev_kv && context.wants_answer).then_some(&mut prev_kv);
+    let previous = (put.prev_kv && context.wants_answer).then(|| Previous {
+        list: &mut prev_kv,
+        meter,
+        memory: trees.memory.clone(),
+    });
     let changed = trees.change(at, put.key, change, &mut Telling { previous, feed })?;
     assert!(changed);
     budget.spend(CHANGE_UNITS + (put.value.len() / WORK_UNIT_SIZE_BYTES) as u32);

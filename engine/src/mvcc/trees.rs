@@ -8,7 +8,7 @@
 use super::approach::{Trails, Ways};
 use super::buried::Buried;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
-use crate::api::{Form, KeyValue};
+use crate::api::{Form, KeyValue, MemoryBudget};
 use crate::engine::Genesis;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
@@ -37,6 +37,8 @@ pub(crate) struct Trees<M> {
     pub(crate) value_inline_bytes_max: usize,
     /// How versions are kept, from there too.
     pub(crate) form: Form,
+    /// What responses may hold. Pages never depend on it.
+    pub(crate) memory: MemoryBudget,
     /// Lent to the change that is under way.
     pub(super) scratch: Option<Box<Scratch>>,
     pub(super) trails: Trails,
@@ -109,6 +111,7 @@ impl<M: PageMap> Trees<M> {
             compact_revision,
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
             form: Form::FullEvents,
+            memory: MemoryBudget::default(),
             scratch: None,
             trails: Trails::default(),
             ways: Ways::default(),

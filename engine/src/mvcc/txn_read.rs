@@ -6,7 +6,9 @@ use super::budget::WorkBudget;
 use super::range::{RangeRead, check_in_txn};
 use super::trees::Trees;
 use super::txn::{PathRun, assemble, flatten};
-use crate::api::{RangeRequest, Reject, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use crate::api::{
+    RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse,
+};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
 
@@ -20,7 +22,7 @@ pub struct TxnRead {
     range: Option<RangeRead>,
     answers: Vec<ResponseOp>,
     /// Of the key-values in them.
-    answers_size_bytes: usize,
+    answers_size: ResponseSize,
 }
 
 impl TxnRead {
@@ -31,14 +33,23 @@ impl TxnRead {
             path_complete: false,
             range: None,
             answers: Vec::new(),
-            answers_size_bytes: 0,
+            answers_size: ResponseSize::default(),
         }
     }
 
-    /// Memory of what was read so far.
-    pub fn gathered_size_bytes(&self) -> usize {
-        let under_way = self.range.as_ref().map_or(0, RangeRead::gathered_size_bytes);
-        self.answers_size_bytes + under_way
+    /// The rows that are held for the response.
+    pub fn gathered_size(&self) -> ResponseSize {
+        self.range.iter().fold(self.answers_size, |sum, range| sum + range.gathered_size())
+    }
+
+    /// Bytes of the second copy of rows that sorting makes.
+    pub fn scratch_size_bytes(&self) -> usize {
+        self.range.as_ref().map_or(0, RangeRead::scratch_size_bytes)
+    }
+
+    /// Frees what was gathered. The next slice starts over at the same revision.
+    pub fn restart(&mut self) {
+        *self = TxnRead::new(self.revision);
     }
 
     /// One slice; `current` is the newest revision.
@@ -74,7 +85,7 @@ impl TxnRead {
             match read.step(trees, self.revision, budget)? {
                 Err(reject) => return Ok(Err(reject)),
                 Ok(Step::Done(response)) => {
-                    self.answers_size_bytes += response.kvs.size_bytes();
+                    self.answers_size = self.answers_size + response.kvs.size();
                     self.answers.push(ResponseOp::Range(response));
                 }
                 Ok(Step::More) => {

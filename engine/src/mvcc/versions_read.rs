@@ -65,6 +65,11 @@ impl VersionsRead {
         self.at
     }
 
+    /// Bytes of the keys that are held.
+    pub(crate) fn window_size_bytes(&self) -> usize {
+        self.window_size_bytes
+    }
+
     /// Whether any key was live, however late its version was written. Known at the end.
     pub(crate) fn has_met_live(&self) -> bool {
         self.has_met_live

@@ -5,13 +5,14 @@
 //! as often as it says `Scanning`; then `deliver`. A scan may stretch over several steps, while new
 //! revisions are published; `abort` ends it without loss, at any time.
 //! Invariants: only whole revisions are delivered; a watcher's next revision moves only past what
-//! was taken; the queue is served in turn.
+//! was taken; the queue is served in turn; a scan holds a bounded number of bytes, and only a watcher
+//! whose own events of one revision exceed that bound is canceled for it.
 //! Source: fact sheet of etcd's behaviour, section 5.4.
 
 use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
-use crate::api::{Event, EventList, EventListMark};
+use crate::api::{Event, EventList, EventListMark, EventType};
 use crate::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
 
@@ -52,6 +53,16 @@ pub struct CatchUp {
     /// had this number of turns.
     in_vain: usize,
     turns: u64,
+    /// The events that no selected watcher wants.
+    filters: WatchFilters,
+    /// Bytes that the events of one revision may take, unless there is only one; `None` is any.
+    revision_size_bytes_max: Option<usize>,
+    /// The size of the scan before the events of `last`.
+    last_size_bytes: usize,
+    /// The revision in `stopped_at` exceeds `revision_size_bytes_max`.
+    is_overflown: bool,
+    /// How often the number of watchers per scan was halved because of such revisions.
+    halvings: u32,
 }
 
 /// A watcher that asks for history that is gone; the registry has let it go.
@@ -72,6 +83,8 @@ pub enum CatchUpState {
     Scanning,
     /// To be delivered.
     Ready,
+    /// The first revision is too large to hold: call [`CatchUp::on_too_large`].
+    TooLarge,
 }
 
 impl EventSink for CatchUp {
@@ -92,6 +105,16 @@ impl CatchUp {
     /// A scan that is not begun.
     pub fn new() -> CatchUp {
         CatchUp::default()
+    }
+
+    /// Bounds the bytes of one revision's events. A revision with a single event is always delivered.
+    pub fn limit_revisions(&mut self, size_bytes_max: usize) {
+        self.revision_size_bytes_max = Some(size_bytes_max);
+    }
+
+    /// Memory that the scan holds.
+    pub fn size_bytes(&self) -> usize {
+        self.events.size_bytes() + self.index.matches_size_bytes()
     }
 
     /// Whether a scan is under way.
@@ -129,6 +152,7 @@ impl CatchUp {
         self.index.clear();
         self.prev_kv_index.clear();
         self.events.clear();
+        self.filters = WatchFilters { drops_puts: true, drops_deletes: true };
         let mut anchor = None;
         // Those looked at in vain stand at the queue's end.
         let unexamined = registry.queue_len() - self.in_vain;
@@ -144,7 +168,7 @@ impl CatchUp {
             }
             let anchor_next = *anchor.get_or_insert(next);
             let is_near = next.abs_diff(anchor_next) <= CATCH_UP_REVISIONS_MAX as u64;
-            let is_full = CATCH_UP_WATCHERS_MAX <= self.selected.len();
+            let is_full = (CATCH_UP_WATCHERS_MAX >> self.halvings).max(1) <= self.selected.len();
             if !is_near || is_full || !has_credit(watcher.owner) {
                 if self.selected.is_empty() {
                     anchor = None;
@@ -159,6 +183,8 @@ impl CatchUp {
                 self.prev_kv_index.add(key, range_end, self.selected.len() as u32);
             }
             let filters = watcher.filters;
+            self.filters.drops_puts &= filters.drops_puts;
+            self.filters.drops_deletes &= filters.drops_deletes;
             self.selected.push(Selected { id, next, filters, is_served: false });
         }
         let Some(first) = self.selected.iter().map(|selected| selected.next).min() else {
@@ -172,6 +198,7 @@ impl CatchUp {
         self.last_slot = 0;
         self.revisions = 0;
         self.stopped_at = None;
+        self.is_overflown = false;
         self.complete = first - 1;
         true
     }
@@ -186,9 +213,16 @@ impl CatchUp {
         assert!(self.is_active() && self.stopped_at.is_none());
         let revision = event.kv.mod_revision;
         assert!(self.last <= revision && self.first <= revision);
+        let is_unwanted = match event.event_type {
+            EventType::Put => self.filters.drops_puts,
+            EventType::Delete => self.filters.drops_deletes,
+        };
+        if is_unwanted {
+            return SinkState::Ready;
+        }
         if self.last < revision {
             if CATCH_UP_REVISIONS_MAX <= self.revisions
-                || CATCH_UP_SIZE_BYTES_MAX <= self.events.size_bytes()
+                || CATCH_UP_SIZE_BYTES_MAX <= self.size_bytes()
             {
                 self.stopped_at = Some(revision);
                 return SinkState::Full;
@@ -196,6 +230,12 @@ impl CatchUp {
             self.last = revision;
             self.last_mark = self.events.mark();
             self.last_slot = self.events.len() as u32;
+            self.last_size_bytes = self.size_bytes();
+        } else if let Some(size_bytes_max) = self.revision_size_bytes_max
+            && size_bytes_max < self.size_bytes() - self.last_size_bytes + event.packed_size_bytes()
+        {
+            (self.stopped_at, self.is_overflown) = (Some(revision), true);
+            return SinkState::Full;
         }
         let is_noted = self.index.note(event.kv.key, self.events.len() as u32);
         assert!(is_noted, "only events that somebody wants come here");
@@ -213,6 +253,9 @@ impl CatchUp {
             (None, HistoryProgress::More { next }) => next.main - 1,
         };
         if complete < self.first {
+            if self.is_overflown {
+                return CatchUpState::TooLarge;
+            }
             if let HistoryProgress::More { next } = progress {
                 self.position = next;
             }
@@ -223,7 +266,43 @@ impl CatchUp {
             self.index.forget_from(self.last_slot);
         }
         self.complete = complete;
+        if !self.is_overflown {
+            self.halvings = self.halvings.saturating_sub(1);
+        }
         CatchUpState::Ready
+    }
+
+    /// Ends a scan whose first revision is too large. If all its watchers want the same events, those
+    /// that need the revision are removed and reported to `on_canceled`; they can go on behind it.
+    /// Otherwise the next scans take fewer watchers, until their events fit or they are all alike.
+    pub fn on_too_large(
+        &mut self,
+        registry: &mut Registry,
+        on_canceled: &mut dyn FnMut(CompactedWatcher),
+    ) {
+        assert!(self.is_active() && self.is_overflown);
+        let watchers = self.selected.iter().map(|selected| {
+            let watcher = registry.watcher(selected.id)?;
+            Some((watcher.target, watcher.filters, watcher.prev_kv))
+        });
+        // A watcher that left meanwhile may have been the one that wanted the events.
+        let wants: Vec<_> = watchers.collect();
+        if wants.iter().any(|want| *want != wants[0]) {
+            let half = self.selected.len().div_ceil(2).next_power_of_two();
+            self.halvings = (CATCH_UP_WATCHERS_MAX / half).ilog2();
+            for selected in self.selected.drain(..).rev() {
+                registry.push_unsynced_first(selected.id);
+            }
+            return self.abort(registry);
+        }
+        let compact_revision = self.first + 1;
+        for Selected { id, .. } in self.selected.extract_if(.., |one| one.next < compact_revision) {
+            if let Some((owner, tag)) = registry.owner(id) {
+                on_canceled(CompactedWatcher { watcher: id, owner, tag, compact_revision });
+                registry.remove(id);
+            }
+        }
+        self.abort(registry);
     }
 
     /// Takes the events of the scan that was delivered: the deliveries' slots name some of them. The
@@ -264,6 +343,8 @@ impl CatchUp {
     /// Ends the scan as if it had not begun.
     pub fn abort(&mut self, registry: &mut Registry) {
         self.in_vain = 0;
+        self.events = EventList::default();
+        self.index.clear();
         for selected in self.selected.drain(..) {
             registry.push_unsynced(selected.id);
         }

@@ -28,6 +28,9 @@ pub(crate) struct Index {
     matches: Vec<(u32, u32)>,
 }
 
+/// Capacity that the list of matches keeps between uses.
+const MATCHES_KEPT_MAX: usize = 64 << 10;
+
 /// `None` is open.
 fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
     match range_end {
@@ -104,6 +107,7 @@ impl Index {
     pub(crate) fn clear(&mut self) {
         *self = Index { matches: std::mem::take(&mut self.matches), ..Index::default() };
         self.matches.clear();
+        self.matches.shrink_to(MATCHES_KEPT_MAX);
     }
 
     /// Whether anybody wants `key`.
@@ -145,6 +149,11 @@ impl Index {
         before < self.matches.len()
     }
 
+    /// Memory of what was noted: it grows with the number of events times that of overlapping ranges.
+    pub(crate) fn matches_size_bytes(&self) -> usize {
+        size_of_val(self.matches.as_slice())
+    }
+
     /// Forgets what was noted for `event_slot` and those behind it.
     pub(crate) fn forget_from(&mut self, event_slot: u32) {
         self.matches.retain(|(_, slot)| *slot < event_slot);
@@ -160,6 +169,7 @@ impl Index {
     /// Keeps the list's memory.
     pub(crate) fn put_matches(&mut self, mut matches: Vec<(u32, u32)>) {
         matches.clear();
+        matches.shrink_to(MATCHES_KEPT_MAX);
         self.matches = matches;
     }
 }

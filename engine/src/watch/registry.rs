@@ -12,6 +12,10 @@ use crate::api::{EventList, KeyRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+/// Memory for matching the events of one revision to overlapping ranges. Beyond it the watchers read the
+/// revision from history, a group at a time.
+const MATCHES_SIZE_BYTES_MAX: usize = 4 << 20;
+
 /// Why a watcher is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchReject {
@@ -207,6 +211,10 @@ impl Registry {
         for (slot, event) in events.iter().enumerate() {
             assert!(event.kv.mod_revision == revision);
             self.index.note(event.kv.key, slot as u32);
+            if MATCHES_SIZE_BYTES_MAX < self.index.matches_size_bytes() {
+                self.index.forget_from(0);
+                return self.put_behind(revision);
+            }
         }
         let matches = self.index.take_matches();
         let mut slots = std::mem::take(&mut self.target_slots);
@@ -315,6 +323,11 @@ impl Registry {
     /// Puts it at the end of the queue again.
     pub(crate) fn push_unsynced(&mut self, id: WatcherId) {
         self.queue.push_back(id);
+    }
+
+    /// Puts it at the front of the queue again.
+    pub(crate) fn push_unsynced_first(&mut self, id: WatcherId) {
+        self.queue.push_front(id);
     }
 
     /// Another number than before: somebody fell behind or left, or history went.

@@ -29,6 +29,10 @@ pub const USER_EMPTY: &str =
 pub const WATCH_ID_NONE: i64 = -1;
 /// The member was removed, and hears of no more changes.
 pub const SERVER_STOPPED: &str = "etcdserver: server stopped";
+/// The events of one revision are more than the member may hold. It comes with `compact_revision`, so
+/// that clients list the range again as after a compaction.
+pub const REVISION_TOO_LARGE: &str = "corestone: the events of one revision exceed the memory for \
+     responses: list the range again and watch from there";
 
 #[cfg(test)]
 mod tests {

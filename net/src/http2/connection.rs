@@ -565,6 +565,11 @@ impl Connection {
         self.transmit.output.len() + self.transmit.pending_bytes_total()
     }
 
+    /// The part of [`Connection::unsent_bytes`] that lies in the connection's own buffers.
+    pub fn buffered_bytes(&self) -> usize {
+        self.unsent_bytes() - self.transmit.shared_total
+    }
+
     /// The sending half, for answers that come later than the call of `feed` they answer.
     pub fn transmit(&mut self) -> &mut Transmit {
         &mut self.transmit

@@ -5,6 +5,10 @@
 //! they are a function of the input alone.
 //! Source: RFC 9113 section 5.1.
 
+use std::collections::VecDeque;
+
+use bytes::{Buf, Bytes};
+
 use super::StreamId;
 use super::flow_control::ReceiveWindow;
 use super::limits::{RECYCLED_BUFFER_BYTES_MAX, RECYCLED_STREAMS_MAX, STREAM_SIZE_BYTES};
@@ -161,21 +165,49 @@ impl Stream {
 /// Framed gRPC bytes that wait for window. They leave at the front without moving the rest.
 #[derive(Debug, Default)]
 pub struct Pending {
+    /// What leaves before `bytes`; `None` when that is nothing.
+    segments: Option<Box<Segments>>,
     bytes: Vec<u8>,
     taken: usize,
     /// Keeps no buffer when nothing waits: its stream is one of very many.
     is_frugal: bool,
 }
 
+/// Buffers that are shared with other streams, and the stream's own bytes between them.
+#[derive(Debug, Default)]
+struct Segments {
+    /// Each with whether it is shared.
+    queue: VecDeque<(Bytes, bool)>,
+    size_bytes: usize,
+    shared_bytes: usize,
+}
+
 impl Pending {
     /// Bytes waiting.
     pub fn size_bytes(&self) -> usize {
-        self.bytes.len() - self.taken
+        let segments_bytes = self.segments.as_ref().map_or(0, |segments| segments.size_bytes);
+        segments_bytes + self.bytes.len() - self.taken
+    }
+
+    /// Those of them that are shared with other streams.
+    pub fn shared_bytes(&self) -> usize {
+        self.segments.as_ref().map_or(0, |segments| segments.shared_bytes)
     }
 
     /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
-        self.bytes.len() == self.taken
+        self.bytes.len() == self.taken && self.segments.is_none()
+    }
+
+    /// Appends a buffer without copying it.
+    pub fn push_shared(&mut self, shared: Bytes) {
+        assert!(!shared.is_empty());
+        let segments = self.segments.get_or_insert_default();
+        let own =
+            Bytes::from(std::mem::take(&mut self.bytes)).slice(std::mem::take(&mut self.taken)..);
+        segments.size_bytes += own.len() + shared.len();
+        segments.shared_bytes += shared.len();
+        segments.queue.extend([(own, false), (shared, true)]);
     }
 
     /// The buffer to append to.
@@ -189,19 +221,38 @@ impl Pending {
     }
 
     /// Moves `size_bytes` from the front to `out`.
-    pub fn take(&mut self, size_bytes: usize, out: &mut Vec<u8>) {
+    pub fn take(&mut self, mut size_bytes: usize, out: &mut Vec<u8>) {
+        while let Some(segments) = self.segments.as_mut().filter(|_| 0 < size_bytes) {
+            let (front, is_shared) = segments.queue.front_mut().expect("an empty queue is dropped");
+            let count = size_bytes.min(front.len());
+            out.extend_from_slice(&front[..count]);
+            front.advance(count);
+            size_bytes -= count;
+            segments.size_bytes -= count;
+            segments.shared_bytes -= if *is_shared { count } else { 0 };
+            if front.is_empty() {
+                segments.queue.pop_front();
+            }
+            if segments.queue.is_empty() {
+                self.segments = None;
+            }
+        }
         let end = self.taken + size_bytes;
         assert!(end <= self.bytes.len());
         out.extend_from_slice(&self.bytes[self.taken..end]);
         self.taken = end;
         if self.is_empty() {
             self.clear();
+        } else if RECYCLED_BUFFER_BYTES_MAX < self.taken && self.bytes.len() <= 2 * self.taken {
+            // A peer that leaves the last byte of a large message unread must not keep all of it
+            // in memory.
+            self.bytes = self.bytes[std::mem::take(&mut self.taken)..].to_vec();
         }
     }
 
     /// Drops what waits.
     pub fn clear(&mut self) {
-        self.taken = 0;
+        (self.segments, self.taken) = (None, 0);
         if self.is_frugal || RECYCLED_BUFFER_BYTES_MAX < self.bytes.capacity() {
             self.bytes = Vec::new();
         } else {
@@ -350,5 +401,35 @@ mod tests {
         let expected: Vec<u8> = (0..100u8).flat_map(|round| [round; 7]).collect();
         assert_eq!(out, expected);
         assert!(pending.is_empty());
+    }
+
+    #[test]
+    fn shared_buffers_leave_in_order_with_the_bytes_around_them() {
+        for step in [1, 3, 100] {
+            let (mut pending, mut out) = (Pending::default(), Vec::new());
+            pending.appendable().extend_from_slice(b"ab");
+            pending.take(1, &mut out);
+            pending.push_shared(Bytes::from_static(b"CDE"));
+            pending.push_shared(Bytes::from_static(b"FG"));
+            pending.appendable().extend_from_slice(b"hi");
+            assert_eq!((pending.size_bytes(), pending.shared_bytes()), (8, 5));
+            while !pending.is_empty() {
+                pending.take(step.min(pending.size_bytes()), &mut out);
+            }
+            assert_eq!((&out[..], pending.shared_bytes()), (&b"abCDEFGhi"[..], 0));
+        }
+    }
+
+    #[test]
+    fn the_bytes_that_left_of_a_large_message_are_freed() {
+        let (mut pending, mut out) = (Pending::default(), Vec::new());
+        let message: Vec<u8> = (0..1 << 20).map(|n: u32| (n % 251) as u8).collect();
+        pending.appendable().extend_from_slice(&message);
+        while !pending.is_empty() {
+            pending.take(16 << 10, &mut out);
+            let allowed_bytes = 2 * pending.size_bytes() + RECYCLED_BUFFER_BYTES_MAX;
+            assert!(pending.bytes.capacity() <= allowed_bytes);
+        }
+        assert!(out == message);
     }
 }

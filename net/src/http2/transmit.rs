@@ -10,11 +10,14 @@ mod answer;
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::StreamId;
 use super::flow_control::{FrameBudget, ReceiveWindow};
 use super::frame::{self, ErrorCode, FrameHeader, HEADER_SIZE_BYTES, flag, kind};
 use super::limits::{
-    DATA_SIZE_BYTES_MAX, DEFAULT_WINDOW_BYTES, FRAME_SIZE_BYTES_MAX, Limits, WINDOW_BYTES_MAX,
+    DATA_SIZE_BYTES_MAX, DEFAULT_WINDOW_BYTES, FRAME_SIZE_BYTES_MAX, Limits,
+    RECYCLED_BUFFER_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use super::response::ResponseHeaders;
 use super::stream::{Audience, Ending, Exchange, Streams};
@@ -48,7 +51,10 @@ pub struct Transmit {
     peer_frame_size_bytes_max: usize,
     waiting: VecDeque<StreamId>,
     pending_total: usize,
+    /// The part of `pending_total` that is shared with other streams.
+    pub(super) shared_total: usize,
     tail: Option<Tail>,
+    is_memory_low: bool,
 }
 
 /// The DATA frame at the end of the output.
@@ -80,7 +86,9 @@ impl Transmit {
             peer_frame_size_bytes_max: FRAME_SIZE_BYTES_MAX,
             waiting: VecDeque::new(),
             pending_total: 0,
+            shared_total: 0,
             tail: None,
+            is_memory_low: false,
         }
     }
 
@@ -104,6 +112,25 @@ impl Transmit {
             size_bytes
         };
         self.on_sent(slot, size_bytes);
+    }
+
+    /// As [`Transmit::send`], for a message that ends with `tail`. The tail is not copied until the peer
+    /// has window for it, so many streams can wait with one buffer.
+    pub fn send_shared(&mut self, stream: StreamId, head: &[u8], tail: Bytes) {
+        let Some(slot) = self.open_slot(stream) else { return };
+        if !self.streams[slot].headers_sent {
+            self.streams[slot].headers_sent = true;
+            self.headers.write_headers(stream, &mut self.output);
+        }
+        let size_bytes = head.len() + tail.len();
+        self.pending_total += PREFIX_SIZE_BYTES + size_bytes;
+        self.shared_total += tail.len();
+        let pending = &mut self.streams[slot].pending;
+        pending.appendable().extend_from_slice(&message_prefix(size_bytes));
+        pending.appendable().extend_from_slice(head);
+        pending.push_shared(tail);
+        self.enqueue(slot);
+        self.on_sent(slot, PREFIX_SIZE_BYTES + size_bytes);
     }
 
     /// What follows when a message was framed or put behind others; `size_bytes` with its prefix.
@@ -260,6 +287,12 @@ impl Transmit {
         self.open_slot(stream).is_some()
     }
 
+    /// While memory is low, pending bytes are framed one frame ahead of the transport and no further.
+    /// Otherwise many peers that open their windows at once would each get a copy of shared bytes.
+    pub fn set_memory_low(&mut self, is_low: bool) {
+        self.is_memory_low = is_low;
+    }
+
     /// Fields of every answer that is plain HTTP.
     pub fn set_plain_fields(&mut self, fields: HttpFields) {
         self.headers.plain_fields = fields;
@@ -344,6 +377,11 @@ impl Transmit {
             self.streams[slot].pending.appendable().extend_from_slice(rest);
             self.pending_total += size_bytes - first;
             self.output.truncate(begin + first);
+            if RECYCLED_BUFFER_BYTES_MAX + self.output.len() < size_bytes - first {
+                // The message would otherwise take its memory twice. A copy frees the large buffer
+                // as a whole, so that the next large message can reuse it.
+                self.output = self.output.clone();
+            }
         }
         let frame_begin = if has_room {
             begin - HEADER_SIZE_BYTES
@@ -418,7 +456,9 @@ impl Transmit {
     }
 
     fn frame_pending(&mut self) {
-        while 0 < self.window && self.output.len() < self.limits.output_bytes_max {
+        let output_bytes_max =
+            if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max };
+        while 0 < self.window && self.output.len() < output_bytes_max {
             let Some(id) = self.waiting.pop_front() else { return };
             // One that was reset, or dropped what it had, stands there still.
             let Some(slot) = self.streams.find(id) else { continue };
@@ -433,7 +473,10 @@ impl Transmit {
             let size_bytes = size_bytes.min(allowed as usize).min(self.frame_size_bytes_max());
             let begin = self.output.len();
             self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);
-            self.streams[slot].pending.take(size_bytes, &mut self.output);
+            let pending = &mut self.streams[slot].pending;
+            let shared_bytes = pending.shared_bytes();
+            pending.take(size_bytes, &mut self.output);
+            self.shared_total -= shared_bytes - pending.shared_bytes();
             self.pending_total -= size_bytes;
             self.close_frame(slot, begin, size_bytes);
             self.progressed = true;
@@ -585,6 +628,7 @@ impl Transmit {
     fn drop_pending(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
         self.pending_total -= stream.pending.size_bytes();
+        self.shared_total -= stream.pending.shared_bytes();
         stream.pending.clear();
         // It is not looked for in the queue: thousands may be reset at once.
         if std::mem::take(&mut stream.queued)

@@ -116,14 +116,18 @@ pub(super) fn end_frames(
     if output.len() - body_start <= body_max {
         return end_frame(output, start, opcode, request_id);
     }
-    let tail = output.split_off(body_start + body_max);
-    seal_frame(&mut output[start..], opcode, FLAG_MORE, request_id);
-    let mut chunks = tail.chunks(body_max).peekable();
-    while let Some(chunk) = chunks.next() {
-        let chunk_start = begin_frame(output);
-        output.extend_from_slice(chunk);
-        let flags = if chunks.peek().is_some() { FLAG_MORE } else { 0 };
-        seal_frame(&mut output[chunk_start..], opcode, flags, request_id);
+    let body_size_bytes = output.len() - body_start;
+    let count = body_size_bytes.div_ceil(body_max);
+    output.resize(start + body_size_bytes + count * FRAME_HEADER_SIZE_BYTES, 0);
+    // From the last chunk to the first, so that none is overwritten and no second buffer is needed.
+    for number in (0..count).rev() {
+        let from = body_start + number * body_max;
+        let size_bytes = body_max.min(body_size_bytes - number * body_max);
+        let frame_start = start + number * chunk_size_bytes;
+        let to = frame_start + FRAME_HEADER_SIZE_BYTES;
+        output.copy_within(from..from + size_bytes, to);
+        let flags = if number + 1 < count { FLAG_MORE } else { 0 };
+        seal_frame(&mut output[frame_start..to + size_bytes], opcode, flags, request_id);
     }
 }
 

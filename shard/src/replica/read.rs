@@ -7,11 +7,12 @@
 //! where it can be mended.
 //! Source: replication.md, Reads and leases 1 and 2; Raft thesis section 6.4.
 
-use engine::api::{AlarmType, Command, Response, TxnRequest};
+mod memory;
+
+use engine::api::{AlarmType, Charge, Command, Response, ResponseSize, TxnRequest};
 use engine::command;
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::open_txn::OpenTxn;
 use engine::page::map::{Corruption, PageMap};
 use raft::Role;
 
@@ -21,8 +22,10 @@ use super::backup::{BACKUPS_MAX, Backup};
 use super::damage::page_repair::Need;
 use super::forward::question_of;
 use super::reads::{Read, Running, Work};
-use crate::limits::{READS_LOCAL_RESERVED, READS_MAX};
-use crate::message::{AuthCall, Call, HashKv, HealthReport, Origin, Outcome, Unavailable};
+use crate::limits::{READS_LOCAL_RESERVED, READS_MAX, STEP_GATHERED_BYTES_MAX};
+use crate::message::{
+    AuthCall, Call, HashKv, HealthReport, LeaseTimeToLive, Origin, Outcome, Unavailable,
+};
 use crate::metrics::{Metrics, Scalar};
 
 /// Units of engine work that the reads of a step get besides what apply left over.
@@ -33,6 +36,36 @@ const GATHERING_SHARE: usize = 4;
 
 /// Keys of a lease, or leases, that are listed for a unit.
 const LISTED_PER_UNIT: usize = 8;
+
+/// What the reads of one step may still do.
+struct ReadStep {
+    budget: WorkBudget,
+    /// Bytes that reads had gathered before the step.
+    held_bytes: usize,
+    /// Bytes that reads gathered in their first slices in this step.
+    new_bytes: usize,
+    /// The share of the memory for responses that are still being read.
+    gathering_bytes_max: usize,
+}
+
+impl ReadStep {
+    fn takes_new_reads(&self) -> bool {
+        self.new_bytes < STEP_GATHERED_BYTES_MAX
+    }
+
+    fn is_gathering_full(&self) -> bool {
+        self.gathering_bytes_max <= self.held_bytes + self.new_bytes
+    }
+}
+
+/// Which slice of a read runs, which decides what becomes of the read if it needs another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    First,
+    RoundRobin,
+    /// The read stays first in line.
+    Exclusive,
+}
 
 impl<M: PageMap> Replica<M> {
     pub(super) fn on_read(&mut self, origin: Origin, call: Call, identity: Identity) {
@@ -64,23 +97,6 @@ impl<M: PageMap> Replica<M> {
             }
             _ => self.reads.arrive(origin, call, identity, deadline_us),
         }
-    }
-
-    /// Sends the response of an applied entry to the client that proposed it.
-    #[inline]
-    pub(super) fn answer_write(&mut self, origin: Origin, applied: engine::engine::Outcome) {
-        match applied.open {
-            Some(txn) => self.read_open_txn(origin, txn),
-            None => self.answer(origin, Outcome::Applied(applied.response)),
-        }
-    }
-
-    /// A transaction is applied; its caller is answered once its ranges are read.
-    #[inline(never)]
-    pub(super) fn read_open_txn(&mut self, origin: Origin, txn: Box<OpenTxn>) {
-        self.reads.count += 1;
-        self.reads.running.push_back(Running { origin, work: Work::OpenTxn { txn } });
-        self.needs_step = true;
     }
 
     /// Whether a caller may have the answer; if not, it is told so.
@@ -204,10 +220,23 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn answer_reads(&mut self, metrics: &mut Metrics) {
-        let mut budget = WorkBudget::new(self.work_units_left + READ_WORK_UNITS);
+        let mut step = ReadStep {
+            budget: WorkBudget::new(self.work_units_left + READ_WORK_UNITS),
+            held_bytes: self.reads.gathered_size_bytes(),
+            new_bytes: 0,
+            gathering_bytes_max: self.reads.memory.limit_bytes() / GATHERING_SHARE,
+        };
+        if self.reads.has_parked() {
+            while step.takes_new_reads()
+                && let Some(running) = self.reads.unpark()
+            {
+                self.run_work(running, &mut step, Turn::First);
+            }
+            self.fail_overdue_parked();
+        }
         let applied_index = self.engine.applied_index();
         for read in std::mem::take(&mut self.reads.local) {
-            self.begin_read(read, &mut budget, metrics);
+            self.begin_read(read, &mut step, metrics);
         }
         while let Some((index, _)) = self.reads.confirmed.front() {
             if applied_index < *index {
@@ -216,7 +245,7 @@ impl<M: PageMap> Replica<M> {
             let (_, reads) = self.reads.confirmed.pop_front().expect("checked above");
             for read in reads {
                 if self.may_answer(&read.call) {
-                    self.begin_read(read, &mut budget, metrics);
+                    self.begin_read(read, &mut step, metrics);
                 } else if let Some(question) = question_of(&read.call)
                     && !self.is_leader()
                 {
@@ -233,25 +262,32 @@ impl<M: PageMap> Replica<M> {
         }
         // While the answers under way fill their share of the budget, only the oldest goes on: the rest is for
         // those that clients have yet to take.
-        let gathering_bytes = self.config.answer_budget_bytes / GATHERING_SHARE;
-        let is_full = gathering_bytes <= self.reads.gathered_size_bytes();
+        let is_full = step.is_gathering_full();
         let mut turns = if is_full { 1 } else { self.reads.running.len() };
-        while 0 < turns && !budget.is_spent() {
+        while 0 < turns && !step.budget.is_spent() {
             turns -= 1;
             let Some(running) = self.reads.running.pop_front() else { break };
-            self.run_work(running, &mut budget, is_full);
+            self.run_work(
+                running,
+                &mut step,
+                if is_full { Turn::Exclusive } else { Turn::RoundRobin },
+            );
         }
         if !self.reads.running.is_empty() {
             self.needs_step = true;
         }
     }
 
-    fn begin_read(&mut self, read: Read, budget: &mut WorkBudget, metrics: &mut Metrics) {
+    fn begin_read(&mut self, read: Read, step: &mut ReadStep, metrics: &mut Metrics) {
+        if !step.takes_new_reads() && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. }) {
+            // It needs no further round, so it begins with the local reads of the next step.
+            return self.reads.local.push(read);
+        }
         let Read { origin, call, identity, deadline_us } = read;
         if let Call::LeaseLeases = call {
             // A long list is made at once: it has its turn where the step has not done enough.
             let work = Work::LeaseLeases { identity };
-            return self.reads.running.push_back(Running { origin, work });
+            return self.reads.running.push_back(Running::new(origin, work, deadline_us));
         }
         if !self.allow(origin, &call, &identity) {
             self.reads.count -= 1;
@@ -300,12 +336,12 @@ impl<M: PageMap> Replica<M> {
                 return self.finish(origin, outcome);
             }
         };
-        let running = Running { origin, work };
+        let running = Running::new(origin, work, deadline_us);
         if let Work::LeaseTimeToLive { keys: true, .. } = running.work {
             // As above.
             return self.reads.running.push_back(running);
         }
-        self.run_work(running, budget, false);
+        self.run_work(running, step, Turn::First);
     }
 
     /// The backup that the caller is to get more of, or a new one.
@@ -326,45 +362,62 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    /// One slice of a read; `keeps_turn` leaves it the first in line.
-    fn run_work(&mut self, mut running: Running, budget: &mut WorkBudget, keeps_turn: bool) {
-        match self.work_slice(&mut running.work, budget) {
-            Ok(Some(outcome)) if self.exceeds_budget(&outcome) => {
-                self.finish(running.origin, Outcome::Failed(Unavailable::AnswerTooLarge));
-            }
-            Ok(Some(outcome)) => {
-                let is_piece = matches!(outcome, Outcome::Backup(Ok(_)));
-                if let Work::Backup { backup } = running.work
-                    && is_piece
-                    && !backup.is_over()
-                {
-                    self.reads.backups.push((running.origin, backup));
-                }
-                self.finish(running.origin, outcome);
-            }
-            Ok(None) if self.config.answer_budget_bytes < running.work.gathered_size_bytes() => {
-                let why = match running.work {
-                    Work::OpenTxn { .. } => Unavailable::AnswerLost,
-                    _ => Unavailable::AnswerTooLarge,
-                };
-                self.finish(running.origin, Outcome::Failed(why));
-            }
-            Ok(None) if keeps_turn => self.reads.running.push_front(running),
-            Ok(None) => self.reads.running.push_back(running),
+    /// One slice of a read.
+    fn run_work(&mut self, mut running: Running, step: &mut ReadStep, turn: Turn) {
+        let memory_is_short = step.is_gathering_full();
+        // The keys of a lease are listed in one go, so they are charged beforehand.
+        let known = self.size_in_advance(&running.work);
+        if let Ok(Some(size)) = known
+            && let Err(why) = running.admit(&self.reads.memory, size)
+        {
+            step.budget.spend((size.items / LISTED_PER_UNIT) as u32);
+            return self.on_over_budget(running, size, why);
+        }
+        let outcome = match known.and_then(|_| self.work_slice(&mut running.work, &mut step.budget))
+        {
+            Ok(outcome) => outcome,
             Err(corruption) if self.on_broken_page(&corruption, Need::Read) => {
-                self.reads.waiting.push((corruption.page.0, running));
+                return self.reads.waiting.push((corruption.page.0, running));
             }
             Err(corruption) => {
                 let why = self.refusal_of(&corruption);
-                self.finish(running.origin, Outcome::Failed(why));
+                return self.finish(running.origin, Outcome::Failed(why));
             }
+        };
+        let size = outcome.as_ref().map_or_else(|| running.work.gathered_size(), Outcome::size);
+        if turn == Turn::First {
+            step.new_bytes += size.bytes;
         }
+        if let Err(why) = running.admit(&self.reads.memory, size) {
+            return self.on_over_budget(running, size, why);
+        }
+        let Some(outcome) = outcome else {
+            if turn == Turn::First && memory_is_short && 0 < running.charge.size_bytes() {
+                // It holds nothing while it waits for the older lists.
+                running.restart();
+            }
+            return match turn {
+                Turn::Exclusive => self.reads.running.push_front(running),
+                Turn::First | Turn::RoundRobin => self.reads.running.push_back(running),
+            };
+        };
+        let is_piece = matches!(outcome, Outcome::Backup(Ok(_)));
+        if let Work::Backup { backup } = running.work
+            && is_piece
+            && !backup.is_over()
+        {
+            self.reads.backups.push((running.origin, backup));
+        }
+        self.finish_charged(running.origin, outcome, running.charge);
     }
 
-    /// Whether a list alone is more than the memory for all of them, even if one slice read it.
-    fn exceeds_budget(&self, outcome: &Outcome) -> bool {
-        let Outcome::Range(Ok(list)) = outcome else { return false };
-        self.config.answer_budget_bytes < list.kvs.size_bytes()
+    /// The size of a response that is not gathered in slices.
+    #[inline]
+    fn size_in_advance(&self, work: &Work) -> Result<Option<ResponseSize>, Corruption> {
+        let Work::LeaseTimeToLive { id, keys: true } = work else { return Ok(None) };
+        let mut size = ResponseSize::default();
+        self.engine.lease_keys(*id, &mut |key| size = size + LeaseTimeToLive::key_size(key))?;
+        Ok(Some(size))
     }
 
     fn work_slice(
@@ -428,11 +481,15 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn finish(&mut self, origin: Origin, outcome: Outcome) {
+        self.finish_charged(origin, outcome, Charge::default());
+    }
+
+    fn finish_charged(&mut self, origin: Origin, outcome: Outcome, charge: Charge) {
         assert!(0 < self.reads.count);
         self.reads.count -= 1;
         // A compaction may have waited for it.
         self.needs_step |= !self.committed.is_empty();
-        self.answer(origin, outcome);
+        self.answer_charged(origin, outcome, charge);
     }
 
     /// Whether it is known without a read that something is wrong.

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use engine::api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
 use engine::mvcc::hash::HashRead;
 use engine::mvcc::open_txn::OpenTxn;
 use engine::mvcc::range::RangeRead;
@@ -30,6 +31,10 @@ pub(super) struct Reads {
     pub running: VecDeque<Running>,
     /// Met a broken page, by its number, and wait until it is mended.
     pub waiting: Vec<(u64, Running)>,
+    /// Wait for memory, in order: those with small responses, and those with one large item.
+    parked: [VecDeque<Running>; 2],
+    /// What their responses count against.
+    pub memory: MemoryBudget,
     /// Renewals of leases that are past their time: answered when it is known what became of them.
     pub renewals: Vec<Read>,
     /// Backups whose next piece nobody has asked for yet.
@@ -52,6 +57,41 @@ pub(super) struct Read {
 pub(super) struct Running {
     pub origin: Origin,
     pub work: Work,
+    /// For what the work has gathered.
+    pub charge: Charge,
+    /// It waits for memory until then.
+    pub deadline_us: u64,
+}
+
+impl Running {
+    pub fn new(origin: Origin, work: Work, deadline_us: u64) -> Running {
+        Running { origin, work, charge: Charge::default(), deadline_us }
+    }
+
+    /// Charges a response that has reached `size`, and the work's scratch memory.
+    #[inline]
+    pub fn admit(&mut self, memory: &MemoryBudget, size: ResponseSize) -> Result<(), OverBudget> {
+        match self.work {
+            Work::OpenTxn { .. } => memory.admit_write(&mut self.charge, size)?,
+            _ => memory.admit(&mut self.charge, size)?,
+        }
+        let scratch_bytes = self.work.scratch_size_bytes();
+        if 0 < scratch_bytes {
+            memory.resize(&mut self.charge, size.bytes + scratch_bytes);
+        }
+        Ok(())
+    }
+
+    /// Frees what a range or a read-only transaction has gathered; it starts over in its next slice.
+    pub fn restart(&mut self) {
+        match &mut self.work {
+            Work::Range { read } => read.restart(),
+            Work::Txn { read, .. } => read.restart(),
+            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } => {}
+            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } => return,
+        }
+        self.charge = Charge::default();
+    }
 }
 
 #[derive(Debug)]
@@ -84,15 +124,27 @@ pub(super) enum Work {
 }
 
 impl Work {
-    pub fn gathered_size_bytes(&self) -> usize {
+    /// The part of the response that is held between slices.
+    pub fn gathered_size(&self) -> ResponseSize {
         match self {
-            Work::Range { read } => read.gathered_size_bytes(),
-            Work::OpenTxn { txn } => txn.gathered_size_bytes(),
-            Work::Txn { read, .. } => read.gathered_size_bytes(),
+            Work::Range { read } => read.gathered_size(),
+            Work::OpenTxn { txn } => txn.gathered_size(),
+            Work::Txn { read, .. } => read.gathered_size(),
             Work::HashKv { .. }
             | Work::LeaseTimeToLive { .. }
             | Work::LeaseLeases { .. }
-            | Work::Backup { .. } => 0,
+            | Work::Backup { .. } => ResponseSize::default(),
+        }
+    }
+
+    /// Other memory that is held between slices.
+    fn scratch_size_bytes(&self) -> usize {
+        match self {
+            Work::Range { read } => read.scratch_size_bytes(),
+            Work::OpenTxn { txn } => txn.scratch_size_bytes(),
+            Work::Txn { read, .. } => read.scratch_size_bytes(),
+            Work::HashKv { read, .. } => read.scratch_size_bytes(),
+            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } | Work::Backup { .. } => 0,
         }
     }
 }
@@ -145,12 +197,43 @@ impl Reads {
 
     /// Whether nobody waits for an answer out of the store.
     pub fn has_no_turn(&self) -> bool {
-        self.local.is_empty() && self.confirmed.is_empty() && self.running.is_empty()
+        self.local.is_empty()
+            && self.confirmed.is_empty()
+            && self.running.is_empty()
+            && !self.has_parked()
+    }
+
+    /// Lets a read whose response has `size` wait for memory.
+    pub fn park(&mut self, mut running: Running, size: ResponseSize) {
+        running.restart();
+        self.parked[usize::from(LARGE_RESPONSE_BYTES_MIN <= size.bytes)].push_back(running);
+    }
+
+    pub fn has_parked(&self) -> bool {
+        self.parked.iter().any(|parked| !parked.is_empty())
+    }
+
+    /// The next read that waits for memory and would get it now.
+    pub fn unpark(&mut self) -> Option<Running> {
+        let bounds = [self.memory.ceiling_bytes(), self.memory.limit_bytes()];
+        let used_bytes = self.memory.used_bytes();
+        let queues = self.parked.iter_mut().zip(bounds);
+        queues.filter(|(_, bound)| used_bytes < *bound).find_map(|(parked, _)| parked.pop_front())
+    }
+
+    pub fn take_overdue_parked(&mut self, now_us: u64) -> Vec<Running> {
+        let mut overdue = Vec::new();
+        for parked in &mut self.parked {
+            while parked.front().is_some_and(|first| first.deadline_us <= now_us) {
+                overdue.extend(parked.pop_front());
+            }
+        }
+        overdue
     }
 
     /// Memory of the answers under way.
     pub fn gathered_size_bytes(&self) -> usize {
-        self.running.iter().map(|running| running.work.gathered_size_bytes()).sum()
+        self.running.iter().map(|running| running.charge.size_bytes()).sum()
     }
 
     /// Whether reads wait for a round to begin, or may be answered with what is applied; none if
@@ -200,6 +283,9 @@ impl Reads {
         };
         self.running.retain(|running| is_wanted(running.origin));
         self.waiting.retain(|(_, running)| is_wanted(running.origin));
+        for parked in &mut self.parked {
+            parked.retain(|running| is_wanted(running.origin));
+        }
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         for reads in rounds.chain([&mut self.arrived, &mut self.local]) {
             // A lease is renewed all the same.

@@ -1,30 +1,30 @@
 //! Watch streams and what they are owed.
 //!
 //! Invariants: a stream is sent no more bytes of events than it gave credit for (the last delivery
-//! may overdraw it); a watch without credit is unsynced, nothing is kept for it; what a stream hears
+//! may overdraw it); a watch without credit or memory is unsynced, nothing is kept for it; what a stream hears
 //! is in one queue, so progress stands behind the events it covers. Which events go to whom is the
 //! registry's affair. Source: runtime.md, Cores 3; fact sheet of semantics, section 5.
 
+mod batches;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::api::{EventList, KeyRange};
+use engine::api::{Charge, KeyRange, MemoryBudget};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
-use engine::watch::catch_up::{CatchUp, CatchUpState};
+use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
-    Credit, Delivery, PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherId, WatcherSpec,
+    PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherId, WatcherSpec,
 };
 
+use super::Replica;
 use super::damage::page_repair::Need;
-use super::{Outbox, Replica};
 use crate::effect::{Effects, LogLevel};
-use crate::input::CoreId;
 use crate::limits::WATCH_CREDIT_BYTES;
-use crate::message::{
-    Message, Origin, WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind,
-};
+use crate::message::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::metrics::{Metrics, Scalar};
+use batches::Batches;
 
 /// Units of engine work that catching up gets in a step.
 const CATCH_UP_WORK_UNITS: u32 = 1_000;
@@ -35,14 +35,22 @@ const CATCH_UP_BROKEN_US: u64 = 10_000_000;
 /// Watches of a stream that compaction ended and whose cancellation would be answered. A client that
 /// never cancels them loses the oldest answers.
 const COMPACTED_MAX: usize = 1_024;
-/// What an event takes of the credit besides its bytes.
-const EVENT_OVERHEAD_BYTES: usize = 64;
+/// The events of one revision may take this share of the memory for responses: a quarter.
+const REVISION_SHARE: usize = 4;
+/// However small that is, they may take so many times the size of a request.
+const REVISION_REQUESTS_MIN: usize = 4;
 
 /// All watches of the group on this member.
 #[derive(Debug)]
 pub(super) struct Watches {
     registry: Registry,
     catch_up: CatchUp,
+    /// What events count against.
+    memory: MemoryBudget,
+    /// For the events that `catch_up` holds between steps.
+    scan_charge: Charge,
+    /// The last step began no scan because memory was low.
+    waits_for_memory: bool,
     streams: BTreeMap<WatchOwner, Stream>,
     /// Streams that want to hear as soon as they are complete.
     waiting: BTreeSet<WatchOwner>,
@@ -83,6 +91,7 @@ impl Stream {
 struct Watch {
     watcher: WatcherId,
     fragment: bool,
+    shares_events: bool,
 }
 
 impl Watches {
@@ -91,6 +100,9 @@ impl Watches {
         Watches {
             registry: Registry::default(),
             catch_up: CatchUp::new(),
+            memory: MemoryBudget::default(),
+            scan_charge: Charge::default(),
+            waits_for_memory: false,
             streams: BTreeMap::new(),
             waiting: BTreeSet::new(),
             progress_interval_us,
@@ -98,6 +110,18 @@ impl Watches {
             catch_up_at_us: 0,
             told: (0, 0),
         }
+    }
+
+    /// Counts events against `memory`.
+    pub fn limit_events(&mut self, memory: MemoryBudget, max_request_bytes: usize) {
+        let share_bytes = memory.limit_bytes() / REVISION_SHARE;
+        self.catch_up.limit_revisions(share_bytes.max(REVISION_REQUESTS_MIN * max_request_bytes));
+        self.memory = memory;
+    }
+
+    /// Whether watches that are behind wait for memory.
+    pub fn waits_for_memory(&self) -> bool {
+        self.waits_for_memory
     }
 
     /// Whether nobody watches.
@@ -179,7 +203,8 @@ impl<M: PageMap> Replica<M> {
                 if create.watch_id == 0 {
                     stream.next_watch_id += 1;
                 }
-                stream.watches.insert(watch_id, Watch { watcher, fragment: create.fragment });
+                let WatchCreate { fragment, shares_events, .. } = create;
+                stream.watches.insert(watch_id, Watch { watcher, fragment, shares_events });
                 self.notify(origin, watch_id, WatchNoticeKind::Created);
             }
             Err(reject) => self.notify(
@@ -254,7 +279,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn publish_listed(&mut self, revision: i64) {
         let (watches, events) = (&mut self.watches, &mut self.events);
-        let mut batches = Batches::new(self.raft.soft_state().term.0, revision);
+        let mut batches = Batches::new(self.raft.soft_state().term.0, revision, &watches.memory);
         let streams = &mut watches.streams;
         watches
             .registry
@@ -270,7 +295,9 @@ impl<M: PageMap> Replica<M> {
             metrics.set(Scalar::Watchers, counted.0 as u64);
             metrics.set(Scalar::SlowWatchers, counted.1 as u64);
         }
-        if !self.watches.is_empty() {
+        self.watches.waits_for_memory = false;
+        // A scan whose watchers all left still has to end, and free its events.
+        if !self.watches.is_empty() || self.watches.catch_up.is_active() {
             self.serve_watches(fx);
         }
     }
@@ -284,6 +311,8 @@ impl<M: PageMap> Replica<M> {
                 break;
             }
         }
+        let Watches { catch_up, memory, scan_charge, .. } = &mut self.watches;
+        memory.resize(scan_charge, if catch_up.is_active() { catch_up.size_bytes() } else { 0 });
         self.tell_waiting();
         if self.watches.next_progress_us <= self.now_us {
             self.watches.next_progress_us = self.now_us + self.watches.progress_interval_us;
@@ -293,6 +322,17 @@ impl<M: PageMap> Replica<M> {
 
     /// One slice of a scan. False when there is nobody to serve.
     fn catch_up(&mut self, budget: &mut WorkBudget, fx: &mut Effects) -> bool {
+        let watches = &mut self.watches;
+        // The scan's own events must not keep it from being delivered.
+        watches.memory.resize(&mut watches.scan_charge, 0);
+        if !watches.catch_up.is_active()
+            && watches.catch_up.may_find(&watches.registry)
+            && 0 < watches.registry.unsynced_count()
+            && watches.memory.is_low()
+        {
+            watches.waits_for_memory = true;
+            return false;
+        }
         if !self.watches.catch_up.is_active() && !self.begin_catch_up() {
             // Those that were looked at have no credit; there may be others behind them.
             self.needs_step |= self.watches.catch_up.may_find(&self.watches.registry);
@@ -316,10 +356,16 @@ impl<M: PageMap> Replica<M> {
                 return false;
             }
         };
-        if watches.catch_up.on_scanned(progress, to) == CatchUpState::Scanning {
-            return true;
+        match watches.catch_up.on_scanned(progress, to) {
+            CatchUpState::Scanning => return true,
+            CatchUpState::TooLarge => {
+                self.on_revision_too_large(fx);
+                return true;
+            }
+            CatchUpState::Ready => {}
         }
-        let mut batches = Batches::new(self.raft.soft_state().term.0, watches.registry.revision());
+        let (raft_term, revision) = (self.raft.soft_state().term.0, watches.registry.revision());
+        let mut batches = Batches::new(raft_term, revision, &watches.memory);
         let streams = &mut watches.streams;
         watches.catch_up.deliver(&mut watches.registry, &mut |delivery, events| {
             batches.deliver(streams, &delivery, events)
@@ -354,14 +400,36 @@ impl<M: PageMap> Replica<M> {
             &mut |owner| streams.get(&owner).is_some_and(|stream| 0 < stream.credit_bytes),
             &mut |watcher| compacted.push(watcher),
         );
-        for gone in compacted {
+        self.cancel_compacted(compacted, false);
+        begun
+    }
+
+    /// The events of one revision exceed their share of the memory.
+    #[cold]
+    fn on_revision_too_large(&mut self, fx: &mut Effects) {
+        let (watches, mut canceled) = (&mut self.watches, Vec::new());
+        watches.catch_up.on_too_large(&mut watches.registry, &mut |watcher| canceled.push(watcher));
+        if let Some(first) = canceled.first() {
+            let fields = vec![
+                ("revision", (first.compact_revision - 1).to_string()),
+                ("watches", canceled.len().to_string()),
+            ];
+            let message = "canceled watches because the events of one revision exceed the memory for \
+                           responses; change fewer keys at once or raise --response-memory-bytes";
+            fx.log(LogLevel::Warn, message.to_string(), fields);
+        }
+        self.cancel_compacted(canceled, true);
+    }
+
+    fn cancel_compacted(&mut self, watchers: Vec<CompactedWatcher>, is_too_large: bool) {
+        for gone in watchers {
             let stream = self.watches.streams.get_mut(&gone.owner).expect("it has watches");
             stream.on_compacted(gone.tag);
             let origin = stream.origin;
             let compact_revision = gone.compact_revision;
-            self.notify(origin, gone.tag, WatchNoticeKind::Compacted { compact_revision });
+            let kind = WatchNoticeKind::Compacted { compact_revision, is_too_large };
+            self.notify(origin, gone.tag, kind);
         }
-        begun
     }
 
     fn tell_waiting(&mut self) {
@@ -378,75 +446,6 @@ impl<M: PageMap> Replica<M> {
         for (owner, tag) in due {
             let origin = self.watches.streams[&owner].origin;
             self.notify(origin, tag, WatchNoticeKind::Progress);
-        }
-    }
-}
-
-/// Deliveries of one list of events, by core.
-struct Batches {
-    raft_term: u64,
-    header_revision: i64,
-    /// Ascending.
-    by_core: Vec<(CoreId, WatchBatch)>,
-}
-
-impl Batches {
-    fn new(raft_term: u64, header_revision: i64) -> Batches {
-        Batches { raft_term, header_revision, by_core: Vec::new() }
-    }
-
-    /// The batch of a core.
-    fn batch(&mut self, core: CoreId) -> &mut WatchBatch {
-        let place = self.by_core.binary_search_by_key(&core, |(core, _)| *core);
-        let slot = place.unwrap_or_else(|slot| {
-            let (raft_term, header_revision) = (self.raft_term, self.header_revision);
-            let batch = WatchBatch { raft_term, header_revision, ..WatchBatch::default() };
-            self.by_core.insert(slot, (core, batch));
-            slot
-        });
-        &mut self.by_core[slot].1
-    }
-
-    fn deliver(
-        &mut self,
-        streams: &mut BTreeMap<WatchOwner, Stream>,
-        delivery: &Delivery<'_>,
-        events: &EventList,
-    ) -> Credit {
-        let stream = streams.get_mut(&delivery.owner).expect("a watcher's stream is there");
-        if stream.credit_bytes <= 0 {
-            return Credit::Refused;
-        }
-        let size_of = |slot: &u32| {
-            let event = events.event(*slot as usize);
-            let prev_kv = event.prev_kv.filter(|_| delivery.prev_kv == PrevKv::Include);
-            let prev_bytes = prev_kv.map_or(0, |kv| kv.key.len() + kv.value.len());
-            event.kv.key.len() + event.kv.value.len() + prev_bytes + EVENT_OVERHEAD_BYTES
-        };
-        let size_bytes: usize = delivery.slots.iter().map(size_of).sum();
-        stream.credit_bytes -= size_bytes as i64;
-        let watch = stream.watches[&delivery.tag];
-        let batch = self.batch(stream.origin.core);
-        batch.deliveries.push(WatchDelivery {
-            origin: stream.origin,
-            watch_id: delivery.tag,
-            slots_start: batch.slots.len() as u32,
-            slots_count: delivery.slots.len() as u32,
-            size_bytes,
-            prev_kv: delivery.prev_kv == PrevKv::Include,
-            fragment: watch.fragment,
-        });
-        batch.slots.extend_from_slice(delivery.slots);
-        Credit::Taken
-    }
-
-    /// The last core takes the list itself.
-    fn send(self, events: &mut EventList, outbox: &mut Outbox) {
-        let mut left = self.by_core.len();
-        for (core, mut batch) in self.by_core {
-            left -= 1;
-            batch.events = if left == 0 { std::mem::take(events) } else { events.clone() };
-            outbox.messages.push((core, Message::Events(Box::new(batch))));
         }
     }
 }

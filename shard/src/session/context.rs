@@ -3,6 +3,7 @@
 //!
 //! Invariant: what is reserved of the input budget is given back exactly once.
 
+use engine::api::MemoryBudget;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
@@ -48,8 +49,8 @@ pub(crate) struct Context {
     pub is_stopping: bool,
     /// Raft term last heard of, for answers that need no replica.
     pub raft_term: u64,
-    /// Of the last answer that had no room beside others; 0 once it would have.
-    pub crowded_out_bytes: usize,
+    /// What all output counts against.
+    pub memory: MemoryBudget,
     input_reserved_bytes: usize,
     random: Random,
 }
@@ -60,6 +61,7 @@ impl Context {
         let random = Random::new(config.seed ^ u64::from(config.core.0).rotate_left(32));
         let ids = Ids::new(config.cluster_id, config.member_id);
         Context {
+            memory: config.memory_budget(),
             config,
             ids,
             now_us: 0,
@@ -74,7 +76,6 @@ impl Context {
             leaderless_since_us: Some(0),
             is_stopping: false,
             raft_term: 0,
-            crowded_out_bytes: 0,
             input_reserved_bytes: 0,
             random,
         }
@@ -131,7 +132,7 @@ impl Context {
 
     /// Whether a list that a write returns would probably find no memory.
     pub fn is_response_memory_low(&self) -> bool {
-        0 < self.crowded_out_bytes
+        self.memory.is_low()
     }
 
     /// This core.

@@ -14,9 +14,12 @@ use net::http1::Http1;
 
 use super::grpc_request::{self, Made};
 use super::recipe::{Recipe, Said};
-use super::{ANSWER_TOO_LARGE, Context, backup, grpc, grpc_answer};
+use super::{Context, backup, grpc, grpc_answer, status_of};
 use crate::input::ConnectionId;
-use crate::message::{Answer, Call, Claim, Outcome, WatchBatch, WatchDelivery, WatchNotice};
+use crate::limits::GATEWAY_LIST_BYTES_MAX;
+use crate::message::{
+    Answer, Call, Claim, Outcome, Unavailable, WatchBatch, WatchDelivery, WatchNotice,
+};
 
 const JSON: &str = "application/json";
 const OK: Status = Status::fixed(Code::Ok, "");
@@ -24,8 +27,8 @@ const OK: Status = Status::fixed(Code::Ok, "");
 const REQUESTS_MAX: usize = 1_024;
 /// Of a body, for the names of fields.
 const BODY_ROOM_BYTES: usize = 64 << 10;
-/// Keys and values that one read answers: they become JSON in one step.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Making JSON of a list takes about so many times its size.
+const JSON_COPIES: usize = 4;
 
 /// Where a call's answer goes: a request of HTTP/1, or a stream of HTTP/2.
 pub(super) trait Reply {
@@ -124,6 +127,23 @@ pub(super) fn too_large() -> (u16, Vec<u8>) {
     let mut body = Vec::new();
     json::write_error(&mut body, &status::REQUEST_TOO_LARGE);
     (status::REQUEST_TOO_LARGE.code.http_status(), body)
+}
+
+/// Why a response is not converted to JSON. Lists that cannot be read page by page may be as large as the
+/// memory allows, and a single value has no bound here.
+fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailable> {
+    let size = outcome.size();
+    // Whatever one request may write can be read back.
+    let request_bytes = context.config.max_request_bytes + grpc::MESSAGE_SLACK_BYTES;
+    if !size.is_large_list() || size.bytes <= GATEWAY_LIST_BYTES_MAX.max(request_bytes) {
+        return None;
+    }
+    match outcome {
+        Outcome::Range(_) | Outcome::ReadTxn(_) => Some(Unavailable::AnswerTooLarge),
+        _ if size.bytes <= context.memory.limit_bytes() / JSON_COPIES => None,
+        Outcome::Applied(response) => Some(Unavailable::of_lost(response)),
+        _ => Some(Unavailable::AnswerTooLarge),
+    }
 }
 
 /// A call on its way.
@@ -286,14 +306,10 @@ impl GatewayCall {
             }
             return;
         }
-        // What was written is told, however large the answer.
-        let is_read = matches!(answer.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
-        // Whatever one request may write can be read back, also a value of 16 MiB.
-        let size_bytes_max =
-            ANSWER_BYTES_MAX.max(context.config.max_request_bytes + grpc::MESSAGE_SLACK_BYTES);
-        if is_read && size_bytes_max < grpc_answer::key_values_bytes_of(&answer.outcome) {
-            return self.fail(&ANSWER_TOO_LARGE, http, context);
+        if let Some(why) = too_large_for_json(&answer.outcome, context) {
+            return self.fail(&status_of(why), http, context);
         }
+        let is_read = matches!(answer.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
         if is_read && http.is_full() {
             return self.fail(&status::TOO_MANY_REQUESTS, http, context);
         }

@@ -17,6 +17,7 @@ use super::http::CORS_FIELDS;
 use super::plain_streams::PlainStreams;
 use super::recipe::{Recipe, Said};
 use super::rest::{self, Rest};
+use super::shared_events::SharedEvents;
 use super::{Context, backup, grpc_answer, grpc_request};
 use crate::input::ConnectionId;
 use crate::message::{
@@ -131,6 +132,7 @@ impl GrpcSession {
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         let GrpcSession { connection: http2, caller, streams, plain } = self;
         http2.set_time(context.now_us / 1_000);
+        http2.transmit().set_memory_low(context.memory.is_low());
         http2.feed(bytes, &mut Program { connection, caller, streams, plain, context })
     }
 
@@ -143,6 +145,7 @@ impl GrpcSession {
         let room = super::room_after(output);
         let bytes = std::mem::replace(output, room);
         let GrpcSession { connection: http2, caller, streams, plain } = self;
+        http2.transmit().set_memory_low(context.memory.is_low());
         http2.flushed(&mut Program { connection, caller, streams, plain, context });
         bytes
     }
@@ -179,6 +182,11 @@ impl GrpcSession {
     pub fn held_bytes(&self) -> usize {
         let rests = self.streams.iter().filter_map(|(_, stream)| stream.rest.as_ref());
         self.connection.unsent_bytes() + rests.map(|rest| rest.size_bytes()).sum::<usize>()
+    }
+
+    /// Those of them that are encoded in the connection's own buffers.
+    pub fn buffered_bytes(&self) -> usize {
+        self.connection.buffered_bytes()
     }
 
     pub fn wants_input(&self) -> bool {
@@ -257,6 +265,7 @@ impl GrpcSession {
         id: u64,
         batch: &WatchBatch,
         delivery: &WatchDelivery,
+        shared: &mut SharedEvents,
         context: &mut Context,
     ) {
         let transmit = self.connection.transmit();
@@ -265,7 +274,7 @@ impl GrpcSession {
                 return self.plain.on_events(transmit, id as u32, (batch, delivery), context);
             }
             Some(stream) if stream.recipe.is_none() => {
-                grpc_answer::send_events(transmit, id as u32, batch, delivery, context);
+                grpc_answer::send_events(transmit, id as u32, batch, delivery, shared, context);
             }
             Some(_) => {
                 tell_recipe(transmit, &mut self.streams, id as u32, batch, delivery, context)
@@ -481,8 +490,11 @@ impl Application for Program<'_> {
         }
         let made = grpc_request::call_of(method, body, self.context);
         match made {
-            Ok(grpc_request::Made::Call(call)) => {
-                stream.watches += u32::from(matches!(call, Call::WatchCreate(_)));
+            Ok(grpc_request::Made::Call(mut call)) => {
+                if let Call::WatchCreate(create) = &mut call {
+                    stream.watches += 1;
+                    create.shares_events = !create.fragment;
+                }
                 self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
             }
             Ok(grpc_request::Made::Answer(bytes)) => {

@@ -3,7 +3,7 @@
 //! Invariants: headers as etcd fills them (fact sheet of semantics, section 9); an outcome is
 //! encoded straight into the connection's output, a big one piece by piece as the peer takes it.
 
-use engine::api::{EventList, Response, ResponseOp, TxnResponse};
+use engine::api::Response;
 use net::etcd::cancel_reason;
 use net::etcd::decode::WatchFilters;
 use net::etcd::encode::{self, AlarmMember, Header, Responder, WatchFragments, WatchHead};
@@ -15,6 +15,7 @@ use net::http2::{StreamId, Transmit};
 use super::auth;
 use super::grpc::{OK, Stream, finish, reply, responder};
 use super::rest::{self, Rest};
+use super::shared_events::SharedEvents;
 use super::{Context, backup, status_of};
 use crate::message::{
     Answer, Member, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
@@ -61,38 +62,6 @@ pub(super) fn send(
     }
     reply(transmit, id, stream, context, write);
     true
-}
-
-/// Bytes of all key-values in an outcome.
-pub(super) fn key_values_bytes_of(outcome: &Outcome) -> usize {
-    match outcome {
-        Outcome::Range(Ok(range)) => range.kvs.size_bytes(),
-        Outcome::Applied(Response::DeleteRange(delete)) => delete.prev_kvs.size_bytes(),
-        Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => key_values_bytes(txn),
-        _ => 0,
-    }
-}
-
-/// Bytes of all key-values in a transaction's answer.
-fn key_values_bytes(txn: &TxnResponse) -> usize {
-    let size_bytes = |op: &ResponseOp| match op {
-        ResponseOp::Range(range) => range.kvs.size_bytes(),
-        ResponseOp::Put(put) => put.prev_kv.size_bytes(),
-        ResponseOp::DeleteRange(delete) => delete.prev_kvs.size_bytes(),
-        ResponseOp::Txn(txn) => key_values_bytes(txn),
-    };
-    txn.responses.iter().map(size_bytes).sum()
-}
-
-/// Bytes of the lists in a transaction's answer: what was there before is told once, a list as often as it is
-/// asked for.
-pub(super) fn listed_bytes(txn: &TxnResponse) -> usize {
-    let size_bytes = |op: &ResponseOp| match op {
-        ResponseOp::Range(range) => range.kvs.size_bytes(),
-        ResponseOp::Txn(txn) => listed_bytes(txn),
-        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
-    };
-    txn.responses.iter().map(size_bytes).sum()
 }
 
 /// The status of an outcome that is none.
@@ -291,10 +260,26 @@ pub(super) fn send_events(
     id: u32,
     batch: &WatchBatch,
     delivery: &WatchDelivery,
+    shared: &mut SharedEvents,
     context: &mut Context,
 ) {
     let stream = StreamId(id);
     let method = Method::Watch.id() as usize - 1;
+    if delivery.is_shared {
+        context.metrics.grpc_sent(method);
+        let header = responder(context, batch.raft_term).at(batch.header_revision);
+        let mut head = Vec::new();
+        encode::encode_watch(
+            &mut head,
+            &header,
+            &WatchHead { watch_id: delivery.watch_id, ..WatchHead::default() },
+        );
+        return transmit.send_shared(
+            stream,
+            &head,
+            shared.protobuf(batch, delivery, &context.memory),
+        );
+    }
     if !delivery.fragment {
         context.metrics.grpc_sent(method);
         return transmit.send(stream, |out| encode_events(out, batch, delivery, context));
@@ -370,26 +355,21 @@ pub(super) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &C
         WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted => {
             WatchHead { watch_id, canceled: true, ..WatchHead::default() }
         }
-        WatchNoticeKind::Compacted { compact_revision } => {
-            WatchHead { watch_id, canceled: true, compact_revision, ..WatchHead::default() }
+        WatchNoticeKind::Compacted { compact_revision, is_too_large } => {
+            let cancel_reason = if is_too_large { cancel_reason::REVISION_TOO_LARGE } else { "" };
+            WatchHead {
+                watch_id,
+                canceled: true,
+                compact_revision,
+                cancel_reason,
+                ..WatchHead::default()
+            }
         }
         WatchNoticeKind::Progress => WatchHead { watch_id, ..WatchHead::default() },
     };
     let is_compacted = matches!(notice.kind, WatchNoticeKind::Compacted { .. });
     let header = if is_compacted { Header { revision: 0, ..header } } else { header };
     encode::encode_watch(out, &header, &head);
-}
-
-/// The events of a delivery as a list of their own.
-pub(super) fn events_of(batch: &WatchBatch, delivery: &WatchDelivery) -> EventList {
-    let mut events = EventList::default();
-    for mut event in delivery.events(batch) {
-        if !delivery.prev_kv {
-            event.prev_kv = None;
-        }
-        events.push(event);
-    }
-    events
 }
 
 #[cfg(test)]

@@ -188,6 +188,7 @@ fn watch(request: WatchRequest<'_>) -> Made {
                 no_delete: create.filters.no_delete,
                 prev_kv: create.prev_kv,
                 fragment: create.fragment,
+                shares_events: false,
             }))
         }
     }

@@ -16,21 +16,23 @@ mod grpc;
 mod grpc_answer;
 mod grpc_request;
 mod http;
+mod output_meter;
 mod plain_streams;
 mod probe;
 mod recipe;
 mod rest;
+mod shared_events;
 mod slow_calls;
 
 use std::collections::VecDeque;
 
-use engine::api::Response;
+use engine::api::OverBudget;
 use net::etcd::status::{self, Code, Status};
 use net::http1::{self, Protocol};
 
-use crate::effect::{Effect, Effects};
+use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, Door};
-use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::message::{
     Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
 };
@@ -40,6 +42,8 @@ use by_connection::{ByConnection, connections_of};
 pub(crate) use context::Context;
 use grpc::GrpcSession;
 use http::HttpSession;
+use output_meter::OutputMeter;
+use shared_events::SharedEvents;
 
 /// A connection that has not said by then what it speaks is closed. TLS shakes hands before.
 const SILENCE_US_MAX: u64 = 1_000 * net::http2::limits::PREFACE_MS_MAX;
@@ -68,6 +72,8 @@ pub(crate) struct Front {
     /// Who came by the peers' door and speaks HTTP, the oldest first; some may be gone.
     at_peers_door: VecDeque<ConnectionId>,
     next_tick_us: u64,
+    /// At the last tick, at least half of the memory for responses was in use.
+    was_memory_short: bool,
 }
 
 struct Session {
@@ -77,6 +83,7 @@ struct Session {
     opened_us: u64,
     dialect: Dialect,
     unsent_bytes: usize,
+    output: OutputMeter,
     /// When the client last took some of them, or they began to wait.
     taken_us: u64,
     /// A step is to tell whether they are sent, for a connection that waits for nothing else.
@@ -108,6 +115,7 @@ impl Front {
             deferred: VecDeque::new(),
             at_peers_door: VecDeque::new(),
             next_tick_us: 0,
+            was_memory_short: false,
         }
     }
 
@@ -123,6 +131,7 @@ impl Front {
             opened_us: self.context.now_us,
             dialect,
             unsent_bytes: 0,
+            output: OutputMeter::default(),
             taken_us: self.context.now_us,
             is_step_asked: false,
             is_touched: false,
@@ -212,6 +221,7 @@ impl Front {
         };
         let left_bytes = session.feed(connection, bytes, &mut self.context);
         self.context.metrics.add(received, (bytes.len() - left_bytes) as u64);
+        session.charge_output(&self.context);
         session.touch(connection, &mut self.touched);
         left_bytes
     }
@@ -221,6 +231,8 @@ impl Front {
         assert!(size_bytes <= session.unsent_bytes);
         session.unsent_bytes -= size_bytes;
         session.taken_us = self.context.now_us;
+        session.output.on_transmitted(size_bytes);
+        session.charge_output(&self.context);
         if let Dialect::Grpc(grpc) = &mut session.dialect {
             grpc.on_transmitted(&self.context);
         }
@@ -246,6 +258,7 @@ impl Front {
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(news) => self.context.observe_leader(*news),
+            Message::Budget(memory) => self.context.memory = memory.clone(),
             Message::Call(..)
             | Message::MembersChanged { .. }
             | Message::KeyspaceMembers(..)
@@ -254,34 +267,6 @@ impl Front {
                 unreachable!("calls and news of members go to replicas")
             }
         }
-    }
-
-    /// What is told instead of an answer that has no room beside those that clients have yet to take. That
-    /// something was written is told all the same, and so is what is small.
-    fn crowded_out(&mut self, answer: &Answer) -> Option<Unavailable> {
-        let mut why = Unavailable::TooManyRequests;
-        let size_bytes = match &answer.outcome {
-            Outcome::Range(Ok(_)) | Outcome::ReadTxn(Ok(_)) => {
-                grpc_answer::key_values_bytes_of(&answer.outcome)
-            }
-            Outcome::Applied(Response::Txn(txn)) => {
-                why = Unavailable::AnswerLost;
-                grpc_answer::listed_bytes(txn)
-            }
-            Outcome::LeaseTimeToLive(lease) => lease.keys.iter().map(Vec::len).sum(),
-            Outcome::LeaseLeases { ids, .. } => ids.len() * LISTED_LEASE_SIZE_BYTES,
-            _ => return None,
-        };
-        if size_bytes < rest::BIG_ANSWER_BYTES_MIN || self.has_room_for(size_bytes) {
-            return None;
-        }
-        self.context.crowded_out_bytes = size_bytes;
-        Some(why)
-    }
-
-    fn has_room_for(&self, size_bytes: usize) -> bool {
-        let held_bytes: usize = self.sessions.values().map(Session::held_bytes).sum();
-        held_bytes + size_bytes <= self.context.config.answer_budget_bytes
     }
 
     /// An answer that is small whatever was asked for, and needs no room to be looked for.
@@ -301,8 +286,17 @@ impl Front {
     }
 
     fn on_answer(&mut self, answer: &mut Answer) {
-        if let Some(why) = self.crowded_out(answer) {
-            answer.outcome = Outcome::Failed(why);
+        if let Outcome::LeaseTimeToLive(_) = answer.outcome {
+            // A list that the leader sent is not charged yet.
+            match self.context.memory.admit(&mut answer.charge, answer.outcome.size()) {
+                Ok(()) => {}
+                Err(OverBudget::TooLarge) => {
+                    answer.outcome = Outcome::Failed(Unavailable::AnswerTooLarge)
+                }
+                Err(OverBudget::Busy) => {
+                    answer.outcome = Outcome::Failed(Unavailable::TooManyRequests)
+                }
+            }
         }
         let connection = answer.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
@@ -315,25 +309,32 @@ impl Front {
             Dialect::Http(http) => http.on_answer(answer, &mut self.context),
             Dialect::Binary(binary) => binary.on_answer(answer, &mut self.context),
         }
+        session.charge_output(&self.context);
         session.touch(connection, &mut self.touched);
     }
 
     #[inline(never)]
     fn on_events(&mut self, batch: &WatchBatch) {
+        let mut shared = SharedEvents::default();
         for delivery in &batch.deliveries {
             let Origin { connection, stream, .. } = delivery.origin;
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
             self.context.metrics.add(Scalar::Events, u64::from(delivery.slots_count));
             match &mut session.dialect {
-                Dialect::Grpc(grpc) => grpc.on_events(stream, batch, delivery, &mut self.context),
+                Dialect::Grpc(grpc) => {
+                    grpc.on_events(stream, batch, delivery, &mut shared, &mut self.context)
+                }
                 Dialect::Binary(binary) => {
-                    binary.on_events(connection, stream, batch, delivery, &mut self.context);
+                    let events = shared.packed(batch, delivery);
+                    binary.on_events(batch, delivery, events, &mut self.context);
                 }
                 Dialect::Http(http) => http.on_events(batch, delivery, &mut self.context),
                 Dialect::Unknown(_) | Dialect::Refused(_) => {
                     unreachable!("they have no watches")
                 }
             }
+            // Before the batch returns its charge: another core may take what is free at once.
+            session.charge_output(&self.context);
             self.touch(connection);
         }
     }
@@ -371,6 +372,7 @@ impl Front {
     pub fn tick(&mut self, fx: &mut Effects) {
         if self.next_tick_us <= self.context.now_us {
             self.tell_time();
+            self.close_stalled(fx);
         }
         if !self.sessions.is_empty() {
             fx.wake_at(self.next_tick_us);
@@ -381,10 +383,6 @@ impl Front {
     fn tell_time(&mut self) {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
-        let crowded_out_bytes = self.context.crowded_out_bytes;
-        if 0 < crowded_out_bytes && self.has_room_for(crowded_out_bytes) {
-            self.context.crowded_out_bytes = 0;
-        }
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
             match &mut session.dialect {
@@ -405,6 +403,32 @@ impl Front {
                 continue;
             }
             self.touch(connection);
+        }
+    }
+
+    /// While memory for responses is short, closes the connections whose clients hold it without reading.
+    #[inline(never)]
+    fn close_stalled(&mut self, fx: &mut Effects) {
+        let Context { memory, now_us, .. } = &self.context;
+        let is_short = memory.limit_bytes() / 2 <= memory.used_bytes();
+        if !is_short && !self.was_memory_short {
+            return;
+        }
+        self.was_memory_short = is_short;
+        let mut closed = 0;
+        for connection in connections_of(&self.sessions) {
+            let session = self.sessions.get_mut(&connection).expect("just listed");
+            let waiting_bytes = if is_short { session.waiting_bytes() } else { 0 };
+            if session.output.is_stalled(waiting_bytes, *now_us) && !session.is_close_sent {
+                (session.is_closing, session.is_close_sent) = (true, true);
+                fx.push(Effect::Close { connection });
+                closed += 1;
+            }
+        }
+        if 0 < closed {
+            let message = "closed connections whose clients stopped reading while memory for responses \
+                           was short; fix the clients or raise --response-memory-bytes";
+            fx.log(LogLevel::Warn, message.to_string(), vec![("connections", closed.to_string())]);
         }
     }
 
@@ -458,15 +482,27 @@ impl Front {
 }
 
 impl Session {
-    /// Bytes of answers that the client has yet to take.
-    fn held_bytes(&self) -> usize {
-        let framed_bytes = match &self.dialect {
+    /// Bytes that the client has yet to read, wherever they are held.
+    fn waiting_bytes(&self) -> usize {
+        let held_bytes = match &self.dialect {
             Dialect::Unknown(_) | Dialect::Refused(_) => 0,
             Dialect::Grpc(grpc) => grpc.held_bytes(),
             Dialect::Http(http) => http.held_bytes(),
             Dialect::Binary(binary) => binary.held_bytes(),
         };
-        self.unsent_bytes + framed_bytes
+        self.unsent_bytes + held_bytes
+    }
+
+    /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
+    #[inline]
+    fn charge_output(&mut self, context: &Context) {
+        let buffered_bytes = match &self.dialect {
+            Dialect::Unknown(_) | Dialect::Refused(_) => 0,
+            Dialect::Grpc(grpc) => grpc.buffered_bytes(),
+            Dialect::Http(http) => http.held_bytes(),
+            Dialect::Binary(binary) => binary.buffered_bytes(),
+        };
+        self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
     }
 
     /// There may be output: `flush` is to come by.
@@ -502,7 +538,9 @@ impl Session {
     }
 
     fn flush(&mut self, connection: ConnectionId, context: &mut Context, fx: &mut Effects) {
-        while !self.is_close_sent && self.unsent_bytes < UNSENT_BYTES_MAX {
+        let unsent_bytes_max =
+            if context.memory.is_low() { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
+        while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
             let bytes = self.dialect.take_output(connection, context);
             if bytes.is_empty() {
                 break;
@@ -516,9 +554,11 @@ impl Session {
                 self.taken_us = context.now_us;
             }
             self.unsent_bytes += bytes.len();
+            self.output.on_handed_over(bytes.len());
             self.is_step_asked = false;
             fx.push(Effect::Transmit { connection, bytes });
         }
+        self.charge_output(context);
         if self.dialect.is_finished() {
             self.is_closing = true;
         }
@@ -617,9 +657,6 @@ fn room_after(output: &[u8]) -> Vec<u8> {
 /// output would have its buffer moved.
 const ROOM_SPARE_BYTES: usize = 128;
 
-/// What a lease takes in a list of all.
-const LISTED_LEASE_SIZE_BYTES: usize = 12;
-
 /// A silent connection keeps no more.
 const ROOM_BYTES_MAX: usize = 4 << 10;
 
@@ -634,6 +671,12 @@ const ANSWER_LOST: Status = Status::fixed(
     Code::Unavailable,
     "corestone: the transaction is done, but there is no memory for what it has read: read it with a \
      limit, page by page",
+);
+
+const PREV_KV_LOST: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: the write is done, but there is no memory for the previous key-values: ask for \
+     prev_kv on smaller ranges",
 );
 
 /// etcd knows no such bound.
@@ -665,6 +708,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::Corrupt => status::CORRUPT_CLUSTER,
         Unavailable::AnswerTooLarge => ANSWER_TOO_LARGE,
         Unavailable::AnswerLost => ANSWER_LOST,
+        Unavailable::PrevKvLost => PREV_KV_LOST,
         Unavailable::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
         Unavailable::NotLeader => status::NOT_LEADER,
         Unavailable::BadTransferee => status::BAD_LEADER_TRANSFEREE,

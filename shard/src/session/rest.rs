@@ -3,25 +3,30 @@
 //!
 //! Invariant: what is begun is sent to its end, whatever becomes of deadlines and leaders meanwhile.
 
-use engine::api::{KvList, RangeResponse, Response};
+use engine::api::{Charge, KvList, RangeResponse, Response};
 use net::etcd::encode::{AnswerPieces, Header, encode_range_stream};
 use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};
 
 use super::Context;
 use super::grpc::{OK, Stream, finish, responder};
-use super::grpc_answer::key_values_bytes_of;
 use crate::message::{Answer, Outcome, Unavailable};
 
 /// An answer with this much of key-values is sent in pieces.
-pub(super) const BIG_ANSWER_BYTES_MIN: usize = 256 << 10;
+const BIG_ANSWER_BYTES_MIN: usize = 256 << 10;
 /// Such a piece.
 const PIECE_BYTES: usize = 64 << 10;
 /// A message of a streamed range has about so much of key-values.
 const MESSAGE_BYTES: usize = 512 << 10;
 
 /// See the file's head.
-pub(super) enum Rest {
+pub(super) struct Rest {
+    body: Body,
+    /// For the key-values, which are held until the last piece is encoded.
+    _charge: Charge,
+}
+
+enum Body {
     /// Of one message.
     Message(AnswerPieces),
     /// Messages of a streamed range.
@@ -31,48 +36,55 @@ pub(super) enum Rest {
 impl Rest {
     /// Takes the answer if it is a big one.
     pub fn of(method: Method, answer: &mut Answer, context: &Context) -> Option<Rest> {
-        if key_values_bytes_of(&answer.outcome) < BIG_ANSWER_BYTES_MIN {
+        let has_lists = matches!(
+            answer.outcome,
+            Outcome::Range(_)
+                | Outcome::ReadTxn(_)
+                | Outcome::Applied(Response::DeleteRange(_) | Response::Txn(_))
+        );
+        if !has_lists || answer.outcome.size().bytes < BIG_ANSWER_BYTES_MIN {
             return None;
         }
         let responder = responder(context, answer.raft_term);
         let outcome = std::mem::replace(&mut answer.outcome, Outcome::Failed(Unavailable::Stopped));
-        Some(match outcome {
+        let body = match outcome {
             Outcome::Range(Ok(range)) if method == Method::RangeStream => {
                 let header = responder.at(range.revision);
-                Rest::Messages(RangeMessages { header, answer: range, offset: 0 })
+                Body::Messages(RangeMessages { header, answer: range, offset: 0 })
             }
-            Outcome::Range(Ok(range)) => Rest::Message(AnswerPieces::of_range(&responder, range)),
+            Outcome::Range(Ok(range)) => Body::Message(AnswerPieces::of_range(&responder, range)),
             Outcome::Applied(Response::DeleteRange(delete)) => {
-                Rest::Message(AnswerPieces::of_delete_range(&responder, delete))
+                Body::Message(AnswerPieces::of_delete_range(&responder, delete))
             }
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
-                Rest::Message(AnswerPieces::of_txn(&responder, txn))
+                Body::Message(AnswerPieces::of_txn(&responder, txn))
             }
             _ => unreachable!("measured above"),
-        })
+        };
+        Some(Rest { body, _charge: std::mem::take(&mut answer.charge) })
     }
 
     /// Bytes that wait here.
     pub fn size_bytes(&self) -> usize {
-        match self {
-            Rest::Message(pieces) => pieces.size_bytes(),
-            Rest::Messages(messages) => messages.size_bytes(),
+        match &self.body {
+            Body::Message(pieces) => pieces.size_bytes(),
+            Body::Messages(messages) => messages.size_bytes(),
         }
     }
 
     /// False if nothing is to follow: the stream is gone, or the message above the limit.
     fn begin(&self, transmit: &mut Transmit, id: StreamId) -> bool {
-        match self {
-            Rest::Message(pieces) => transmit.begin(id, pieces.size_bytes()),
-            Rest::Messages(_) => transmit.is_open(id),
+        match &self.body {
+            Body::Message(pieces) => transmit.begin(id, pieces.size_bytes()),
+            Body::Messages(_) => transmit.is_open(id),
         }
     }
 
     /// Sends the next piece; false for a stream that is gone.
     fn send_next(&mut self, transmit: &mut Transmit, id: StreamId) -> bool {
-        match self {
-            Rest::Message(pieces) => transmit.go_on(id, |out| pieces.encode_some(out, PIECE_BYTES)),
-            Rest::Messages(messages) => {
+        match &mut self.body {
+            Body::Message(pieces) => transmit.go_on(id, |out| pieces.encode_some(out, PIECE_BYTES)),
+            Body::Messages(messages) => {
                 let (header, message) = messages.take_message();
                 transmit.send(id, |out| encode_range_stream(out, header.as_ref(), &message));
                 transmit.is_open(id)
@@ -82,7 +94,7 @@ impl Rest {
 }
 
 /// The messages that a streamed range has yet to send.
-pub(super) struct RangeMessages {
+struct RangeMessages {
     header: Header,
     answer: RangeResponse,
     /// Where the key-values begin that were not sent.

@@ -29,7 +29,7 @@ pub use lease::{
 };
 pub use pieces::AnswerPieces;
 pub use txn::encode_txn;
-pub use watch::{WatchFragments, WatchHead, encode_watch, encode_watch_events};
+pub use watch::{WatchFragments, WatchHead, encode_events, encode_watch, encode_watch_events};
 
 /// Key of the header in every answer that has one: field 1, an embedded message.
 const HEADER_KEY: u8 = 0x0a;

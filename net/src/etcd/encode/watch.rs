@@ -67,6 +67,14 @@ pub fn encode_watch_events<'a>(
     count
 }
 
+/// Writes only the events of an `etcdserverpb.WatchResponse`. They follow what [`encode_watch`] writes,
+/// and are the same for every watch.
+pub fn encode_events<'a>(out: &mut Vec<u8>, events: impl IntoIterator<Item = Event<'a>>) {
+    for event in events {
+        write_event(out, &event);
+    }
+}
+
 /// The events of one response in as many pieces as their size asks for, a piece a call.
 ///
 /// A piece stays under the size given, unless a single event is bigger.

@@ -9,7 +9,7 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::api::Reject;
+use engine::api::{EventList, Reject};
 use net::etcd::status::{self, Status};
 use net::wire::{
     ClusterMember, ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
@@ -114,6 +114,12 @@ impl BinarySession {
 
     /// Bytes of answers that wait for the client.
     pub fn held_bytes(&self) -> usize {
+        let backlogged = self.backlogged.iter().filter_map(|id| self.watches.get(id));
+        self.buffered_bytes() + backlogged.map(Watch::backlog_bytes).sum::<usize>()
+    }
+
+    /// Those of them that are encoded in the connection's own buffer.
+    pub fn buffered_bytes(&self) -> usize {
         self.session.unsent_bytes()
     }
 
@@ -151,7 +157,7 @@ impl BinarySession {
         self.session.outbox().put_reply(origin.stream, header);
     }
 
-    pub fn on_answer(&mut self, answer: &Answer, context: &mut Context) {
+    pub fn on_answer(&mut self, answer: &mut Answer, context: &mut Context) {
         let (id, term) = (answer.origin.stream, answer.raft_term);
         match &answer.outcome {
             Outcome::Applied(response) => self.session.outbox().response(id, term, response),
@@ -161,11 +167,11 @@ impl BinarySession {
 
     /// The answer to anything but a command.
     #[inline(never)]
-    fn on_other_answer(&mut self, answer: &Answer, context: &mut Context) {
+    fn on_other_answer(&mut self, answer: &mut Answer, context: &mut Context) {
         let id = answer.origin.stream;
         let outbox = self.session.outbox();
         let term = answer.raft_term;
-        match &answer.outcome {
+        match &mut answer.outcome {
             Outcome::Applied(_) => unreachable!("the caller does these"),
             Outcome::Range(Ok(range)) => outbox.reply(id, term, Reply::Range(range)),
             Outcome::ReadTxn(Ok(txn)) => outbox.reply(id, term, Reply::Txn(txn)),
@@ -181,7 +187,7 @@ impl BinarySession {
                     id: lease.id,
                     ttl_s: lease.ttl_s,
                     granted_ttl_s: lease.granted_ttl_s,
-                    keys: lease.keys.clone(),
+                    keys: std::mem::take(&mut lease.keys),
                 };
                 let revision = lease.revision;
                 outbox.reply(id, term, Reply::LeaseTimeToLive { revision, lease: &answer });
@@ -232,17 +238,18 @@ impl BinarySession {
 
     pub fn on_events(
         &mut self,
-        connection: ConnectionId,
-        id: u64,
         batch: &WatchBatch,
         delivery: &WatchDelivery,
+        events: Arc<EventList>,
         context: &mut Context,
     ) {
+        let (connection, id) = (delivery.origin.connection, delivery.origin.stream);
         let Some(watch) = self.watches.get_mut(&id) else { return };
         watch.backlog.push_back(Backlog::Events {
             header: ReplyHeader { revision: batch.header_revision, raft_term: batch.raft_term },
-            events: super::grpc_answer::events_of(batch, delivery),
+            events,
             credit_bytes: delivery.size_bytes,
+            _charge: context.memory.charge(delivery.size_bytes),
         });
         let (session, mut program) = self.program(connection, context);
         program.drain(id, session.outbox());
@@ -391,6 +398,7 @@ impl Program<'_> {
             no_delete: matches!(create.filter, WatchFilter::NoDelete | WatchFilter::Nothing),
             prev_kv: create.prev_kv,
             fragment: false,
+            shares_events: false,
         })
     }
 }

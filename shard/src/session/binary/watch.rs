@@ -5,8 +5,9 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use engine::api::EventList;
+use engine::api::{Charge, EventList};
 use net::etcd::{cancel_reason, status};
 use net::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
 
@@ -33,7 +34,7 @@ pub(super) enum WatchState {
 }
 
 pub(super) enum Backlog {
-    Events { header: ReplyHeader, events: EventList, credit_bytes: usize },
+    Events { header: ReplyHeader, events: Arc<EventList>, credit_bytes: usize, _charge: Charge },
     Progress(ReplyHeader),
     Canceled { header: ReplyHeader, compact_revision: i64, reason: Cow<'static, str> },
 }
@@ -47,9 +48,9 @@ impl Backlog {
             WatchNoticeKind::Created => return None,
             WatchNoticeKind::Progress => return Some(Backlog::Progress(header)),
             WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted => "",
-            WatchNoticeKind::Compacted { compact_revision: oldest } => {
+            WatchNoticeKind::Compacted { compact_revision: oldest, is_too_large } => {
                 compact_revision = oldest;
-                ""
+                if is_too_large { cancel_reason::REVISION_TOO_LARGE } else { "" }
             }
             WatchNoticeKind::RefusedDuplicateId => cancel_reason::WATCH_ID_DUPLICATE,
             WatchNoticeKind::RefusedNegativeStart => cancel_reason::START_REVISION_NEGATIVE,
@@ -66,6 +67,15 @@ impl Backlog {
 }
 
 impl Watch {
+    /// Bytes of the events that wait for credit or room.
+    pub fn backlog_bytes(&self) -> usize {
+        let size_bytes = |owed: &Backlog| match owed {
+            Backlog::Events { credit_bytes, .. } => *credit_bytes,
+            Backlog::Progress(_) | Backlog::Canceled { .. } => 0,
+        };
+        self.backlog.iter().map(size_bytes).sum()
+    }
+
     /// There is more to tell. Of two progress notices with nothing between them the newer one says all: a
     /// client may ask for them without end, and take none.
     pub fn owe(&mut self, owed: Backlog) {
@@ -85,7 +95,7 @@ impl Watch {
     ) -> WatchState {
         while let Some(first) = self.backlog.front() {
             match first {
-                Backlog::Events { header, events, credit_bytes } => {
+                Backlog::Events { header, events, credit_bytes, .. } => {
                     let is_over = outbox.watch_credit_bytes(id).is_none();
                     let sent = !is_over
                         && matches!(
@@ -126,8 +136,8 @@ mod tests {
         let mut watch = Watch::default();
         (1..100).for_each(|revision| watch.owe(progress(revision)));
         let header = ReplyHeader { revision: 100, raft_term: 1 };
-        let events = EventList::default();
-        watch.owe(Backlog::Events { header, events, credit_bytes: 0 });
+        let events = Arc::default();
+        watch.owe(Backlog::Events { header, events, credit_bytes: 0, _charge: Charge::default() });
         (100..200).for_each(|revision| watch.owe(progress(revision)));
         let revisions = watch.backlog.iter().map(|owed| match owed {
             Backlog::Progress(header) | Backlog::Events { header, .. } => header.revision,

@@ -1,0 +1,287 @@
+//! The memory budget that all responses and watch events of a keyspace share.
+//!
+//! Every buffer that holds output owns a [`Charge`], which returns its bytes to the budget when it is
+//! dropped, on whichever core that happens.
+//!
+//! Invariant: the budget decides only what a client receives and when. It never changes what an entry
+//! writes, because members differ in their budgets.
+
+use std::ops::Add;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::{KvList, Response, ResponseOp, TxnResponse};
+
+/// A response up to this size is neither charged nor refused while it is built.
+pub const UNCHARGED_RESPONSE_BYTES_MAX: usize = 4 << 10;
+/// A response below this size may use the reserve above the limit.
+pub const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
+
+/// A handle to one budget. The default has no limit and counts nothing.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryBudget(Option<Arc<Pool>>);
+
+#[derive(Debug)]
+struct Pool {
+    limit_bytes: usize,
+    reserve_bytes: usize,
+    used_bytes: AtomicUsize,
+}
+
+/// Why a response gets no memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverBudget {
+    /// It is larger than the whole budget.
+    TooLarge,
+    /// Other responses hold the memory that it needs.
+    Busy,
+}
+
+/// The size of a response, as far as it depends on stored data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ResponseSize {
+    /// Bytes in memory.
+    pub bytes: usize,
+    /// Key-values, keys or lease ids.
+    pub items: usize,
+}
+
+/// Bytes that count against a budget until this value is dropped.
+#[derive(Debug, Default)]
+pub struct Charge {
+    pool: Option<Arc<Pool>>,
+    size_bytes: usize,
+}
+
+impl MemoryBudget {
+    /// Lists may fill `limit_bytes`. Small responses may use `reserve_bytes` more.
+    pub fn new(limit_bytes: usize, reserve_bytes: usize) -> MemoryBudget {
+        let used_bytes = AtomicUsize::new(0);
+        MemoryBudget(Some(Arc::new(Pool { limit_bytes, reserve_bytes, used_bytes })))
+    }
+
+    /// The limit, without the reserve.
+    pub fn limit_bytes(&self) -> usize {
+        self.0.as_ref().map_or(usize::MAX, |pool| pool.limit_bytes)
+    }
+
+    /// The limit and the reserve together.
+    pub fn ceiling_bytes(&self) -> usize {
+        self.limit_bytes().saturating_add(self.0.as_ref().map_or(0, |pool| pool.reserve_bytes))
+    }
+
+    /// The sum of all charges. It can exceed the limit.
+    pub fn used_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |pool| pool.used_bytes.load(Relaxed))
+    }
+
+    /// The use from which output that can wait, or can still be refused safely, gets no memory.
+    pub fn high_water_bytes(&self) -> usize {
+        self.limit_bytes() / 4 * 3
+    }
+
+    /// Whether the use has reached [`MemoryBudget::high_water_bytes`].
+    pub fn is_low(&self) -> bool {
+        self.high_water_bytes() <= self.used_bytes()
+    }
+
+    /// Charges memory that is already allocated, whatever the limit is.
+    pub fn charge(&self, size_bytes: usize) -> Charge {
+        let mut charge = Charge::default();
+        self.resize(&mut charge, size_bytes);
+        charge
+    }
+
+    /// Sets the size of a charge, whatever the limit is.
+    #[inline]
+    pub fn resize(&self, charge: &mut Charge, size_bytes: usize) {
+        if charge.size_bytes == size_bytes {
+            return;
+        }
+        if charge.pool.is_none() {
+            charge.pool.clone_from(&self.0);
+        }
+        let Some(pool) = &charge.pool else { return };
+        // The wrapping difference also subtracts.
+        pool.used_bytes.fetch_add(size_bytes.wrapping_sub(charge.size_bytes), Relaxed);
+        charge.size_bytes = size_bytes;
+    }
+
+    /// Resizes the charge of a read's response to `size`, if the budget allows it.
+    ///
+    /// A list must fit below the limit. A response that a client cannot split, because it is small or
+    /// holds one item, needs only some free memory, so a value of any size can be read.
+    ///
+    /// # Errors
+    /// The response may not have that size. The charge is unchanged.
+    #[inline]
+    pub fn admit(&self, charge: &mut Charge, size: ResponseSize) -> Result<(), OverBudget> {
+        self.admit_with(charge, size, self.limit_bytes())
+    }
+
+    /// As [`MemoryBudget::admit`], for the response of a write. It cannot wait for memory, so a single
+    /// large item may use the reserve too.
+    ///
+    /// # Errors
+    /// As [`MemoryBudget::admit`].
+    #[inline]
+    pub fn admit_write(&self, charge: &mut Charge, size: ResponseSize) -> Result<(), OverBudget> {
+        self.admit_with(charge, size, self.ceiling_bytes())
+    }
+
+    #[inline]
+    fn admit_with(
+        &self,
+        charge: &mut Charge,
+        size: ResponseSize,
+        single_item_ceiling_bytes: usize,
+    ) -> Result<(), OverBudget> {
+        if size.bytes <= UNCHARGED_RESPONSE_BYTES_MAX {
+            self.resize(charge, 0);
+            return Ok(());
+        }
+        if size.is_large_list() && self.limit_bytes() < size.bytes {
+            return Err(OverBudget::TooLarge);
+        }
+        let others_bytes = self.used_bytes().saturating_sub(charge.size_bytes);
+        let has_room = if size.is_large_list() {
+            others_bytes + size.bytes <= self.limit_bytes()
+        } else if size.bytes < LARGE_RESPONSE_BYTES_MIN {
+            others_bytes < self.ceiling_bytes()
+        } else {
+            others_bytes < single_item_ceiling_bytes
+        };
+        if !has_room && charge.size_bytes < size.bytes {
+            return Err(OverBudget::Busy);
+        }
+        self.resize(charge, size.bytes);
+        Ok(())
+    }
+}
+
+impl Charge {
+    /// The bytes that are charged.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+}
+
+impl Drop for Charge {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(pool) = &self.pool {
+            pool.used_bytes.fetch_sub(self.size_bytes, Relaxed);
+        }
+    }
+}
+
+/// A copy of a buffer takes as much memory again.
+impl Clone for Charge {
+    fn clone(&self) -> Charge {
+        MemoryBudget(self.pool.clone()).charge(self.size_bytes)
+    }
+}
+
+impl PartialEq for Charge {
+    fn eq(&self, other: &Charge) -> bool {
+        self.size_bytes == other.size_bytes
+    }
+}
+
+impl Eq for Charge {}
+
+impl ResponseSize {
+    /// Whether the client could ask for the response in smaller pages.
+    pub fn is_large_list(self) -> bool {
+        1 < self.items && LARGE_RESPONSE_BYTES_MIN <= self.bytes
+    }
+}
+
+impl Add for ResponseSize {
+    type Output = ResponseSize;
+
+    fn add(self, other: ResponseSize) -> ResponseSize {
+        ResponseSize { bytes: self.bytes + other.bytes, items: self.items + other.items }
+    }
+}
+
+impl KvList {
+    /// What the list adds to a response.
+    pub fn size(&self) -> ResponseSize {
+        ResponseSize { bytes: self.size_bytes(), items: self.len() }
+    }
+}
+
+impl ResponseOp {
+    /// The key-values of the operation's response.
+    pub fn size(&self) -> ResponseSize {
+        match self {
+            ResponseOp::Range(range) => range.kvs.size(),
+            ResponseOp::Put(put) => put.prev_kv.size(),
+            ResponseOp::DeleteRange(delete) => delete.prev_kvs.size(),
+            ResponseOp::Txn(txn) => txn.size(),
+        }
+    }
+}
+
+impl TxnResponse {
+    /// The key-values of all operations, nested ones included.
+    pub fn size(&self) -> ResponseSize {
+        self.responses.iter().fold(ResponseSize::default(), |sum, op| sum + op.size())
+    }
+}
+
+impl Response {
+    /// The key-values of the response.
+    pub fn size(&self) -> ResponseSize {
+        match self {
+            Response::Put(put) => put.prev_kv.size(),
+            Response::DeleteRange(delete) => delete.prev_kvs.size(),
+            Response::Txn(txn) => txn.size(),
+            _ => ResponseSize::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn admit(budget: &MemoryBudget, bytes: usize, items: usize) -> Result<Charge, OverBudget> {
+        let mut charge = Charge::default();
+        budget.admit(&mut charge, ResponseSize { bytes, items }).map(|()| charge)
+    }
+
+    #[test]
+    fn charges_are_returned_when_they_shrink_or_drop() {
+        let budget = MemoryBudget::new(MIB, 0);
+        let mut charge = budget.charge(100);
+        let copy = charge.clone();
+        budget.resize(&mut charge, 30);
+        assert_eq!(budget.used_bytes(), 130);
+        drop((charge, copy));
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[test]
+    fn lists_fit_below_the_limit_and_small_responses_use_the_reserve() {
+        let budget = MemoryBudget::new(4 * MIB, MIB);
+        assert_eq!(admit(&budget, 4 * MIB + 1, 2), Err(OverBudget::TooLarge));
+        let _list = admit(&budget, 4 * MIB, 2).unwrap();
+        assert_eq!(admit(&budget, MIB, 2), Err(OverBudget::Busy));
+        let _small: Vec<_> = (0..8).map(|_| admit(&budget, MIB / 8, 9).unwrap()).collect();
+        assert_eq!(admit(&budget, MIB / 8, 9), Err(OverBudget::Busy));
+        assert_eq!(admit(&budget, UNCHARGED_RESPONSE_BYTES_MAX, 9), Ok(Charge::default()));
+    }
+
+    #[test]
+    fn one_item_may_exceed_the_whole_budget_but_only_one_at_a_time() {
+        let budget = MemoryBudget::new(MIB, 10 * MIB);
+        let _value = admit(&budget, 10 * MIB, 1).unwrap();
+        assert_eq!(admit(&budget, 10 * MIB, 1), Err(OverBudget::Busy));
+        let size = ResponseSize { bytes: 10 * MIB, items: 1 };
+        assert_eq!(budget.admit_write(&mut Charge::default(), size), Ok(()));
+    }
+}

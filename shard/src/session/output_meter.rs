@@ -1,0 +1,88 @@
+//! Charges a connection's output buffers to the memory budget, and notices a client that stopped
+//! reading them.
+
+use engine::api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
+
+use crate::limits::{STALLED_CLIENT_BYTES, STALLED_CLIENT_US_MAX};
+
+/// The output of one connection.
+#[derive(Default)]
+pub(super) struct OutputMeter {
+    charge: Charge,
+    /// The last buffer handed to the driver, which frees it only when all of it is sent.
+    last_buffer_bytes: usize,
+    /// Since when memory is short and output waits for the client.
+    stalled_since_us: Option<u64>,
+    /// What the client read since then.
+    read_bytes: usize,
+}
+
+impl OutputMeter {
+    pub fn on_handed_over(&mut self, size_bytes: usize) {
+        self.last_buffer_bytes = size_bytes;
+    }
+
+    pub fn on_transmitted(&mut self, size_bytes: usize) {
+        self.read_bytes = self.read_bytes.saturating_add(size_bytes);
+    }
+
+    /// Charges the bytes that wait in the driver and in the protocol's own buffers.
+    #[inline]
+    pub fn update(&mut self, memory: &MemoryBudget, unsent_bytes: usize, buffered_bytes: usize) {
+        if unsent_bytes == 0 {
+            self.last_buffer_bytes = 0;
+        }
+        let size_bytes = unsent_bytes.max(self.last_buffer_bytes) + buffered_bytes;
+        let is_charged = UNCHARGED_RESPONSE_BYTES_MAX < size_bytes;
+        memory.resize(&mut self.charge, if is_charged { size_bytes } else { 0 });
+    }
+
+    /// Whether the client has read almost nothing of `waiting_bytes` for too long. Called on every
+    /// tick, with 0 while memory is plentiful.
+    pub fn is_stalled(&mut self, waiting_bytes: usize, now_us: u64) -> bool {
+        if waiting_bytes < STALLED_CLIENT_BYTES {
+            self.stalled_since_us = None;
+            return false;
+        }
+        match self.stalled_since_us {
+            Some(since_us) if self.read_bytes < STALLED_CLIENT_BYTES => {
+                since_us + STALLED_CLIENT_US_MAX <= now_us
+            }
+            _ => {
+                (self.stalled_since_us, self.read_bytes) = (Some(now_us), 0);
+                false
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_client_that_reads_nothing_while_memory_is_short_is_stalled() {
+        let mut meter = OutputMeter::default();
+        let mut ticks = (0..).map(|tick| tick * STALLED_CLIENT_US_MAX);
+        let mut tick = |meter: &mut OutputMeter, waiting_bytes| {
+            meter.is_stalled(waiting_bytes, ticks.next().unwrap())
+        };
+        assert!(!tick(&mut meter, 1 << 20));
+        meter.on_transmitted(STALLED_CLIENT_BYTES);
+        assert!(!tick(&mut meter, 1 << 20), "it reads");
+        assert!(!tick(&mut meter, 0), "memory is plentiful");
+        assert!(!tick(&mut meter, 1 << 20), "the clock starts again");
+        meter.on_transmitted(17);
+        assert!(tick(&mut meter, 1 << 20), "a ping is no progress");
+    }
+
+    #[test]
+    fn a_buffer_counts_until_its_last_byte_is_sent() {
+        let (memory, mut meter) = (MemoryBudget::new(1 << 20, 0), OutputMeter::default());
+        meter.on_handed_over(500_000);
+        meter.update(&memory, 1, 7);
+        assert_eq!(memory.used_bytes(), 500_007);
+        meter.update(&memory, 0, 7);
+        assert_eq!(memory.used_bytes(), 0);
+    }
+}
