@@ -1,0 +1,38 @@
+//! No request and no set of slow clients can exhaust a member's memory.
+//!
+//! Each test starts a real member with a small budget for responses and a kernel limit on its heap,
+//! asks for many times that budget, and checks the responses and the member's peak resident memory.
+
+#![allow(clippy::unwrap_used)]
+
+mod capped;
+mod cgroup;
+mod documented;
+mod gateway;
+mod grpc;
+mod reads;
+mod watches;
+mod writes;
+
+use std::time::Duration;
+
+/// The longest wait for anything, on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+const MIB: usize = 1 << 20;
+
+fn block_on(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(2 * PATIENCE, test).await.unwrap() });
+}
+
+/// Runs the futures concurrently and returns their results in order.
+async fn all<T: Send + 'static>(
+    futures: impl IntoIterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let tasks: Vec<_> = futures.into_iter().map(tokio::spawn).collect();
+    let mut results = Vec::new();
+    for task in tasks {
+        results.push(task.await.unwrap());
+    }
+    results
+}
