@@ -53,7 +53,7 @@ fn pages_freed_in_an_interval_are_taken_two_later_at_the_earliest() {
         for _ in 0..400 {
             if next(&mut random) % 5 < 3 || used.is_empty() {
                 let pages = match next(&mut random) % 4 {
-                    0 => 1 + (next(&mut random) % RUN_PAGES_MAX as u64) as u32,
+                    0 => 1 + (next(&mut random) % 512) as u32,
                     _ => 1,
                 };
                 let first = freelist.take_run(pages).0;

@@ -33,7 +33,10 @@ pub const KEY_INLINE_BYTES_MAX: usize = 512;
 pub const LONG_KEY_PREFIX_BYTES: usize = 64;
 
 /// Longest value that a caller may give a key: what its owner adds fits beside it into a run.
-pub const VALUE_SIZE_BYTES_MAX: usize = 2 << 20;
+pub const VALUE_SIZE_BYTES_MAX: usize = 16 << 20;
+
+/// Longest value while the cluster version is 1: members of that version cannot store a longer one.
+pub const VALUE_SIZE_BYTES_MAX_OF_V1: usize = 2 << 20;
 
 /// Longest prefix that a page's keys are known to share: a key's head follows it and must stand in
 /// the page even when the key is long.
@@ -42,8 +45,8 @@ pub const PREFIX_BYTES_MAX: usize = LONG_KEY_PREFIX_BYTES - 2;
 /// Longest value an entry may hold; a longer one is the caller's overflow run.
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_960;
 
-/// Longest overflow run: a value of 2 MiB with up to a page of its owner's own header.
-pub const RUN_SIZE_BYTES_MAX: usize = (2 << 20) + PAGE_SIZE_BYTES;
+/// Longest overflow run: the longest value with up to a page of its owner's own header.
+pub const RUN_SIZE_BYTES_MAX: usize = VALUE_SIZE_BYTES_MAX + PAGE_SIZE_BYTES;
 
 /// Pages of the longest overflow run.
 pub const RUN_PAGES_MAX: u32 = (RUN_SIZE_BYTES_MAX / PAGE_SIZE_BYTES) as u32;

@@ -4,8 +4,11 @@
 //! replicated are those that the front laid out, with their proposal id stamped in.
 
 use bytes::{Bytes, BytesMut};
-use engine::api::{AlarmAction, AlarmType, Command, ProposalId};
+use engine::api::{
+    AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, RequestOp, TxnRequest,
+};
 use engine::command;
+use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use engine::page::map::PageMap;
 use raft::ProposeError;
 
@@ -36,6 +39,9 @@ impl<M: PageMap> Replica<M> {
             Ok(command) => command,
             Err(reject) => return self.answer(origin, Outcome::Refused(reject)),
         };
+        if self.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(&command) {
+            return self.fail(origin, Unavailable::ClusterVersionTooOld);
+        }
         if let ProposalClass::Write { cost_bytes } = class
             && self.exceeds_quota(cost_bytes)
         {
@@ -207,4 +213,49 @@ pub(super) fn encoded(command: &Command<'_>) -> BytesMut {
     let mut bytes = Vec::new();
     command::encode(command, ProposalId::default(), &mut bytes);
     Bytes::from(bytes).into()
+}
+
+/// Whether an entry may put a value that a member of cluster version 1 cannot store.
+fn has_value_beyond_v1(entry: &[u8]) -> bool {
+    fn in_command(command: &Command<'_>) -> bool {
+        match command {
+            Command::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
+            Command::Txn(txn) => in_txn(txn),
+            Command::Of { command, .. } => in_command(command),
+            _ => false,
+        }
+    }
+    fn in_txn(txn: &TxnRequest<'_>) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
+            RequestOp::Txn(nested) => in_txn(nested),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
+        })
+    }
+    VALUE_SIZE_BYTES_MAX_OF_V1 < entry.len()
+        && command::decode(entry).is_ok_and(|(_, command)| in_command(&command))
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::api::{Caller, PutRequest};
+
+    use super::*;
+
+    #[test]
+    fn a_value_beyond_version_1_is_found_wherever_it_is() {
+        let bytes = vec![7; VALUE_SIZE_BYTES_MAX_OF_V1 + 1];
+        for (value, expected) in [(&bytes[1..], false), (&bytes[..], true)] {
+            let put = PutRequest { key: b"k", value, ..PutRequest::default() };
+            let inner = TxnRequest { failure: vec![RequestOp::Put(put)], ..TxnRequest::default() };
+            let outer =
+                TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() };
+            for command in [Command::Put(put), Command::Txn(outer)] {
+                assert_eq!(has_value_beyond_v1(&encoded(&command)), expected);
+                let caller = Caller { name: "ann", revision: 1 };
+                let named = Command::Of { caller, command: Box::new(command) };
+                assert_eq!(has_value_beyond_v1(&encoded(&named)), expected);
+            }
+        }
+    }
 }

@@ -82,7 +82,8 @@ impl Early {
         call: Call,
     ) -> Result<(), Call> {
         let size_bytes = size_bytes_of(&claim, &call);
-        if CALLS_MAX <= self.calls.len() || SIZE_BYTES_MAX < self.size_bytes + size_bytes {
+        // The call that crosses the bound is still taken: one request may be larger than all of it.
+        if CALLS_MAX <= self.calls.len() || SIZE_BYTES_MAX <= self.size_bytes {
             return Err(call);
         }
         self.size_bytes += size_bytes;
