@@ -2,7 +2,7 @@
 //! [`page::map::PageMap`] and asks for writes by returning them.
 //!
 //! Floors, imports go down only: `engine` over `mvcc`, `lease`, `watch` over `tree` over `page`;
-//! `wal` stands beside them.
+//! `wal` stands beside them, `salvage` above `engine`.
 //! Invariant of absence: no terms, quorums, sockets, files, clock or threads in here; a Raft index
 //! is a plain `u64` position of the log.
 #![forbid(unsafe_code)]
@@ -15,6 +15,7 @@ pub mod lease;
 pub mod limits;
 pub mod mvcc;
 pub mod page;
+pub mod salvage;
 pub mod transfer;
 pub mod tree;
 pub mod wal;

@@ -51,7 +51,7 @@ fn what_is_read_from_one_store_fills_another() {
     let listed = replica.engine.range(&list).unwrap().unwrap();
     for (at, key, _) in &read {
         let kv = listed.kvs.iter().find(|kv| kv.key == key).unwrap();
-        assert!(copy.engine.load(*at, kv, false).unwrap());
+        copy.engine.load(*at, kv, false).unwrap();
     }
     copy.engine.verify().unwrap();
     assert_eq!(copy.engine.range(&list).unwrap().unwrap(), listed);
@@ -77,10 +77,10 @@ fn a_history_with_deletions_is_loaded_as_it_was() {
         lease: 0,
     };
     let at = |main| Position { main, sub: 0 };
-    assert!(engine.load(at(5), kv(5, 3, 2), false).unwrap());
-    assert!(engine.load(at(6), kv(6, 0, 0), true).unwrap());
-    assert!(!engine.load(at(7), kv(7, 0, 0), true).unwrap(), "it was not live");
-    assert!(engine.load(at(9), kv(9, 9, 1), false).unwrap());
+    engine.load(at(5), kv(5, 3, 2), false).unwrap();
+    engine.load(at(6), kv(6, 0, 0), true).unwrap();
+    engine.load(at(7), kv(7, 0, 0), true).unwrap();
+    engine.load(at(9), kv(9, 9, 1), false).unwrap();
     let version = |revision| {
         let found = engine.get(b"k", revision).unwrap().unwrap();
         found.map(|kv| (kv.create_revision, kv.version))

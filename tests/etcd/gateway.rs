@@ -98,7 +98,7 @@ pub fn fields(program: &Program) {
 }
 
 /// All of the answer to a call with these fields in its head.
-async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
+pub async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
     let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     ask(member.client_url().strip_prefix("http://").unwrap(), &request).await

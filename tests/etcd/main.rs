@@ -14,9 +14,11 @@ mod endurance;
 mod etcdctl;
 mod gateway;
 mod identity;
+mod large_values;
 mod load;
 mod print;
 mod read;
+mod restored;
 mod script;
 mod stopping;
 mod tls;
@@ -74,6 +76,7 @@ tests! {
     fn kill_under_load(program) { crash::kill_under_load(program) }
     fn kubernetes(program) { script::check("kubernetes", program) }
     fn kv(program) { script::check("kv", program) }
+    fn large_value(program) { large_values::check(program) }
     fn late_lock(program) { endurance::late_lock(program) }
     fn lease(program) { script::check("lease", program) }
     fn maintenance(program) { script::check("maintenance", program) }
@@ -156,6 +159,21 @@ fn a_websocket_carries_single_calls_too() {
 #[test]
 fn a_cluster_is_made_from_a_backup() {
     backup::check_cluster();
+}
+
+#[test]
+fn revoked_tokens_stay_revoked_after_a_restore() {
+    restored::for_each_source(restored::check_tokens);
+}
+
+#[test]
+fn a_watch_from_the_revision_of_a_backup_sees_its_deletions() {
+    restored::for_each_source(restored::check_watch);
+}
+
+#[test]
+fn large_values_are_replicated_repaired_and_sent_in_snapshots() {
+    large_values::check_cluster();
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! `corestone inspect` against the files of real members: running, stopped, killed, torn, altered.
+//! `corestone inspect` and `corestone snapshot salvage` against the files of real members:
+//! running, stopped, killed, torn, altered.
 //!
 //! Each case asks for the same: a report that is right, an exit status that tells damage from
 //! wholeness, and files that are as they were.
@@ -8,6 +9,7 @@
 mod damage;
 mod files;
 mod log;
+mod salvage;
 
 use std::path::Path;
 use std::process::Command;

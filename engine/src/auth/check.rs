@@ -16,7 +16,7 @@ use crate::api::{
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;
 
 /// Whether a permission can be for this range: a key, and nothing, an open end, or an end behind it.
-pub(super) fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+pub fn is_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::api::KeyRange;
 use crate::api::{Access, AuthChange, Reject};
 use check::Rights;
-pub(crate) use record::Edit;
+pub use check::is_range;
+pub(crate) use record::{Edit, reconcile_records};
 
 /// The user and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -36,7 +37,7 @@ pub struct User {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     is_enabled: bool,
-    /// The revision at which it was switched on last.
+    /// The revision at which it was last switched on or restored. No older token is valid.
     enabled_since: u64,
     revision: u64,
     users: BTreeMap<String, User>,
@@ -104,6 +105,19 @@ impl Auth {
             edits.push(self.state());
         }
         Ok(edits)
+    }
+
+    /// Continues from the auth revision of a backup, unless this one is higher already.
+    ///
+    /// A backup does not say when each password last changed, so every token from before its
+    /// revision becomes invalid. etcd treats them the same way.
+    pub(crate) fn restore_revision(&mut self, revision: u64) -> Vec<Edit> {
+        self.revision = self.revision.max(revision);
+        if self.revision == Auth::default().revision {
+            return Vec::new();
+        }
+        self.enabled_since = self.revision;
+        vec![self.state()]
     }
 
     fn enable(&mut self) -> Result<Vec<Edit>, Reject> {

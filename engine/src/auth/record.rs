@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Auth, KeyRange, User};
+use super::{Auth, KeyRange, ROOT, User};
 use crate::api::Access;
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
@@ -45,9 +45,7 @@ impl Edit {
     ) -> Result<(), Corruption> {
         let (key, value) = match self {
             Edit::State { is_enabled, enabled_since, revision } => {
-                let switch = [u8::from(*is_enabled)];
-                let (since, revision) = (enabled_since.to_le_bytes(), revision.to_le_bytes());
-                (STATE_KEY.to_vec(), Some([&switch[..], &since, &revision].concat()))
+                (STATE_KEY.to_vec(), Some(state_value(*is_enabled, *enabled_since, *revision)))
             }
             Edit::User { name, user } => {
                 let value = |user: &User| {
@@ -77,6 +75,50 @@ impl Edit {
             }
         }
         Ok(())
+    }
+}
+
+fn state_value(is_enabled: bool, enabled_since: u64, revision: u64) -> Vec<u8> {
+    [&[u8::from(is_enabled)][..], &enabled_since.to_le_bytes(), &revision.to_le_bytes()].concat()
+}
+
+/// Makes the surviving records of a corrupt system tree satisfy the invariants of [`Auth`], and leaves
+/// a complete set as it is.
+///
+/// Authentication is switched off if root is lost, since it could not be administered any more. If
+/// only its state is lost it is switched on, so that the store is not opened by accident.
+pub(crate) fn reconcile_records(records: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
+    let keys: Vec<Vec<u8>> = records.keys().cloned().collect();
+    let (mut has_accounts, mut revision) = (false, 1);
+    for key in keys {
+        match key.split_first() {
+            Some((&USER_PREFIX, _)) => {
+                revision = revision.max(take_u64(&mut &records[&key][..]));
+                has_accounts = true;
+            }
+            Some((&ROLE_PREFIX, _)) => has_accounts = true,
+            Some((&GRANT_PREFIX, mut rest)) => {
+                let user = key_of(USER_PREFIX, &[], take_part(&mut rest));
+                if !records.contains_key(&user) {
+                    records.remove(&key);
+                }
+            }
+            Some((&PERMISSION_PREFIX, mut rest)) => {
+                // A role's own record is only its name.
+                records.insert(key_of(ROLE_PREFIX, &[], take_part(&mut rest)), Vec::new());
+                has_accounts = true;
+            }
+            _ => {}
+        }
+    }
+    if has_accounts {
+        records.entry(STATE_KEY.to_vec()).or_insert_with(|| state_value(true, revision, revision));
+    }
+    let root = ROOT.as_bytes();
+    if !records.contains_key(&key_of(GRANT_PREFIX, &[root], root))
+        && let Some(state) = records.get_mut(STATE_KEY)
+    {
+        state[0] = u8::from(false);
     }
 }
 

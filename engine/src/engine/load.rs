@@ -1,18 +1,24 @@
-//! Filling a new store from a backup, before anybody uses it.
+//! Filling a new store from a backup or from a corrupt checkpoint, before anybody uses it.
 //!
 //! Invariants: versions come in the order in which they were written, so the store's revision never
 //! goes back; nothing was compacted yet: what the backup compacted is compacted again behind it, by
 //! entries as always. Replicas that are filled alike have equal pages.
 
-use super::Engine;
+use std::collections::BTreeMap;
+
+use super::{Engine, Genesis};
 use crate::api::KeyValue;
-use crate::mvcc::trees::{Change, Unheard};
+use crate::auth::Auth;
+use crate::lease::{self, Lease};
+use crate::mvcc::system::{self, GroupState};
+use crate::mvcc::trees::{Change, Trees, Unheard};
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
+use crate::tree::Mark;
 
 impl<M: PageMap> Engine<M> {
-    /// Writes a version as another store kept it: a put, or the end of a key's life. False for the end
-    /// of a key that has none, which changes nothing.
+    /// Writes a version as another store kept it: a put or a deletion. A deletion becomes an event even
+    /// if the key is not live, because the other store may have compacted what it deleted.
     ///
     /// Panics unless it is newer than all that came before it.
     pub fn load(
@@ -23,10 +29,15 @@ impl<M: PageMap> Engine<M> {
     ) -> Result<bool, Corruption> {
         assert!(self.genesis.is_some() && self.running.is_none());
         assert!(self.revision <= at.main && self.compact_revision() < 0);
-        let change = if is_deletion { Change::Delete } else { Change::Loaded(kv) };
-        let is_changed = self.trees.change(at, kv.key, change, &mut Unheard)?;
+        let change = if is_deletion { Change::LoadedDeletion } else { Change::Loaded(kv) };
         self.revision = at.main;
-        Ok(is_changed)
+        self.trees.change(at, kv.key, change, &mut Unheard)
+    }
+
+    /// Raises the auth revision to that of a backup, and invalidates all tokens from before it.
+    pub fn load_auth_revision(&mut self, revision: u64) -> Result<(), Corruption> {
+        let Trees { store, system, .. } = &mut self.trees;
+        self.auth.restore_revision(revision).iter().try_for_each(|edit| edit.write(store, system))
     }
 
     /// Raises the revision, where the last ones of a store left no version behind. A lower one than now
@@ -34,5 +45,43 @@ impl<M: PageMap> Engine<M> {
     pub fn load_revision(&mut self, revision: i64) {
         assert!(self.running.is_none());
         self.revision = self.revision.max(revision);
+    }
+
+    /// Gives an empty store the genesis of the one that it is rebuilt from.
+    pub(crate) fn load_genesis(&mut self, genesis: Option<Genesis>) {
+        assert!(self.applied_index == 0);
+        genesis.iter().for_each(|genesis| self.trees.follow(genesis));
+        self.genesis = genesis;
+    }
+
+    /// After a checkpoint's keys were loaded: adds its system `records` and takes over its state, so
+    /// that the log after `applied_index` can be applied.
+    pub(crate) fn load_checkpoint(
+        &mut self,
+        records: &BTreeMap<Vec<u8>, Vec<u8>>,
+        state: &GroupState,
+        applied_index: u64,
+    ) -> Result<(), Corruption> {
+        let Trees { store, system, .. } = &mut self.trees;
+        for (key, value) in records {
+            system.insert(store, key, value, Mark::default())?;
+        }
+        self.alarms = system::alarms(store, system)?;
+        self.auth = Auth::load(store, system)?;
+        self.load_revision(state.revision);
+        self.trees.compact_revision = state.compact_revision;
+        (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
+        (self.cluster_version, self.lease_clock_ms) = (state.cluster_version, state.lease_clock_ms);
+        Ok(())
+    }
+
+    /// Grants a lease unless it exists; true if it was missing.
+    pub(crate) fn load_missing_lease(&mut self, id: i64, ttl_s: i64) -> Result<bool, Corruption> {
+        if self.lease(id)?.is_some() {
+            return Ok(false);
+        }
+        let Trees { store, system, .. } = &mut self.trees;
+        lease::grant(store, system, Lease { id, ttl_s }, None)?;
+        Ok(true)
     }
 }

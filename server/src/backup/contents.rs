@@ -3,9 +3,16 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
+use engine::limits::LEASE_TTL_S_MAX;
 use net::etcd::backup::record::{self, Place};
-use net::etcd::backup::users;
-use net::etcd::backup::{BackupError, Reader, Source};
+
+use super::SnapshotError;
+use super::accounts::Accounts;
+use super::file::BackupFile;
+use super::quoted::Quoted;
+
+/// Largest revision or version of a key that is restored. The rest of the range is room for new writes.
+pub(super) const REVISION_MAX: i64 = i64::MAX - (1 << 48);
 
 /// The figures that `etcdutl snapshot status` shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,27 +27,26 @@ pub(super) struct Summary {
 }
 
 /// What a new store needs to know before the versions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Contents {
     /// The store's.
     pub revision: i64,
     /// Versions below were compacted, or were to be.
     pub compact_revision: i64,
+    /// The file may lack deletions of the compact revision, so no watch may start there.
+    pub may_lack_deletions: bool,
     /// Id and time to live.
     pub leases: Vec<(i64, i64)>,
-    /// Whether authentication is on.
-    pub is_auth_enabled: bool,
-    /// As they are kept.
-    pub roles: Vec<Vec<u8>>,
-    pub users: Vec<Vec<u8>>,
+    pub accounts: Accounts,
 }
 
-pub(super) fn summary<S: Source>(backup: &Reader<S>) -> Result<Summary, BackupError<S::Error>> {
+pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
     let mut summary = Summary::default();
     let mut live = HashSet::new();
-    for bucket in backup.buckets()? {
+    let failed = |error| backup.refuse(error);
+    for bucket in backup.reader().buckets().map_err(failed)? {
         summary.hash = crc32c::crc32c_append(summary.hash, bucket.as_bytes());
-        backup.for_each(&bucket, |key, value| {
+        let visit = |key: &[u8], value: &[u8]| {
             summary.hash = crc32c::crc32c_append(summary.hash, key);
             summary.hash = crc32c::crc32c_append(summary.hash, value);
             if bucket == record::KEYS {
@@ -55,46 +61,78 @@ pub(super) fn summary<S: Source>(backup: &Reader<S>) -> Result<Summary, BackupEr
                 summary.version = String::from_utf8_lossy(value).into_owned();
             }
             ControlFlow::Continue(())
-        })?;
+        };
+        backup.reader().for_each(&bucket, visit).map_err(failed)?;
     }
     summary.keys = live.len();
     Ok(summary)
 }
 
 impl Contents {
-    /// Goes through all of it but the keys and values, of which only the last place counts here.
-    pub(super) fn read<S: Source>(backup: &Reader<S>) -> Result<Contents, BackupError<S::Error>> {
-        let mut contents = Contents::default();
+    /// Reads and checks everything but the keys and values, of which only the revisions count here.
+    pub(super) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
+        let (mut compact_revision, mut keeps_deletions) = (0, false);
         backup.for_each(record::META, |key, value| {
+            keeps_deletions |= key == record::KEEPS_DELETIONS;
             if key == record::COMPACTED || key == record::COMPACTING {
-                let place = Place::decode(value).map_or(0, |(place, _)| place.main);
-                contents.compact_revision = contents.compact_revision.max(place);
+                let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
+                let main =
+                    main.filter(|main| (0..=REVISION_MAX).contains(main)).ok_or_else(|| {
+                        backup
+                            .refuse(format_args!("the record {} is no valid revision", Quoted(key)))
+                    })?;
+                compact_revision = compact_revision.max(main);
             }
-            ControlFlow::Continue(())
+            Ok(())
         })?;
-        backup.for_each(record::LEASES, |_, value| {
-            contents.leases.extend(record::decode_lease(value).ok());
-            ControlFlow::Continue(())
-        })?;
-        backup.for_each(record::AUTH, |key, value| {
-            contents.is_auth_enabled |= key == users::ENABLED && value == [1];
-            ControlFlow::Continue(())
-        })?;
-        for (bucket, kept) in
-            [(users::ROLES, &mut contents.roles), (users::USERS, &mut contents.users)]
-        {
-            backup.for_each(bucket, |_, value| {
-                kept.push(value.to_vec());
-                ControlFlow::Continue(())
-            })?;
-        }
         // A fresh store has revision 1 and no version.
-        contents.revision = contents.compact_revision.max(1);
-        backup.for_each(record::KEYS, |key, _| {
-            let place = Place::decode(key).map_or(0, |(place, _)| place.main);
-            contents.revision = contents.revision.max(place);
-            ControlFlow::Continue(())
+        let mut revision = compact_revision.max(1);
+        let mut has_unnamed_deletion = false;
+        let has_keys = backup.for_each(record::KEYS, |key, value| {
+            // Records that are not valid are refused with their key when they are loaded.
+            if let Some((place, is_deletion)) = Place::decode(key) {
+                revision = revision.max(place.main.min(REVISION_MAX));
+                has_unnamed_deletion |=
+                    is_deletion && value.is_empty() && place.main == compact_revision;
+            }
+            Ok(())
         })?;
-        Ok(contents)
+        if !has_keys {
+            return Err(
+                backup.refuse("this bbolt file is no etcd backup: it has no bucket \"key\"")
+            );
+        }
+        // Earlier releases left out the deletions of their backup's revision. Such a file is known by
+        // its transaction number or, once etcd has written to it, by the record that replaced them.
+        let is_from_corestone = backup.reader().is_written_in_one_pass() || has_unnamed_deletion;
+        Ok(Contents {
+            revision,
+            compact_revision,
+            may_lack_deletions: is_from_corestone && !keeps_deletions && 1 < compact_revision,
+            leases: read_leases(backup)?,
+            accounts: Accounts::read(backup)?,
+        })
     }
+}
+
+fn read_leases(backup: &BackupFile) -> Result<Vec<(i64, i64)>, SnapshotError> {
+    let mut leases = Vec::new();
+    backup.for_each(record::LEASES, |key, value| {
+        let refuse = |reason: &str| {
+            let id: String = key.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+            backup.refuse(format_args!("lease {id} cannot be restored: {reason}"))
+        };
+        let (id, ttl_s) =
+            record::decode_lease(value).map_err(|_| refuse("its record is corrupt"))?;
+        if id == 0 || key != id.to_be_bytes() {
+            return Err(refuse("its record has a wrong ID"));
+        }
+        if LEASE_TTL_S_MAX < ttl_s {
+            return Err(refuse("its TTL is too large"));
+        }
+        // etcd raises a shorter TTL when it loads a lease, too.
+        leases.push((id, ttl_s.max(1)));
+        Ok(())
+    })?;
+    Ok(leases)
 }

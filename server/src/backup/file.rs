@@ -1,48 +1,94 @@
 //! The file of a backup, with the checksum at its end.
 
+use std::fmt;
 use std::fs::File;
 use std::io;
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
+use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
 
-use super::{SnapshotError, of_file};
+use super::SnapshotError;
 
-/// An open file.
+/// An open backup. Its errors name its path.
 #[derive(Debug)]
-pub(super) struct BackupFile(File);
+pub(super) struct BackupFile {
+    path: PathBuf,
+    reader: Reader<FileSource>,
+}
 
-impl Source for BackupFile {
+#[derive(Debug)]
+pub(super) struct FileSource(File);
+
+impl Source for FileSource {
     type Error = io::Error;
 
     fn read_exact_at(&self, offset_bytes: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(out, offset_bytes)
+        self.0.read_exact_at(out, offset_bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::other("the file is truncated"),
+            _ => error,
+        })
     }
 }
 
-/// Opens a backup and compares its checksum; one without is taken only where `may_lack_checksum`.
-pub(super) fn open(
-    path: &Path,
-    may_lack_checksum: bool,
-) -> Result<Reader<BackupFile>, SnapshotError> {
-    let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
-    let unreadable = |error: io::Error| refused(error.to_string());
-    let file = File::open(path).map_err(unreadable)?;
-    let size_bytes = file.metadata().map_err(unreadable)?.len();
-    // Pages are whole sectors, so what is over is a checksum.
-    if size_bytes % SECTOR_SIZE_BYTES == CHECKSUM_SIZE_BYTES as u64 {
-        let end = size_bytes - CHECKSUM_SIZE_BYTES as u64;
-        let mut stated = [0; CHECKSUM_SIZE_BYTES];
-        file.read_exact_at(&mut stated, end).map_err(unreadable)?;
-        let found = checksum_of(&file, end).map_err(unreadable)?;
-        if found != stated && !may_lack_checksum {
-            return Err(refused(format!("expected sha256 {stated:02x?}, got {found:02x?}")));
+impl BackupFile {
+    /// Opens a backup and compares its checksum, which has to be right unless `skips_checksum`.
+    pub(super) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
+        let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
+        let unreadable = |error: io::Error| refused(error.to_string());
+        let file = File::open(path).map_err(unreadable)?;
+        // First, so that a file of another kind is not blamed for its checksum.
+        let reader = Reader::open(FileSource(file.try_clone().map_err(unreadable)?));
+        let reader = reader.map_err(|error| match (&error, compression_of(&file)) {
+            (BackupError::NoMeta | BackupError::Source(_), Some(format)) => {
+                refused(format!("the file is compressed with {format}; decompress it first"))
+            }
+            _ => refused(error.to_string()),
+        })?;
+        if !skips_checksum && let Some(reason) = checksum_fault(&file).map_err(unreadable)? {
+            return Err(refused(reason));
         }
-    } else if !may_lack_checksum {
-        return Err(refused("snapshot missing hash but --skip-hash-check=false".to_owned()));
+        Ok(BackupFile { path: path.to_path_buf(), reader })
     }
-    Reader::open(BackupFile(file)).map_err(of_file(path))
+
+    pub(super) fn reader(&self) -> &Reader<FileSource> {
+        &self.reader
+    }
+
+    /// The error that refuses this file.
+    pub(super) fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
+        SnapshotError::File(self.path.clone(), reason.to_string())
+    }
+
+    /// Visits a bucket's records in order, up to the first error. Returns whether the bucket exists.
+    pub(super) fn for_each(
+        &self,
+        bucket: &str,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), SnapshotError>,
+    ) -> Result<bool, SnapshotError> {
+        let mut visited = Ok(());
+        let exists = self.reader.for_each(bucket, |key, value| {
+            visited = visit(key, value);
+            if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        visited?;
+        exists.map_err(|error| self.refuse(error))
+    }
+}
+
+/// What is wrong with the checksum, in the words of `etcdutl`.
+fn checksum_fault(file: &File) -> io::Result<Option<String>> {
+    let size_bytes = file.metadata()?.len();
+    // Pages are whole sectors, so what is over is a checksum.
+    if size_bytes % SECTOR_SIZE_BYTES != CHECKSUM_SIZE_BYTES as u64 {
+        return Ok(Some("snapshot missing hash but --skip-hash-check=false".to_owned()));
+    }
+    let end = size_bytes - CHECKSUM_SIZE_BYTES as u64;
+    let mut stated = [0; CHECKSUM_SIZE_BYTES];
+    file.read_exact_at(&mut stated, end)?;
+    let found = checksum_of(file, end)?;
+    Ok((found != stated).then(|| format!("expected sha256 {stated:02x?}, got {found:02x?}")))
 }
 
 fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {
@@ -56,6 +102,19 @@ fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {
         offset += size as u64;
     }
     Ok(checksum.finish())
+}
+
+/// Backups are often archived compressed; recognises the usual formats by their first bytes.
+fn compression_of(file: &File) -> Option<&'static str> {
+    let mut magic = [0; 4];
+    file.read_exact_at(&mut magic, 0).ok()?;
+    match &magic {
+        [0x1f, 0x8b, ..] => Some("gzip"),
+        [0x28, 0xb5, 0x2f, 0xfd] => Some("zstd"),
+        b"\xfd7zX" => Some("xz"),
+        b"PK\x03\x04" => Some("zip"),
+        _ => None,
+    }
 }
 
 const SECTOR_SIZE_BYTES: u64 = 512;

@@ -5,50 +5,48 @@
 //! with it: their pages are equal, as if they had applied one log.
 //! Invariant: both checkpoints of the page file are those of the log's beginning.
 
-use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine::api::{AuthChange, Command, KeyValue, ProposalId, Response};
-use engine::command;
-use engine::engine::{Applied, ApplyError, Engine};
-use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::version::Position;
+use engine::api::{ClusterVersion, Command};
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
-use net::etcd::backup::record::{self, Place};
-use net::etcd::backup::users;
-use net::etcd::backup::{Reader, Source};
 use shard::config::Origin;
 use shard::effect::SegmentOrigin;
 use shard::{DEFAULT_GROUP, founding};
 
 use super::contents::Contents;
+use super::file::BackupFile;
+use super::new_store::{NewStore, TERM};
 use super::site::{Site, system};
-use super::{SnapshotError, of_file};
+use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random};
 use crate::driver::file_thread::Worker;
-use crate::driver::page_file::{self, PageFileMap, PageOrder, PageWorker};
 use crate::driver::wal_files::{SegmentOrder, WalDirectory};
 use crate::error::{Fault, StartError};
 use crate::machine::Cpus;
 use crate::member::shard_config;
 
-/// The term of all that a backup brings: every leader has a higher one.
-const TERM: u64 = 1;
+/// What a restore made.
+#[derive(Debug)]
+pub(super) struct Restored {
+    /// The new store's revision.
+    pub revision: i64,
+    /// Where the store differs from the backup, and why.
+    pub warnings: Vec<String>,
+}
 
-/// Makes a member at `site`, with the store at `revision` or above; says at which.
+/// Makes a member at `site`, with the store at `revision` or above.
 pub(super) fn make_member(
     settings: &Settings,
     site: &Site<'_>,
-    path: &Path,
-    backup: &Reader<super::file::BackupFile>,
+    backup: &BackupFile,
     contents: &Contents,
     revision: i64,
-) -> Result<i64, SnapshotError> {
+) -> Result<Restored, SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
     let cores = cpus.cores(settings.cores);
     let born = || bootstrap::found_member(settings, cores);
@@ -61,166 +59,47 @@ pub(super) fn make_member(
         unreachable!("found_member founds");
     };
 
-    let (map, worker, _) = page_file::open(&directory.page_file(DEFAULT_KEYSPACE), None)
-        .map_err(system("make the page file"))?;
-    let engine = Engine::create(map, DEFAULT_GROUP);
-    let mut filling = Filling { engine, worker };
-    filling.apply(&founding::genesis(&config))?;
-    filling.apply(&Command::ClusterUpgrade(engine::api::ClusterVersion::NEWEST))?;
-    filling.apply(&founding::members(members))?;
-    for (id, ttl_s) in &contents.leases {
-        filling.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;
-    }
-    filling.load(path, backup)?;
-    filling.engine.load_revision(revision);
-    let is_raised = contents.revision < revision;
-    let compact_revision = if is_raised { revision } else { contents.compact_revision };
-    filling.compact(compact_revision)?;
-    filling.fill_auth(path, contents)?;
+    let mut store = NewStore::create(&directory.page_file(DEFAULT_KEYSPACE))?;
+    store.apply(&founding::genesis(&config))?;
+    store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
+    store.apply(&founding::members(members))?;
+    let restored = fill(&mut store, backup, contents, revision)?;
     // The one before would need a log that there is not.
-    filling.checkpoint()?;
-    filling.checkpoint()?;
-    let last = EntryId { index: filling.engine.applied_index(), term: TERM };
-    let revision = filling.engine.revision();
-    drop(filling);
+    store.checkpoint()?;
+    store.checkpoint()?;
+    let last = EntryId { index: store.engine.applied_index(), term: TERM };
+    drop(store);
     begin_log(&wal_path, last)?;
-    Ok(revision)
+    Ok(restored)
 }
 
-/// A store that is being filled.
-struct Filling {
-    engine: Engine<PageFileMap>,
-    worker: PageWorker,
-}
-
-impl Filling {
-    fn apply(&mut self, command: &Command<'_>) -> Result<(), SnapshotError> {
-        let mut entry = Vec::new();
-        command::encode(command, ProposalId::default(), &mut entry);
-        self.apply_entry(&entry).map(|_| ())
+/// Loads a backup into an empty store. A `revision` above the backup's is marked as compacted.
+pub(super) fn fill(
+    store: &mut NewStore,
+    backup: &BackupFile,
+    contents: &Contents,
+    revision: i64,
+) -> Result<Restored, SnapshotError> {
+    let mut warnings = Vec::new();
+    for (id, ttl_s) in &contents.leases {
+        store.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;
     }
-
-    fn apply_entry(&mut self, entry: &[u8]) -> Result<Response, SnapshotError> {
-        let index = self.engine.applied_index() + 1;
-        let mut budget = WorkBudget::unlimited();
-        let applied = self.engine.apply(index, TERM, entry, &mut budget, None);
-        match applied.map_err(|error| not_filled(&error))? {
-            Applied::Done(outcome) => self.make_room().map(|()| outcome.response),
-            Applied::More => unreachable!("an unlimited budget is never spent"),
-        }
+    versions::restore(backup, store)?;
+    let mut compact_revision = contents.compact_revision;
+    if contents.revision < revision {
+        compact_revision = revision;
+    } else if contents.may_lack_deletions {
+        warnings.push(format!(
+            "an earlier release wrote this backup without the deletions of revision \
+             {compact_revision}; the store is compacted at the next revision, so that no watch \
+             misses them unnoticed"
+        ));
+        compact_revision += 1;
     }
-
-    /// Users and roles, and last whether they count: from then on everything needs a caller.
-    fn fill_auth(&mut self, path: &Path, contents: &Contents) -> Result<(), SnapshotError> {
-        let damaged = |what: &str| SnapshotError::File(path.to_path_buf(), what.to_owned());
-        let mut entries = Vec::new();
-        let mut show = |change: AuthChange<'_>| {
-            let mut entry = Vec::new();
-            command::encode(&Command::Auth(change), ProposalId::default(), &mut entry);
-            entries.push(entry);
-        };
-        users::changes_of(&contents.roles, &contents.users, &mut show)
-            .map_err(|_| damaged("a user or a role is damaged"))?;
-        if contents.is_auth_enabled {
-            show(AuthChange::Enable);
-        }
-        for entry in entries {
-            let response = self.apply_entry(&entry)?;
-            if let Response::Rejected { reject, .. } = response {
-                let why = net::etcd::status::from_reject(reject).message;
-                return Err(damaged(&format!("its users and roles contradict each other: {why}")));
-            }
-        }
-        Ok(())
-    }
-
-    fn load(
-        &mut self,
-        path: &Path,
-        backup: &Reader<impl Source<Error = std::io::Error>>,
-    ) -> Result<(), SnapshotError> {
-        let mut failure = None;
-        let damaged = || SnapshotError::File(path.to_path_buf(), "a key is damaged".to_owned());
-        let is_there = backup
-            .for_each(record::KEYS, |key, value| {
-                if value.is_empty() {
-                    // What `etcdutl snapshot restore --bump-revision` leaves: a revision without a key.
-                    return ControlFlow::Continue(());
-                }
-                let loaded = match version_of(key, value) {
-                    Some((at, kv, is_deletion)) => self.load_version(at, &kv, is_deletion),
-                    None => Err(damaged()),
-                };
-                match loaded {
-                    Ok(()) => ControlFlow::Continue(()),
-                    Err(error) => {
-                        failure = Some(error);
-                        ControlFlow::Break(())
-                    }
-                }
-            })
-            .map_err(of_file(path))?;
-        match failure {
-            Some(error) => Err(error),
-            None if is_there => Ok(()),
-            None => Err(SnapshotError::File(path.to_path_buf(), "it has no keys".to_owned())),
-        }
-    }
-
-    fn load_version(
-        &mut self,
-        at: Position,
-        kv: &net::etcd::proto::mvccpb::KeyValue,
-        is_deletion: bool,
-    ) -> Result<(), SnapshotError> {
-        let loaded = self.engine.load(at, KeyValue::from(kv), is_deletion);
-        loaded.map_err(|corruption| not_filled(&ApplyError::Corruption(corruption)))?;
-        self.make_room()
-    }
-
-    fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
-        if revision <= 0 {
-            return Ok(());
-        }
-        self.apply(&Command::Compact { revision })?;
-        while let Some(mark) = self.engine.compact_pending() {
-            self.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub })?;
-        }
-        Ok(())
-    }
-
-    /// Writes pages down before there are too many in memory.
-    fn make_room(&mut self) -> Result<(), SnapshotError> {
-        if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
-    }
-
-    fn checkpoint(&mut self) -> Result<(), SnapshotError> {
-        let plan = self.engine.end_interval();
-        let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
-        let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
-        self.worker.work(PageOrder::Write { pages })?;
-        self.worker.work(PageOrder::Sync { interval })?;
-        self.worker.work(PageOrder::Meta { interval, slot, bytes })?;
-        self.engine.checkpoint_durable(interval);
-        Ok(())
-    }
-}
-
-fn not_filled(error: &ApplyError) -> SnapshotError {
-    StartError::Shard(format!("the store cannot be filled: {error}")).into()
-}
-
-/// A version with its place, and whether it ends its key's life; `None` if it is damaged.
-fn version_of(
-    key: &[u8],
-    value: &[u8],
-) -> Option<(Position, net::etcd::proto::mvccpb::KeyValue, bool)> {
-    let (Place { main, sub }, is_deletion) = Place::decode(key)?;
-    let kv = record::decode_key_value(value).ok()?;
-    let is_whole = !kv.key.is_empty()
-        && (is_deletion || (0 < kv.version && (1..=main).contains(&kv.create_revision)));
-    let at = Position { main, sub: u32::try_from(sub).ok()? };
-    is_whole.then_some((at, kv, is_deletion))
+    store.engine.load_revision(revision.max(compact_revision));
+    store.compact(compact_revision)?;
+    contents.accounts.restore(backup, store, &mut warnings)?;
+    Ok(Restored { revision: store.engine.revision(), warnings })
 }
 
 /// Writes a log that says one thing: all up to `last` is in the page file.

@@ -1,14 +1,21 @@
-//! `corestone snapshot`: what a backup holds, and a new member out of one. etcd's word for a backup is
-//! snapshot; a running member hands one to `etcdctl snapshot save`.
+//! `corestone snapshot`: what a backup holds, a new member out of one, and one out of a stopped
+//! member. etcd's word for a backup is snapshot; a running member hands one to `etcdctl snapshot save`.
 //!
 //! Invariants: the backup is opened for reading alone; its checksum is compared before anything of it
 //! is used; a data directory gets its identity when all of it is durable, so one that has it is whole.
 //! Source: fact sheet of etcd's command line, etcdutl; its flags mean the same here.
 
+mod accounts;
 mod contents;
 mod file;
 mod filling;
+mod new_store;
+mod quoted;
+#[cfg(test)]
+mod restore_test;
+mod salvage;
 mod site;
+mod versions;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -17,14 +24,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use net::etcd::backup::BackupError;
+use engine::engine::ApplyError;
+use engine::page::map::Corruption;
 
 use crate::config::{self, Asked, ConfigError, Settings};
 use crate::ctl::human_size;
 use crate::error::{Fault, StartError};
+use contents::{Contents, REVISION_MAX};
+use file::BackupFile;
 use site::Site;
 
-/// Looks into a backup, or makes a new member out of one.
+/// Examines a backup, restores one, or makes one from a stopped member.
 #[derive(Debug, Parser)]
 #[command(name = "corestone snapshot", subcommand_required = true, arg_required_else_help = true)]
 struct SnapshotArguments {
@@ -41,6 +51,10 @@ enum SnapshotCommand {
     },
     /// Makes the data directory of a new member out of a backup; do it for each member of the new cluster
     Restore(RestoreArguments),
+    /// Writes a backup of everything that is readable from a stopped member, and lists what is lost
+    #[command(after_help = "Exit status: 0 nothing is lost, 1 data is missing from the backup, \
+                            2 no backup was written")]
+    Salvage(salvage::SalvageArguments),
 }
 
 #[derive(Debug, Args)]
@@ -88,6 +102,8 @@ enum SnapshotError {
     File(PathBuf, String),
     /// The member cannot be made.
     Start(StartError),
+    /// A command cannot be applied to the new store.
+    Store(ApplyError),
 }
 
 impl fmt::Display for SnapshotError {
@@ -96,6 +112,7 @@ impl fmt::Display for SnapshotError {
             SnapshotError::Usage(reason) => f.write_str(reason),
             SnapshotError::File(path, reason) => write!(f, "{}: {reason}", path.display()),
             SnapshotError::Start(error) => error.fmt(f),
+            SnapshotError::Store(error) => write!(f, "the store cannot be filled: {error}"),
         }
     }
 }
@@ -118,25 +135,36 @@ impl From<Fault> for SnapshotError {
     }
 }
 
-/// As [`SnapshotError::File`], for a file at `path`.
-fn of_file(path: &Path) -> impl Fn(BackupError<io::Error>) -> SnapshotError {
-    move |error| SnapshotError::File(path.to_path_buf(), error.to_string())
+impl From<ApplyError> for SnapshotError {
+    fn from(error: ApplyError) -> SnapshotError {
+        SnapshotError::Store(error)
+    }
+}
+
+impl From<Corruption> for SnapshotError {
+    fn from(corruption: Corruption) -> SnapshotError {
+        SnapshotError::Store(corruption.into())
+    }
 }
 
 /// Parses the words after `corestone snapshot` and does what they ask.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = OsString::from("corestone snapshot");
-    let arguments = match SnapshotArguments::try_parse_from(std::iter::once(name).chain(words)) {
+    let words: Vec<OsString> = std::iter::once(name).chain(words).collect();
+    let arguments = match SnapshotArguments::try_parse_from(&words) {
         Ok(arguments) => arguments,
         Err(error) => {
             // When nobody reads the explanation, the exit code still tells.
             let _ = error.print();
-            return ExitCode::from(u8::from(error.use_stderr()));
+            let is_salvage = words.get(1).is_some_and(|word| word == "salvage");
+            let failure = if is_salvage { salvage::EXIT_NO_BACKUP } else { 1 };
+            return ExitCode::from(if error.use_stderr() { failure } else { 0 });
         }
     };
     let done = match &arguments.command {
         SnapshotCommand::Status { file } => status(file),
         SnapshotCommand::Restore(arguments) => restore(arguments),
+        SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
     // As above.
     match done {
@@ -153,9 +181,9 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// The line that `etcdutl snapshot status` prints.
 fn status(path: &Path) -> Result<String, SnapshotError> {
-    let backup = file::open(path, true)?;
-    let contents = contents::summary(&backup).map_err(of_file(path))?;
-    let size = human_size(i64::try_from(backup.size_bytes()).unwrap_or(i64::MAX));
+    let backup = BackupFile::open(path, true)?;
+    let contents = contents::summary(&backup)?;
+    let size = human_size(i64::try_from(backup.reader().size_bytes()).unwrap_or(i64::MAX));
     let contents::Summary { hash, revision, keys, version } = contents;
     Ok(format!("{hash:x}, {revision}, {keys}, {size}, {version}"))
 }
@@ -167,17 +195,21 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     }
     let settings = settings_of(arguments)?;
     let site = Site::check(&settings)?;
-    let backup = file::open(&arguments.file, arguments.skip_hash_check)?;
-    let contents = contents::Contents::read(&backup).map_err(of_file(&arguments.file))?;
+    let backup = BackupFile::open(&arguments.file, arguments.skip_hash_check)?;
+    let contents = Contents::read(&backup)?;
     let bump = i64::try_from(arguments.bump_revision)
         .ok()
         .and_then(|bump| contents.revision.checked_add(bump))
+        .filter(|revision| *revision <= REVISION_MAX)
         .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
     let site = site.prepare(&settings)?;
-    let made = filling::make_member(&settings, &site, &arguments.file, &backup, &contents, bump);
-    let revision = made
-        .and_then(|revision| site.finish().map(|()| revision))
+    let made = filling::make_member(&settings, &site, &backup, &contents, bump);
+    let filling::Restored { revision, warnings } = made
+        .and_then(|restored| site.finish().map(|()| restored))
         .inspect_err(|_| site.give_up())?;
+    for warning in warnings {
+        let _ = writeln!(io::stderr(), "Warning: {warning}");
+    }
     let (name, path) = (&settings.name, settings.data_directory.display());
     Ok(format!("restored member {name} at revision {revision} in {path}"))
 }

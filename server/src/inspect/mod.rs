@@ -25,7 +25,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::data_directory::DEFAULT_KEYSPACE;
-use place::Place;
+pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
+pub(crate) use place::Place;
+pub(crate) use segments::is_cut;
 
 /// Looks at the data of a member without touching it.
 #[derive(Debug, Parser)]
@@ -80,7 +82,7 @@ impl Verdict {
 
 /// Why there is no answer.
 #[derive(Debug)]
-enum InspectError {
+pub(crate) enum InspectError {
     /// The path is no data directory of ours.
     NoMember(PathBuf),
     /// The member has none of this name.

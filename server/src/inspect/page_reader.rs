@@ -4,7 +4,7 @@
 //! Invariant: what is handed out is a copy that verified, so a running member that writes the file
 //! changes no page that was handed out.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -17,7 +17,7 @@ use super::{InspectError, READ_ATTEMPTS_MAX};
 
 /// What is in a slot of the meta pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Slot {
+pub(crate) enum Slot {
     NeverWritten,
     Valid(Box<Meta>),
     /// Torn, altered, or of another format.
@@ -27,8 +27,10 @@ pub(super) enum Slot {
 
 /// An open page file.
 #[derive(Debug)]
-pub(super) struct PageReader {
+pub(crate) struct PageReader {
     file: File,
+    /// Holds pages of a snapshot from the leader that may not be in `file` yet.
+    side: Option<File>,
 }
 
 impl PageReader {
@@ -36,16 +38,21 @@ impl PageReader {
     ///
     /// # Errors
     /// If it is there and cannot be opened.
-    pub(super) fn open(path: &Path) -> Result<Option<PageReader>, InspectError> {
+    pub(crate) fn open(path: &Path) -> Result<Option<PageReader>, InspectError> {
         match File::open(path) {
-            Ok(file) => Ok(Some(PageReader { file })),
+            Ok(file) => Ok(Some(PageReader { file, side: None })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(InspectError::Unreadable(path.to_path_buf(), error)),
         }
     }
 
+    /// Also looks for pages in the side file of an unfinished installation.
+    pub(crate) fn add_side_file(&mut self, side: File) {
+        self.side = Some(side);
+    }
+
     /// Both meta pages. One that a running member writes at the moment is read again.
-    pub(super) fn slots(&self) -> [Slot; 2] {
+    pub(crate) fn slots(&self) -> [Slot; 2] {
         [0, 1].map(|number| {
             let mut slot = self.slot(number);
             for _ in 1..READ_ATTEMPTS_MAX {
@@ -93,10 +100,13 @@ impl PageReader {
     ) -> Result<Box<[u8]>, Corruption> {
         let offset = first.0.checked_mul(PAGE_SIZE_BYTES as u64);
         let mut bytes = vec![0; count as usize * PAGE_SIZE_BYTES].into_boxed_slice();
-        let read = offset.map(|offset| self.file.read_exact_at(&mut bytes, offset));
-        let found = read.and_then(Result::ok).map(|()| checksum(&bytes));
-        if found == Some(expected) {
-            return Ok(bytes);
+        let mut found = None;
+        for file in self.side.iter().chain([&self.file]) {
+            let read = offset.map(|offset| file.read_exact_at(&mut bytes, offset));
+            found = read.and_then(Result::ok).map(|()| checksum(&bytes));
+            if found == Some(expected) {
+                return Ok(bytes);
+            }
         }
         Err(Corruption { page: first, count, expected, found })
     }
@@ -104,17 +114,26 @@ impl PageReader {
 
 /// The pages of one checkpoint, each copied when it is first asked for.
 #[derive(Debug)]
-pub(super) struct CopiedPages<'a> {
+pub(crate) struct CopiedPages<'a> {
     reader: &'a PageReader,
     /// By first page.
     copies: Vec<OnceCell<(Checksum, Box<[u8]>)>>,
+    copied_bytes: Cell<usize>,
 }
 
 impl<'a> CopiedPages<'a> {
-    pub(super) fn new(reader: &'a PageReader, meta: &Meta) -> CopiedPages<'a> {
+    pub(crate) fn new(reader: &'a PageReader, meta: &Meta) -> CopiedPages<'a> {
         let pages = usize::try_from(meta.page_count).expect("checked against PAGES_MAX");
         let copies = std::iter::repeat_with(OnceCell::new).take(pages).collect();
-        CopiedPages { reader, copies }
+        CopiedPages { reader, copies, copied_bytes: Cell::new(0) }
+    }
+
+    /// Drops the copies if they have grown large. They are read again when they are needed.
+    pub(crate) fn trim(&mut self) {
+        if TRIM_SIZE_BYTES < self.copied_bytes.get() {
+            self.copies.iter_mut().for_each(|copy| drop(copy.take()));
+            self.copied_bytes.set(0);
+        }
     }
 }
 
@@ -131,7 +150,8 @@ impl PageMap for CopiedPages<'_> {
         };
         if slot.get().is_none() {
             let bytes = self.reader.pages(first, count, expected)?;
-            // It was empty on the line before.
+            self.copied_bytes.set(self.copied_bytes.get() + bytes.len());
+            // It was found empty above.
             let _ = slot.set((expected, bytes));
         }
         let (found, bytes) = slot.get().expect("set above");
@@ -141,7 +161,19 @@ impl PageMap for CopiedPages<'_> {
         Ok(bytes)
     }
 
+    fn copy_for_other(
+        &self,
+        first: PageNumber,
+        count: u32,
+        expected: Checksum,
+    ) -> Result<Vec<u8>, Corruption> {
+        self.reader.pages(first, count, expected).map(Vec::from)
+    }
+
     fn forget(&self, _first: PageNumber, _count: u32) {
         unreachable!("nothing is written here");
     }
 }
+
+/// Copies that [`CopiedPages::trim`] leaves alone.
+const TRIM_SIZE_BYTES: usize = 128 << 20;

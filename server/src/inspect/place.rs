@@ -10,7 +10,7 @@ use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, page_file_name, wal
 
 /// Where the files are.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(crate) struct Place {
     group: GroupId,
     page_file: PathBuf,
     wal_name: String,
@@ -22,7 +22,7 @@ impl Place {
     ///
     /// # Errors
     /// If the directory is no member's, or has no such keyspace.
-    pub(super) fn open(
+    pub(crate) fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
         keyspace: &str,
@@ -46,17 +46,17 @@ impl Place {
     }
 
     /// Its Raft group.
-    pub(super) fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> GroupId {
         self.group
     }
 
     /// Its page file.
-    pub(super) fn page_file(&self) -> &Path {
+    pub(crate) fn page_file(&self) -> &Path {
         &self.page_file
     }
 
     /// The directory of its WAL, and what that is called. A start that was cut short may have made none.
-    pub(super) fn wal(&self) -> Option<(&str, &Path)> {
+    pub(crate) fn wal(&self) -> Option<(&str, &Path)> {
         self.wal.is_dir().then_some((self.wal_name.as_str(), self.wal.as_path()))
     }
 }

@@ -117,6 +117,6 @@ pub(super) fn damage_of(recovered: &Recovered) -> impl Iterator<Item = &Gap> {
 }
 
 /// Whether a file has another size than those that segments are made of: no crash does that.
-pub(super) fn is_cut(file: &SegmentFile) -> bool {
+pub(crate) fn is_cut(file: &SegmentFile) -> bool {
     ![SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES].contains(&file.size_bytes)
 }

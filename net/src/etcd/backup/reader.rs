@@ -3,6 +3,7 @@
 //! Invariants: no byte is believed: every number read is checked against the page that it stands in or
 //! the file's end; no page is looked at twice in a tree, so that a tree in a circle ends.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;
 
@@ -32,6 +33,8 @@ pub enum BackupError<E> {
     NoMeta,
     /// A page is not what its place in the tree asks for.
     Page(u64),
+    /// The keys of this bucket do not ascend.
+    Order(String),
 }
 
 impl<E: fmt::Display> fmt::Display for BackupError<E> {
@@ -40,6 +43,9 @@ impl<E: fmt::Display> fmt::Display for BackupError<E> {
             BackupError::Source(error) => error.fmt(f),
             BackupError::NoMeta => write!(f, "it is no backup of etcd: no meta page is whole"),
             BackupError::Page(number) => write!(f, "page {number} is damaged"),
+            BackupError::Order(bucket) => {
+                write!(f, "bucket {bucket:?} is corrupt: its keys are out of order")
+            }
         }
     }
 }
@@ -88,6 +94,12 @@ impl<S: Source> Reader<S> {
         self.meta.pages.saturating_mul(u64::from(self.meta.page_size_bytes))
     }
 
+    /// Whether [`Writer`](super::Writer) made the file and no bbolt transaction has changed it since.
+    /// bbolt numbers its first transaction 2.
+    pub fn is_written_in_one_pass(&self) -> bool {
+        self.meta.transaction < 2
+    }
+
     /// Names of the buckets, ascending.
     ///
     /// # Errors
@@ -122,7 +134,13 @@ impl<S: Source> Reader<S> {
         let Some(value) = found else { return Ok(false) };
         let damaged = || BackupError::Page(self.meta.root);
         let root = u64_at(&value, 0).ok_or_else(damaged)?;
-        let mut visit = |key: &[u8], value: &[u8], _: bool| visit(key, value);
+        let mut previous: Option<Vec<u8>> = None;
+        let mut is_ordered = true;
+        let mut visit = |key: &[u8], value: &[u8], _: bool| {
+            is_ordered = previous.as_deref().is_none_or(|previous| previous < key);
+            key.clone_into(previous.get_or_insert_default());
+            if is_ordered { visit(key, value) } else { ControlFlow::Break(()) }
+        };
         if root != 0 {
             self.walk(root, &mut visit)?;
         } else {
@@ -131,17 +149,17 @@ impl<S: Source> Reader<S> {
             let header = Header::decode(page).ok_or_else(damaged)?;
             visit_leaf(page, &header, &mut visit).ok_or_else(damaged).map(drop)?;
         }
-        Ok(true)
+        if is_ordered { Ok(true) } else { Err(BackupError::Order(bucket.to_owned())) }
     }
 
     /// Goes through a tree, leaf by leaf.
     fn walk(&self, root: u64, visit: &mut Visit<'_>) -> Result<(), BackupError<S::Error>> {
-        let mut pages_left = self.meta.pages;
+        // The meta page's count of pages is no bound: it may be far larger than the file.
+        let mut seen = BTreeSet::from([root]);
         // Pages to go through, the next one last.
         let mut waiting = vec![root];
         while let Some(number) = waiting.pop() {
             let damaged = || BackupError::Page(number);
-            pages_left = pages_left.checked_sub(1).ok_or_else(damaged)?;
             let page = self.page(number)?;
             let header = Header::decode(&page).ok_or_else(damaged)?;
             if header.flags == Kind::Leaf as u16 {
@@ -151,12 +169,10 @@ impl<S: Source> Reader<S> {
             } else if header.flags == Kind::Branch as u16 {
                 for slot in (0..usize::from(header.count)).rev() {
                     let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES + 8;
-                    waiting.push(u64_at(&page, at).ok_or_else(damaged)?);
+                    let child = u64_at(&page, at).filter(|child| seen.insert(*child));
+                    waiting.push(child.ok_or_else(damaged)?);
                 }
             } else {
-                return Err(damaged());
-            }
-            if pages_left < waiting.len() as u64 {
                 return Err(damaged());
             }
         }
@@ -182,6 +198,9 @@ impl<S: Source> Reader<S> {
             if OVERFLOW_SIZE_BYTES_MAX < more * page_size {
                 return Err(damaged());
             }
+            // Nothing is allocated for pages that the file does not have.
+            let last = offset.checked_add(more * page_size).ok_or_else(damaged)?;
+            self.source.read_exact_at(last, &mut [0]).map_err(BackupError::Source)?;
             bytes.resize(((1 + more) * page_size) as usize, 0);
             let rest = &mut bytes[page_size as usize..];
             self.source.read_exact_at(offset + page_size, rest).map_err(BackupError::Source)?;
@@ -313,6 +332,27 @@ mod tests {
                 if offset == 0 { Ok(Some(entries(1, 3))) } else { Err(BackupError::NoMeta) };
             assert_eq!(found, wanted);
         }
+    }
+
+    #[test]
+    fn keys_out_of_order_are_refused() {
+        for second in [&b"a"[..], b"b"] {
+            let file = write(&[("one", vec![(b"b".to_vec(), vec![]), (second.to_vec(), vec![])])]);
+            assert_eq!(read(&file, "one"), Err(BackupError::Order("one".to_owned())));
+        }
+    }
+
+    #[test]
+    fn a_cycle_of_pages_ends_whatever_size_the_meta_page_claims() {
+        let mut file = write(&[("one", entries(2, 3_000))]);
+        for slot in file.chunks_exact_mut(PAGE_SIZE_BYTES).take(2) {
+            let meta =
+                Meta { pages: u64::MAX, ..Meta::decode(&slot[HEADER_SIZE_BYTES..]).unwrap() };
+            slot[HEADER_SIZE_BYTES..META_END_BYTES].copy_from_slice(&meta.encode());
+        }
+        // Pages 3 and 4 are the leaves. The first child of their branch becomes the branch itself.
+        file[5 * PAGE_SIZE_BYTES + HEADER_SIZE_BYTES + 8] = 5;
+        assert_eq!(read(&file, "one"), Err(BackupError::Page(5)));
     }
 
     proptest! {

@@ -1,0 +1,142 @@
+//! Rebuilds a store from the readable pages of a corrupt checkpoint.
+//!
+//! The live keys and the system records are copied into an empty store. History, buried trees and the
+//! freelist are not read, so corruption in them costs nothing. [`Losses`] says what could not be
+//! copied, and whether a log entry would have had another outcome with it.
+//! Invariant: only bytes that match their parent's checksum are copied.
+
+mod losses;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use losses::{Losses, LostRecords, RecordKind};
+pub use walk::Gap;
+
+use crate::api::KeyValue;
+use crate::engine::{Engine, OpenError};
+use crate::mvcc::system::GroupState;
+use crate::mvcc::version::{Position, ValueRef, Version};
+use crate::page::map::{Corruption, PageMap};
+use crate::page::meta::Meta;
+use crate::page::node::Node;
+use walk::{CellPlace, read_run, walk};
+
+/// TTL of a lease that is granted again because its record is lost and keys still name it: long
+/// enough for its holder to return, and finite, so that a dead holder does not keep a lock.
+pub const REGRANTED_TTL_S: i64 = 3_600;
+
+/// A rebuild in progress. Call [`Rebuild::step`] until it returns false, then [`Rebuild::finish`]; the
+/// new store may write checkpoints in between.
+#[derive(Debug)]
+pub struct Rebuild<'a, S> {
+    source: &'a S,
+    meta: &'a Meta,
+    state: GroupState,
+    /// The live keys that are still to be copied, newest first.
+    keys: Vec<(Position, Box<[u8]>, CellPlace)>,
+    /// The leases that copied keys name.
+    leases: BTreeSet<i64>,
+    lost_keys: Vec<Gap>,
+}
+
+impl<'a, S: PageMap> Rebuild<'a, S> {
+    /// Lists the readable keys of the checkpoint `meta`, and prepares the empty store `target` for them.
+    ///
+    /// # Errors
+    /// [`OpenError::State`]: a newer release wrote the checkpoint.
+    pub fn new<M: PageMap>(
+        source: &'a S,
+        meta: &'a Meta,
+        target: &mut Engine<M>,
+    ) -> Result<Rebuild<'a, S>, OpenError> {
+        let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
+        let [keys_tree, _, _] = &meta.trees;
+        let mut keys = Vec::new();
+        let lost_keys = walk(source, keys_tree, |sums| sums.weight, &mut |key, value, place| {
+            let version = Version::decode(value);
+            if !version.is_tombstone() {
+                keys.push((version.at, key.into(), place));
+            }
+        });
+        keys.sort_unstable_by_key(|(at, ..)| std::cmp::Reverse(*at));
+        target.load_genesis(state.genesis);
+        Ok(Rebuild { source, meta, state, keys, leases: BTreeSet::new(), lost_keys })
+    }
+
+    /// Copies the next key, or records it as lost. False when none is left.
+    ///
+    /// # Errors
+    /// A page of `target` is corrupt.
+    pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, Corruption> {
+        let Some((at, key, place)) = self.keys.pop() else { return Ok(false) };
+        let mut value = Vec::new();
+        match read_version(self.source, &key, place, &mut value) {
+            Ok(kv) => {
+                self.leases.extend((kv.lease != 0).then_some(kv.lease));
+                target.load(at, kv, false)?;
+            }
+            Err(cause) => self.lost_keys.push(Gap::of_key(&key, cause)),
+        }
+        Ok(true)
+    }
+
+    /// Copies leases, users and the rest, and puts `target` at the checkpoint's place in the log.
+    ///
+    /// # Errors
+    /// A page of `target` is corrupt.
+    pub fn finish<M: PageMap>(self, target: &mut Engine<M>) -> Result<Losses, Corruption> {
+        assert!(self.keys.is_empty());
+        let [_, _, system_tree] = &self.meta.trees;
+        let mut losses = Losses::of_keys(self.lost_keys);
+        let mut records = BTreeMap::new();
+        let gaps = walk(self.source, system_tree, |sums| sums.entries, &mut |key, value, _| {
+            match key {
+                // Loading the keys has made their attachments again.
+                [ATTACHMENT_PREFIX, rest @ ..] => losses.note_attachment(rest),
+                // A backup has no members, and their records may refer to pages of the old file.
+                [MEMBER_PREFIX, ..] => {}
+                _ => drop(records.insert(key.to_vec(), value.to_vec())),
+            }
+        });
+        losses.note_system_gaps(&gaps);
+        crate::auth::reconcile_records(&mut records);
+        target.load_checkpoint(&records, &self.state, self.meta.applied_index)?;
+        if losses.has_lost(RecordKind::Leases) {
+            for id in self.leases {
+                if target.load_missing_lease(id, REGRANTED_TTL_S)? {
+                    losses.regranted_leases.push(id);
+                }
+            }
+        }
+        Ok(losses)
+    }
+}
+
+/// Reads a live key's version, with its value in `value`.
+fn read_version<'v, S: PageMap>(
+    source: &S,
+    key: &'v [u8],
+    place: CellPlace,
+    value: &'v mut Vec<u8>,
+) -> Result<KeyValue<'v>, Corruption> {
+    let leaf = source.copy_for_other(place.page, 1, place.checksum)?;
+    let version = Version::decode(Node::new(&leaf).leaf_cell(place.slot).value);
+    let content = version.content.expect("only live keys are listed");
+    *value = match content.value {
+        ValueRef::Inline(bytes) => bytes.to_vec(),
+        ValueRef::Run(run) => read_run(source, &run)?,
+    };
+    Ok(KeyValue {
+        key,
+        value,
+        create_revision: content.create,
+        mod_revision: version.at.main,
+        version: content.version,
+        lease: content.lease,
+    })
+}
+
+// First bytes of keys in the system tree; see `docs/format/versions.md`.
+const ATTACHMENT_PREFIX: u8 = b'K';
+const MEMBER_PREFIX: u8 = b'M';

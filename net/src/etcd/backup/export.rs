@@ -1,0 +1,282 @@
+//! Turns a store's newest revision into a backup, in slices of work and pieces of output.
+//!
+//! The file is what etcd holds after a compaction at that revision: the live versions that were
+//! written earlier, then every event of the revision itself, deletions included, because a watch may
+//! start there. If the revision has no events, a deletion without a key takes their place: etcd's
+//! tools read the store's revision from the last record.
+//!
+//! The file's first pages name its last, so the store is read twice: once to measure, once to write.
+//! Invariants: both passes see the same versions; a step that meets a corrupt page can be repeated
+//! after the page is repaired; a compaction beyond the revision ends the export with an error.
+
+use engine::api::{Event, EventType, KeyValue, Reject};
+use engine::auth::Auth;
+use engine::engine::{Engine, Step};
+use engine::lease::Lease;
+use engine::mvcc::budget::WorkBudget;
+use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
+use engine::mvcc::version::Position;
+use engine::mvcc::versions_read::VersionsRead;
+use engine::page::map::{Corruption, PageMap};
+
+use super::record::{self, Place};
+use super::{CHECKSUM_SIZE_BYTES, Checksum, Plan, Writer, users};
+
+/// The next part of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// Bytes of the file.
+    pub bytes: Vec<u8>,
+    /// Bytes of the file that follow, not counting the checksum.
+    pub remaining_bytes: u64,
+    /// The checksum that ends the file; only in the last piece.
+    pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
+}
+
+/// A backup in progress.
+#[derive(Debug)]
+pub struct Export {
+    head: Head,
+    versions: VersionsRead,
+    /// Set once this pass has written the older versions.
+    events: Option<EventsRead>,
+    /// `None` after the last piece.
+    output: Option<Output>,
+    checksum: Checksum,
+    sent_bytes: u64,
+}
+
+/// What is written beside the versions, captured once for both passes.
+#[derive(Debug)]
+struct Head {
+    leases: Vec<Lease>,
+    auth: Auth,
+    applied_index: u64,
+    applied_term: u64,
+    storage_version: String,
+}
+
+/// The file of one pass.
+#[derive(Debug)]
+struct Output {
+    writer: Writer,
+    /// What the first pass measured; `None` during that pass, whose bytes are discarded.
+    plan: Option<Plan>,
+    bytes: Vec<u8>,
+    /// Buffer for one encoded record.
+    value: Vec<u8>,
+}
+
+/// Progress through the events of the backup's revision.
+#[derive(Debug)]
+struct EventsRead {
+    /// Where the next scan of history starts.
+    from: Position,
+    /// Events before `from`.
+    passed: i64,
+    /// Events written. More than `passed` after a scan that ended at a corrupt page.
+    written: i64,
+}
+
+impl Export {
+    /// Starts a backup of what `engine` has applied. `storage_version` names etcd's schema.
+    ///
+    /// # Errors
+    /// A page with leases is corrupt.
+    pub fn new<M: PageMap>(
+        engine: &Engine<M>,
+        storage_version: String,
+    ) -> Result<Export, Corruption> {
+        let head = Head {
+            leases: engine.leases()?,
+            auth: engine.auth().clone(),
+            applied_index: engine.applied_index(),
+            applied_term: engine.applied_term(),
+            storage_version,
+        };
+        Ok(Export {
+            head,
+            versions: engine.versions_start(WINDOW_SIZE_BYTES_MAX),
+            events: None,
+            output: Some(Output::new(None)),
+            checksum: Checksum::default(),
+            sent_bytes: 0,
+        })
+    }
+
+    /// Whether the last piece was returned.
+    pub fn is_over(&self) -> bool {
+        self.output.is_none()
+    }
+
+    /// Works on the next piece; `None` if the budget ends first.
+    ///
+    /// # Errors
+    /// Outer: a page is corrupt. Inner: the revision was compacted.
+    pub fn step<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Option<Piece>, Reject>, Corruption> {
+        loop {
+            let is_pass_over = match self.write_keys(engine, budget)? {
+                Ok(is_done) => is_done,
+                Err(reject) => return Ok(Err(reject)),
+            };
+            if is_pass_over && let Some(piece) = self.end_pass() {
+                return Ok(Ok(Some(piece)));
+            }
+            let output = self.output.as_mut().expect("the last piece was not returned");
+            if let Some(plan) = output.plan.filter(|_| output.state() == SinkState::Full) {
+                let bytes = std::mem::take(&mut output.bytes);
+                return Ok(Ok(Some(self.piece(plan, bytes))));
+            }
+            if budget.is_spent() {
+                return Ok(Ok(None));
+            }
+        }
+    }
+
+    /// Continues the bucket of keys; true when it is complete.
+    fn write_keys<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<bool, Reject>, Corruption> {
+        let revision = self.versions.revision();
+        let output = self.output.as_mut().expect("a finished export is not stepped");
+        let Some(events) = &mut self.events else {
+            let mut sink = |at: Position, kv: KeyValue<'_>| {
+                if at.main < revision {
+                    output.put(&Place { main: at.main, sub: at.sub.into() }.encode(), &kv);
+                }
+                output.state()
+            };
+            let step = engine.versions_step(&mut self.versions, budget, &mut sink)?;
+            if step == Ok(Step::Done(())) {
+                let from = Position::first_of(revision);
+                self.events = Some(EventsRead { from, passed: 0, written: 0 });
+            }
+            return Ok(step.map(|_| false));
+        };
+        let next = Place { main: revision, sub: events.passed };
+        let mut sink = EventWriter { output, next, written: &mut events.written };
+        let progress = engine.history(events.from, revision, budget, &mut sink)?;
+        if let Ok(HistoryProgress::More { next }) = progress {
+            (events.from, events.passed) = (next, sink.next.sub);
+        }
+        Ok(progress.map(|progress| progress == HistoryProgress::Done))
+    }
+
+    /// Writes the other buckets. Starts the second pass, or returns the last piece after it.
+    fn end_pass(&mut self) -> Option<Piece> {
+        let Output { mut writer, plan, mut bytes, .. } =
+            self.output.take().expect("a pass is in progress");
+        let newest = Place { main: self.versions.revision(), sub: 0 };
+        if self.events.take().expect("a pass ends with the events").written == 0 {
+            writer.put(&newest.encode_deletion(), &[], &mut bytes);
+        }
+        writer.end_bucket(record::KEYS, &mut bytes);
+        self.head.write(newest, &mut writer, &mut bytes);
+        let measured = writer.finish(&mut bytes);
+        if plan.is_none() {
+            self.output = Some(Output::new(Some(measured)));
+            self.versions = self.versions.again();
+        }
+        plan.map(|plan| self.piece(plan, bytes))
+    }
+
+    fn piece(&mut self, plan: Plan, bytes: Vec<u8>) -> Piece {
+        self.checksum.update(&bytes);
+        self.sent_bytes += bytes.len() as u64;
+        assert!(self.sent_bytes <= plan.size_bytes());
+        let checksum = self.is_over().then(|| std::mem::take(&mut self.checksum).finish());
+        assert!(checksum.is_none() || self.sent_bytes == plan.size_bytes());
+        Piece { bytes, remaining_bytes: plan.size_bytes() - self.sent_bytes, checksum }
+    }
+}
+
+impl Head {
+    fn write(&self, compacted: Place, writer: &mut Writer, bytes: &mut Vec<u8>) {
+        for lease in &self.leases {
+            let (key, value) = record::encode_lease(lease.id, lease.ttl_s);
+            writer.put(&key, &value, bytes);
+        }
+        writer.end_bucket(record::LEASES, bytes);
+        let compacted = compacted.encode();
+        let meta: [(&[u8], &[u8]); 6] = [
+            (record::APPLIED_INDEX, &self.applied_index.to_be_bytes()),
+            (record::KEEPS_DELETIONS, &[1]),
+            (record::COMPACTED, &compacted),
+            (record::COMPACTING, &compacted),
+            (record::STORAGE_VERSION, self.storage_version.as_bytes()),
+            (record::APPLIED_TERM, &self.applied_term.to_be_bytes()),
+        ];
+        assert!(meta.is_sorted_by_key(|(key, _)| *key));
+        meta.iter().for_each(|(key, value)| writer.put(key, value, bytes));
+        writer.end_bucket(record::META, bytes);
+        for name in record::OTHERS {
+            for (key, value) in users::entries_of(name, &self.auth) {
+                writer.put(&key, &value, bytes);
+            }
+            writer.end_bucket(name, bytes);
+        }
+    }
+}
+
+impl Output {
+    fn new(plan: Option<Plan>) -> Output {
+        let mut bytes = Vec::new();
+        Output { writer: Writer::new(plan, &mut bytes), plan, bytes, value: Vec::new() }
+    }
+
+    fn put(&mut self, place: &[u8], kv: &KeyValue<'_>) {
+        self.value.clear();
+        record::encode_key_value(&mut self.value, kv);
+        self.writer.put(place, &self.value, &mut self.bytes);
+        if self.plan.is_none() {
+            self.bytes.clear();
+        }
+    }
+
+    fn state(&self) -> SinkState {
+        if self.bytes.len() < PIECE_SIZE_BYTES { SinkState::Ready } else { SinkState::Full }
+    }
+}
+
+/// Writes the events of one scan, except those that an interrupted scan already wrote.
+struct EventWriter<'a> {
+    output: &'a mut Output,
+    next: Place,
+    written: &'a mut i64,
+}
+
+impl EventSink for EventWriter<'_> {
+    fn wants_prev_kv(&self, _key: &[u8]) -> bool {
+        false
+    }
+
+    fn on_event(&mut self, event: Event<'_>) -> SinkState {
+        if self.next.sub == *self.written {
+            match event.event_type {
+                EventType::Put => self.output.put(&self.next.encode(), &event.kv),
+                EventType::Delete => {
+                    let tombstone = KeyValue { key: event.kv.key, ..KeyValue::default() };
+                    self.output.put(&self.next.encode_deletion(), &tombstone);
+                }
+            }
+            *self.written += 1;
+        }
+        self.next.sub += 1;
+        self.output.state()
+    }
+}
+
+/// Keys held at a time. Each pass reads all keys once per window.
+const WINDOW_SIZE_BYTES_MAX: usize = 64 << 20;
+/// Usual size of a piece; a large value makes it larger.
+const PIECE_SIZE_BYTES: usize = 256 << 10;
+
+#[cfg(test)]
+#[path = "export_test.rs"]
+mod tests;

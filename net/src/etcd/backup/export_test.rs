@@ -1,0 +1,106 @@
+use std::ops::ControlFlow;
+
+use engine::api::{Command, DeleteRangeRequest, Form, ProposalId, PutRequest};
+use engine::page::heap::HeapPages;
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::meta::choose_meta;
+
+use super::super::Reader;
+use super::*;
+
+const KEYS: i64 = 600;
+
+fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
+    let mut entry = Vec::new();
+    engine::command::encode(command, ProposalId::default(), &mut entry);
+    let index = engine.applied_index() + 1;
+    engine.apply(index, 1, &entry, &mut WorkBudget::unlimited(), None).unwrap();
+}
+
+/// The pages of a store whose last revision deleted all keys but the first.
+fn pages_after_deletion(buried_keys_min: u32) -> HeapPages {
+    let mut engine = Engine::create(HeapPages::new(), 1);
+    let genesis = Command::Genesis {
+        page_size_bytes: PAGE_SIZE_BYTES as u32,
+        value_inline_bytes_max: 1_024,
+        interval_pages_max: 10_000,
+        interval_bytes_max: 1 << 30,
+        buried_keys_min,
+        form: Form::NEWEST,
+    };
+    apply(&mut engine, &genesis);
+    for number in 0..KEYS {
+        let key = format!("k{number:04}");
+        let put = PutRequest { key: key.as_bytes(), value: &[7; 50], ..PutRequest::default() };
+        apply(&mut engine, &Command::Put(put));
+    }
+    let delete = DeleteRangeRequest { key: b"k0001", range_end: b"l", prev_kv: false };
+    apply(&mut engine, &Command::DeleteRange(delete));
+    let mut pages = HeapPages::new();
+    pages.write_plan(&engine.end_interval());
+    pages
+}
+
+fn open(pages: HeapPages) -> Engine<HeapPages> {
+    let [slot_0, slot_1] = pages.meta_slots();
+    Engine::open(pages, &choose_meta(&slot_0, &slot_1).unwrap().unwrap()).unwrap()
+}
+
+fn flip(engine: &mut Engine<HeapPages>, page: PageNumber) {
+    engine.store_mut().map_mut().page_mut(page)[2_000] ^= 1;
+}
+
+/// The file, and how many corrupt pages were met. Each is repaired when it is met.
+fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Vec<u8>, usize) {
+    let (mut file, mut repaired) = (Vec::new(), 0);
+    while !export.is_over() {
+        match export.step(engine, &mut WorkBudget::new(units)) {
+            Ok(piece) => file.extend(piece.unwrap().into_iter().flat_map(|piece| piece.bytes)),
+            Err(corruption) => {
+                flip(engine, corruption.page);
+                repaired += 1;
+            }
+        }
+    }
+    (file, repaired)
+}
+
+#[test]
+fn the_deletions_of_the_last_revision_are_in_the_backup() {
+    for buried_keys_min in [0, 100] {
+        let mut engine = open(pages_after_deletion(buried_keys_min));
+        let begun = Export::new(&engine, String::new()).unwrap();
+        let (file, _) = export(&mut engine, begun, 7);
+        let mut records = Vec::new();
+        let visit = |place: &[u8], value: &[u8]| {
+            let key = record::decode_key_value(value).unwrap().key;
+            records.push((Place::decode(place).unwrap(), key.to_vec()));
+            ControlFlow::Continue(())
+        };
+        Reader::open(&file[..]).unwrap().for_each(record::KEYS, visit).unwrap();
+        let expected = (0..KEYS).map(|number| {
+            let place = match number {
+                0 => (Place { main: 2, sub: 0 }, false),
+                _ => (Place { main: KEYS + 2, sub: number - 1 }, true),
+            };
+            (place, format!("k{number:04}").into_bytes())
+        });
+        assert_eq!(records, expected.collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn repairing_pages_during_an_export_does_not_change_the_file() {
+    for (buried_keys_min, units) in [(0, 3), (0, 100_000), (100, 3), (100, 100_000)] {
+        let mut engine = open(pages_after_deletion(buried_keys_min));
+        let begun = Export::new(&engine, String::new()).unwrap();
+        let (intact, _) = export(&mut engine, begun, units);
+
+        let mut engine = open(pages_after_deletion(buried_keys_min));
+        let begun = Export::new(&engine, String::new()).unwrap();
+        (2..engine.store().pages()).for_each(|page| flip(&mut engine, PageNumber(page)));
+        let (file, repaired) = export(&mut engine, begun, units);
+        assert!(10 < repaired, "{repaired} pages");
+        assert!(file == intact, "buried from {buried_keys_min} keys, {units} units per step");
+    }
+}

@@ -1,0 +1,175 @@
+//! Restores users, roles and the auth revision.
+//!
+//! Invariants: no user gains access that the backup did not grant; a token that was revoked before
+//! the backup stays revoked; no message contains a password hash.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use engine::api::{Access, AuthChange, Command, Response};
+use engine::auth::{ROOT, is_range};
+use engine::engine::ApplyError;
+use net::etcd::backup::{record, users};
+use net::etcd::proto::authpb::{Role, User};
+
+use super::SnapshotError;
+use super::contents::REVISION_MAX;
+use super::file::BackupFile;
+use super::new_store::NewStore;
+use super::quoted::Quoted;
+
+/// The authentication state of a backup.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Accounts {
+    is_enabled: bool,
+    revision: u64,
+    /// Sorted by name.
+    roles: Vec<Role>,
+    users: Vec<User>,
+}
+
+/// A user or role, as messages name it.
+#[derive(Clone, Copy, Debug)]
+struct Subject<'a> {
+    backup: &'a BackupFile,
+    kind: &'static str,
+    name: &'a [u8],
+}
+
+impl Accounts {
+    pub(super) fn read(backup: &BackupFile) -> Result<Accounts, SnapshotError> {
+        let mut accounts = Accounts::default();
+        backup.for_each(record::AUTH, |key, value| {
+            if key == users::ENABLED {
+                accounts.is_enabled = value == [1];
+            } else if key == users::REVISION {
+                let revision = value.try_into().map(u64::from_be_bytes).ok();
+                accounts.revision = revision
+                    .filter(|revision| *revision <= REVISION_MAX as u64)
+                    .ok_or_else(|| backup.refuse("the record \"authRevision\" is corrupt"))?;
+            }
+            Ok(())
+        })?;
+        backup.for_each(users::ROLES, |name, value| {
+            let role = users::decode_role(value).ok().filter(|role| role.name == name);
+            let subject = Subject { backup, kind: "role", name };
+            accounts.roles.push(role.ok_or_else(|| subject.refuse("its record is corrupt"))?);
+            Ok(())
+        })?;
+        backup.for_each(users::USERS, |name, value| {
+            let user = users::decode_user(value).ok().filter(|user| user.name == name);
+            let subject = Subject { backup, kind: "user", name };
+            let reason = "its record is corrupt or names a role that is not UTF-8";
+            accounts.users.push(user.ok_or_else(|| subject.refuse(reason))?);
+            Ok(())
+        })?;
+        Ok(accounts)
+    }
+
+    /// Adds them to `store`. Call it last: with authentication on, every later command needs a caller.
+    pub(super) fn restore(
+        &self,
+        backup: &BackupFile,
+        store: &mut NewStore,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), SnapshotError> {
+        for role in &self.roles {
+            let subject = Subject { backup, kind: "role", name: &role.name };
+            restore_role(role, subject, store, warnings)?;
+        }
+        for user in &self.users {
+            let subject = Subject { backup, kind: "user", name: &user.name };
+            restore_user(user, subject, store, warnings)?;
+        }
+        if self.is_enabled {
+            let root = Subject { backup, kind: "user", name: ROOT.as_bytes() };
+            root.change(store, AuthChange::Enable)?;
+        }
+        Ok(store.engine.load_auth_revision(self.revision)?)
+    }
+}
+
+fn restore_role(
+    record: &Role,
+    subject: Subject<'_>,
+    store: &mut NewStore,
+    warnings: &mut Vec<String>,
+) -> Result<(), SnapshotError> {
+    let role = subject.text()?;
+    subject.change(store, AuthChange::RoleAdd { role })?;
+    // etcd may keep several permissions for one range, and all of them count.
+    let mut merged: BTreeMap<(&[u8], &[u8]), Access> = BTreeMap::new();
+    for permission in &record.key_permission {
+        let (key, range_end) = (&permission.key[..], &permission.range_end[..]);
+        let access = u8::try_from(permission.perm_type).ok().and_then(Access::of);
+        // Older versions of etcd stored these unchecked.
+        let Some(access) = access.filter(|_| is_range(key, range_end)) else {
+            let (key, range_end) = (Quoted(key), Quoted(range_end));
+            warnings.push(format!(
+                "{subject}: the permission from {key} to {range_end} is left out, because its \
+                 range or type is invalid"
+            ));
+            continue;
+        };
+        let known = merged.entry((key, range_end)).or_insert(access);
+        if *known != access {
+            *known = Access::ReadWrite;
+        }
+    }
+    for ((key, range_end), access) in merged {
+        subject.change(store, AuthChange::RoleGrantPermission { role, access, key, range_end })?;
+    }
+    Ok(())
+}
+
+fn restore_user(
+    record: &User,
+    subject: Subject<'_>,
+    store: &mut NewStore,
+    warnings: &mut Vec<String>,
+) -> Result<(), SnapshotError> {
+    let name = subject.text()?;
+    let password_hash = match record.options {
+        Some(options) if options.no_password => "",
+        _ => str::from_utf8(&record.password)
+            .map_err(|_| subject.refuse("its password hash is not a bcrypt hash"))?,
+    };
+    subject.change(store, AuthChange::UserAdd { name, password_hash })?;
+    for role in &record.roles {
+        if role == ROOT || store.engine.auth().roles().contains_key(role) {
+            subject.change(store, AuthChange::UserGrantRole { name, role })?;
+        } else {
+            let role = Quoted(role.as_bytes());
+            warnings.push(format!("{subject}: role {role} is left out, because it does not exist"));
+        }
+    }
+    Ok(())
+}
+
+impl<'a> Subject<'a> {
+    fn text(&self) -> Result<&'a str, SnapshotError> {
+        str::from_utf8(self.name).map_err(|_| self.refuse("its name is not UTF-8"))
+    }
+
+    fn change(&self, store: &mut NewStore, change: AuthChange<'_>) -> Result<(), SnapshotError> {
+        match store.apply(&Command::Auth(change)) {
+            Ok(Response::Rejected { reject, .. }) => {
+                Err(self.refuse(net::etcd::status::from_reject(reject).message))
+            }
+            Err(SnapshotError::Store(ApplyError::Malformed(_))) => {
+                Err(self.refuse("its name, password hash or one of its permissions is too long"))
+            }
+            applied => applied.map(drop),
+        }
+    }
+
+    fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
+        self.backup.refuse(format_args!("{self} cannot be restored: {reason}"))
+    }
+}
+
+impl fmt::Display for Subject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, Quoted(self.name))
+    }
+}

@@ -1,0 +1,70 @@
+//! A store in a new page file that is filled without a log.
+
+use std::path::Path;
+
+use engine::api::{Command, ProposalId, Response};
+use engine::command;
+use engine::engine::{Applied, Engine};
+use engine::mvcc::budget::WorkBudget;
+use shard::DEFAULT_GROUP;
+
+use super::SnapshotError;
+use super::site::system;
+use crate::driver::file_thread::Worker;
+use crate::driver::page_file::{self, PageFileMap, PageOrder, PageWorker};
+
+/// The term of everything that a backup brings: every leader has a higher one.
+pub(super) const TERM: u64 = 1;
+
+/// A store that is being filled.
+pub(super) struct NewStore {
+    pub engine: Engine<PageFileMap>,
+    worker: PageWorker,
+}
+
+impl NewStore {
+    /// An empty store whose pages go to `path`.
+    pub(super) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
+        let (map, worker, _) = page_file::open(path, None).map_err(system("make the page file"))?;
+        Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
+    }
+
+    /// Applies a command as the next entry.
+    pub(super) fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
+        let mut entry = Vec::new();
+        command::encode(command, ProposalId::default(), &mut entry);
+        let index = self.engine.applied_index() + 1;
+        match self.engine.apply(index, TERM, &entry, &mut WorkBudget::unlimited(), None)? {
+            Applied::Done(outcome) => self.make_room().map(|()| outcome.response),
+            Applied::More => unreachable!("an unlimited budget is never spent"),
+        }
+    }
+
+    /// Compacts at `revision` and removes everything before it.
+    pub(super) fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
+        if revision <= 0 {
+            return Ok(());
+        }
+        self.apply(&Command::Compact { revision })?;
+        while let Some(mark) = self.engine.compact_pending() {
+            self.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub })?;
+        }
+        Ok(())
+    }
+
+    /// Writes pages to the file before there are too many in memory.
+    pub(super) fn make_room(&mut self) -> Result<(), SnapshotError> {
+        if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
+    }
+
+    pub(super) fn checkpoint(&mut self) -> Result<(), SnapshotError> {
+        let plan = self.engine.end_interval();
+        let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
+        let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
+        self.worker.work(PageOrder::Write { pages })?;
+        self.worker.work(PageOrder::Sync { interval })?;
+        self.worker.work(PageOrder::Meta { interval, slot, bytes })?;
+        self.engine.checkpoint_durable(interval);
+        Ok(())
+    }
+}

@@ -1,0 +1,206 @@
+//! The log of the member that is salvaged: which entries are readable, and applying them.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use engine::engine::{Applied, ApplyError};
+use engine::mvcc::budget::WorkBudget;
+use engine::salvage::Losses;
+use engine::wal::limits::BLOCK_SIZE_BYTES;
+use engine::wal::position::{GroupId, SegmentId, WalPosition};
+use engine::wal::record::Install;
+use engine::wal::recovered::{Recovered, RecoveredEntry, RecoveredGroup};
+use engine::wal::recovery::recover_history;
+use engine::wal::source::{ReadFailed, SegmentSource};
+use engine::wal::writer::SegmentFile;
+
+use super::report::Report;
+use super::{Failure, WorkingStore};
+use crate::inspect::{Place, is_cut};
+use crate::segment_files::SegmentFiles;
+
+/// What the WAL holds of one keyspace.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    group: RecoveredGroup,
+    /// Why there may have been entries after the last one that the WAL names.
+    end_doubt: Option<String>,
+    has_read_errors: bool,
+    has_torn_tail: bool,
+}
+
+impl Log {
+    pub(super) fn read(place: &Place) -> Log {
+        match place.wal() {
+            Some((_, path)) => Log::recover(SegmentFiles::new(path), place.group()),
+            None => Log::unknown(
+                "the WAL was not found; if the member ran with --wal-dir, pass the same flag"
+                    .into(),
+            ),
+        }
+    }
+
+    fn unknown(reason: String) -> Log {
+        Log { end_doubt: Some(reason), ..Log::default() }
+    }
+
+    fn recover(files: impl SegmentSource, group: GroupId) -> Log {
+        let source = NotingSource { files, unreadable: RefCell::default() };
+        let recovered = recover_history(&source);
+        let has_read_errors = !source.unreadable.borrow().is_empty();
+        let mut recovered = match recovered {
+            Ok(recovered) => recovered,
+            Err(_) if has_read_errors => return Log::unknown("the WAL cannot be read".into()),
+            Err(error) => return Log::unknown(error.to_string()),
+        };
+        let group = recovered.groups.remove(&group).unwrap_or_default();
+        let end_doubt = source.end_doubt(&recovered).or_else(|| {
+            let reason = "a WAL frame is lost together with the record of what it held";
+            group.state.is_damaged.then(|| reason.to_owned())
+        });
+        Log { group, end_doubt, has_read_errors, has_torn_tail: recovered.has_torn_tail }
+    }
+
+    /// A snapshot from the leader whose installation was not finished.
+    pub(super) fn install(&self) -> Option<Install> {
+        self.group.state.install
+    }
+
+    pub(super) fn end_doubt(&self) -> Option<&str> {
+        self.end_doubt.as_deref()
+    }
+
+    /// The last index that is reached without a gap from a store that has applied `index`.
+    pub(super) fn end_after(&self, index: u64) -> u64 {
+        self.entries_after(index).last().map_or(index, |entry| entry.index)
+    }
+
+    fn entries_after(&self, index: u64) -> impl Iterator<Item = &RecoveredEntry> {
+        let first = self.group.entries.partition_point(|entry| entry.index <= index);
+        let entries = self.group.entries.range(first..).zip(index + 1..);
+        entries.map_while(|(entry, expected)| (entry.index == expected).then_some(entry))
+    }
+
+    /// Applies entries up to the first that is missing or depends on `losses`, and reports the rest.
+    ///
+    /// Entries beyond the commit index are applied too: the index is written later than the entries,
+    /// so they may have been acknowledged.
+    pub(super) fn apply(
+        &self,
+        store: &mut impl WorkingStore,
+        losses: &Losses,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
+        let engine = store.engine();
+        // No member has this id, so no responses are built.
+        engine.answer_only(0, u64::MAX);
+        let mut obstacle = None;
+        for entry in self.entries_after(engine.applied_index()) {
+            let engine = store.engine();
+            if losses.affect(&entry.data) {
+                obstacle = Some("its outcome depends on lost data".to_owned());
+                break;
+            }
+            if entry.term < engine.applied_term() {
+                obstacle = Some("it belongs to another log than the checkpoint".to_owned());
+                break;
+            }
+            let mut budget = WorkBudget::unlimited();
+            match engine.apply(entry.index, entry.term, &entry.data, &mut budget, None) {
+                Ok(Applied::Done(_)) => store.make_room()?,
+                Ok(Applied::More) => unreachable!("an unlimited budget is never spent"),
+                Err(ApplyError::Corruption(corruption)) => return Err(corruption.into()),
+                Err(error) => {
+                    obstacle = Some(format!("this release cannot apply it: {error}"));
+                    break;
+                }
+            }
+        }
+        self.report_rest(store.engine().applied_index(), obstacle, report);
+        Ok(())
+    }
+
+    /// Reports the entries after `applied`. `obstacle` is why the first, if readable, was not applied.
+    fn report_rest(&self, applied: u64, obstacle: Option<String>, report: &mut Report) {
+        let last = self.group.state.last.index.max(applied);
+        let mut next = applied + 1;
+        if let Some(obstacle) = obstacle {
+            report.lose_entries(next, next, &format!("not applied, because {obstacle}"));
+            next += 1;
+        }
+        while next <= last {
+            let readable_end = self.end_after(next - 1);
+            if next <= readable_end {
+                let reason = "not applied, because an earlier entry is lost; `corestone inspect \
+                              log` prints the requests";
+                report.lose_entries(next, readable_end, reason);
+                next = readable_end + 1;
+                continue;
+            }
+            let entries = &self.group.entries;
+            let following = entries.get(entries.partition_point(|entry| entry.index < next));
+            let missing_end = following.map_or(last, |entry| entry.index - 1);
+            let reason = if next <= self.group.state.checkpoint.index {
+                "the checkpoint that replaced this part of the WAL is lost"
+            } else if self.has_read_errors {
+                "the WAL has a read error or a corrupt frame there"
+            } else {
+                "the WAL is corrupt there"
+            };
+            report.lose_entries(next, missing_end, reason);
+            next = missing_end + 1;
+        }
+        if let Some(reason) = &self.end_doubt {
+            report.lose(format!("any log entries after {last}: {reason}"));
+        } else if self.has_torn_tail {
+            report.note("the WAL ends with an unfinished write, as a crash leaves it".to_owned());
+        }
+    }
+}
+
+/// Segments with a record of their read errors, which recovery cannot tell from unwritten blocks.
+struct NotingSource<S> {
+    files: S,
+    unreadable: RefCell<BTreeSet<WalPosition>>,
+}
+
+impl<S: SegmentSource> NotingSource<S> {
+    /// Why the log may have continued beyond the end that recovery found.
+    fn end_doubt(&self, recovered: &Recovered) -> Option<String> {
+        let end = recovered.end;
+        let may_hold_frame =
+            |at: &&WalPosition| **at == end || at.offset_bytes() == 0 || recovered.has_torn_tail;
+        if let Some(at) = self.unreadable.borrow().range(end..).find(may_hold_frame) {
+            let (segment, offset) = (at.segment().0, at.offset_bytes());
+            return Some(format!("WAL segment {segment} has a read error at byte {offset}"));
+        }
+        let files = self.files.segments();
+        let cut = files.iter().find(|file| end.segment() <= file.id && is_cut(file))?;
+        Some(format!("WAL segment {} is truncated to {} bytes", cut.id.0, cut.size_bytes))
+    }
+}
+
+impl<S: SegmentSource> SegmentSource for NotingSource<S> {
+    /// The whole blocks of each file: recovery refuses any other size.
+    fn segments(&self) -> Vec<SegmentFile> {
+        let mut files = self.files.segments();
+        for file in &mut files {
+            file.size_bytes -= file.size_bytes % BLOCK_SIZE_BYTES as u64;
+        }
+        files.retain(|file| 0 < file.size_bytes);
+        files
+    }
+
+    fn read(&self, segment: SegmentId, offset: u64, bytes: &mut [u8]) -> Result<(), ReadFailed> {
+        let read = self.files.read(segment, offset, bytes);
+        // Recovery repeats a longer read block by block.
+        if read.is_err() && bytes.len() == BLOCK_SIZE_BYTES {
+            self.unreadable.borrow_mut().insert(WalPosition::new(segment, offset));
+        }
+        read
+    }
+}
+
+#[cfg(test)]
+#[path = "log_test.rs"]
+mod tests;

@@ -1,0 +1,86 @@
+//! Restores the versions of keys.
+//!
+//! Invariant: every condition that `Engine::load` asserts is checked here first, and a record that
+//! fails is refused with its key.
+
+use engine::api::KeyValue;
+use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
+use engine::mvcc::version::Position;
+use engine::page::limits::VALUE_SIZE_BYTES_MAX;
+use net::etcd::backup::record::{self, Place};
+
+use super::SnapshotError;
+use super::contents::REVISION_MAX;
+use super::file::BackupFile;
+use super::new_store::NewStore;
+use super::quoted::Quoted;
+
+/// Changes in one revision; compaction counts past the last one.
+const CHANGES_MAX: u32 = 1 << 31;
+
+/// Loads every version of `backup` into `store`.
+pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), SnapshotError> {
+    let mut previous = None;
+    backup.for_each(record::KEYS, |place, value| {
+        let corrupt = || backup.refuse(format_args!("the record {} is corrupt", Quoted(place)));
+        let decoded = record::decode_key_value(value).map_err(|_| corrupt())?;
+        let kv = KeyValue::from(&decoded);
+        let Some((place, is_deletion)) = Place::decode(place) else {
+            let key = Quoted(kv.key);
+            return Err(backup.refuse(format_args!("key {key} has a corrupt revision")));
+        };
+        if value.is_empty() && place.main <= REVISION_MAX {
+            // A revision without a change, as `etcdutl snapshot restore --bump-revision` leaves one.
+            return Ok(());
+        }
+        let at = check(place, &kv, is_deletion, previous).map_err(|reason| {
+            let (key, revision) = (Quoted(kv.key), place.main);
+            backup.refuse(format_args!(
+                "key {key} at revision {revision} cannot be restored: {reason}"
+            ))
+        })?;
+        previous = Some(at);
+        store.engine.load(at, kv, is_deletion)?;
+        store.make_room()
+    })?;
+    Ok(())
+}
+
+/// The position at which a version is loaded, or why it cannot be.
+fn check(
+    place: Place,
+    kv: &KeyValue<'_>,
+    is_deletion: bool,
+    previous: Option<Position>,
+) -> Result<Position, String> {
+    let sub = u32::try_from(place.sub).ok().filter(|sub| *sub < CHANGES_MAX);
+    let at = match sub {
+        Some(sub) if (1..=REVISION_MAX).contains(&place.main) => Position { main: place.main, sub },
+        _ => return Err("the revision is out of range".to_owned()),
+    };
+    if Some(at) <= previous {
+        return Err("another change has the same revision".to_owned());
+    }
+    if kv.key.is_empty() {
+        return Err("the key is empty".to_owned());
+    }
+    let sizes =
+        [("key", kv.key, PUT_KEY_SIZE_BYTES_MAX), ("value", kv.value, VALUE_SIZE_BYTES_MAX)];
+    if let Some((what, bytes, limit)) = sizes.iter().find(|(_, bytes, max)| *max < bytes.len()) {
+        return Err(format!(
+            "the {what} has {} bytes and the limit is {limit}; delete the key in etcd, compact, \
+             and save a new backup",
+            bytes.len()
+        ));
+    }
+    let is_consistent = (1..=REVISION_MAX).contains(&kv.version)
+        && (1..=at.main).contains(&kv.create_revision)
+        && kv.mod_revision == at.main;
+    if !is_deletion && !is_consistent {
+        return Err(format!(
+            "version {}, create revision {} and mod revision {} are not possible there",
+            kv.version, kv.create_revision, kv.mod_revision
+        ));
+    }
+    Ok(at)
+}
