@@ -3,6 +3,7 @@
 use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::keeper::LeaseKeeper;
+use crate::link::Body;
 use crate::link_task::manage;
 use crate::options::Options;
 use crate::shared::Shared;
@@ -14,7 +15,7 @@ use engine::api::{
 };
 use net::wire::{
     Answer, ClientRequest, ClusterMember, ClusterRequest, LeaseTimeToLive, Malformed, MemberStatus,
-    Request,
+    Request, VersionRequest, Versions,
 };
 use std::ops::Deref;
 use std::sync::Arc;
@@ -89,7 +90,7 @@ macro_rules! expect_answer {
     ($outcome:expr, $pattern:pat => $body:expr) => {{
         let (header, answer) = $outcome?;
         match answer {
-            $pattern => Ok(Response { header, body: $body }),
+            Body::Answer($pattern) => Ok(Response { header, body: $body }),
             _ => Err(Error::Protocol(Malformed::Opcode)),
         }
     }};
@@ -395,10 +396,35 @@ impl Client {
         expect_answer!(outcome, Answer::MoveLeader => ())
     }
 
+    /// The release of the member that the client is connected to, and the cluster version.
+    ///
+    /// # Errors
+    /// See [`Client::put`]. A member of release 0.1 does not know this call: the error is a status with
+    /// gRPC code 12 (unimplemented).
+    pub async fn versions(&self) -> Result<Response<Versions>, Error> {
+        self.version_call(VersionRequest::Get).await
+    }
+
+    /// Switches the cluster to the highest version that this member supports. This cannot be undone:
+    /// afterwards no member can run an older release.
+    ///
+    /// # Errors
+    /// As [`Client::versions`]. The member refuses while any other is unreachable or runs an older release.
+    pub async fn cluster_upgrade(&self) -> Result<Response<Versions>, Error> {
+        self.version_call(VersionRequest::Upgrade).await
+    }
+
+    async fn version_call(&self, request: VersionRequest) -> Result<Response<Versions>, Error> {
+        match self.call(request).await? {
+            (header, Body::Versions(body)) => Ok(Response { header, body }),
+            (_, Body::Answer(_)) => Err(Error::Protocol(Malformed::Opcode)),
+        }
+    }
+
     async fn call(
         &self,
         request: impl ClientRequest + Sync,
-    ) -> Result<(ResponseHeader, Answer), Error> {
+    ) -> Result<(ResponseHeader, Body), Error> {
         self.inner.shared.call(&request).await
     }
 }

@@ -76,5 +76,5 @@ pub use engine::api::{
 };
 pub use net::wire::{
     Answer, ClusterMember, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request,
-    ServerHello, WatchFilter,
+    ServerHello, Versions, WatchFilter,
 };

@@ -11,6 +11,7 @@ use crate::watch::WatchTable;
 use net::etcd::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use net::wire::{
     Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, ReplyHeader, Request,
+    Versions,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,28 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 /// How a call ended.
-pub(crate) type Outcome = Result<(ResponseHeader, Answer), Failure>;
+pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
+
+/// The body of a response. [`Answer`] is public and users may match it exhaustively, so responses that
+/// were added later stand beside it.
+#[derive(Debug)]
+pub(crate) enum Body {
+    Answer(Answer),
+    Versions(Versions),
+}
+
+impl Body {
+    fn decode(opcode: Opcode, bytes: &[u8]) -> Result<(ReplyHeader, Body), Malformed> {
+        match opcode {
+            Opcode::VersionsReply | Opcode::ClusterUpgradeReply => {
+                Versions::decode(bytes).map(|(header, versions)| (header, Body::Versions(versions)))
+            }
+            _ => {
+                Answer::decode(opcode, bytes).map(|(header, answer)| (header, Body::Answer(answer)))
+            }
+        }
+    }
+}
 
 /// Who waits for an answer.
 pub(crate) type Waiter = oneshot::Sender<Outcome>;
@@ -169,7 +191,7 @@ impl Link {
         self.session.feed(bytes, &mut |message| match message {
             Message::Reply { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
             Message::Reply { request_id, opcode, body } => {
-                let outcome = Answer::decode(opcode, body)
+                let outcome = Body::decode(opcode, body)
                     .map(|(header, answer)| (header_of(header), answer))
                     .map_err(Failure::Malformed);
                 complete(waiters, request_id, outcome);

@@ -7,10 +7,11 @@
 use crate::client::ResponseHeader;
 use crate::dial::Endpoint;
 use crate::error::Error;
-use crate::link::{Failure, Link, LinkFate, Notice, Outcome, is_login_over};
+use crate::link::{Body, Failure, Link, LinkFate, Notice, Outcome, is_login_over};
 use crate::options::Options;
 use crate::watch::{OpenedWatch, WatchRequest, WatchTable};
-use net::wire::{Answer, ClientRequest, ClientSession, Malformed};
+use net::etcd::status::Code;
+use net::wire::{ClientRequest, ClientSession, Malformed};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -96,7 +97,7 @@ impl Shared {
     pub(crate) async fn call(
         &self,
         request: &(impl ClientRequest + Sync),
-    ) -> Result<(ResponseHeader, Answer), Error> {
+    ) -> Result<(ResponseHeader, Body), Error> {
         let deadline = Instant::now() + self.options.request_timeout;
         let mut sent = false;
         match timeout_at(deadline, self.call_without_deadline(request, &mut sent)).await {
@@ -110,7 +111,7 @@ impl Shared {
         &self,
         request: &(impl ClientRequest + Sync),
         sent: &mut bool,
-    ) -> Result<(ResponseHeader, Answer), Error> {
+    ) -> Result<(ResponseHeader, Body), Error> {
         let refusals = self.begin_call(&mut self.lock());
         let mut may_log_in = self.options.credentials.is_some();
         loop {
@@ -164,6 +165,11 @@ impl Shared {
         };
         if self.options.output_bytes_max <= link.session.output().len() {
             return Submitted::NotNow;
+        }
+        let features = link.session.server().map_or(0, |server| server.features);
+        if request.features() & !features != 0 {
+            let message = "the server's release does not know this request".to_owned();
+            return Submitted::Failed(Error::Status { code: Code::Unimplemented as u32, message });
         }
         let (waiter, receiver) = oneshot::channel();
         match link.submit(request, waiter) {

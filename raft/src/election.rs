@@ -6,13 +6,12 @@
 //! Source: Raft thesis sections 3.4, 3.6, 4.2.3, 9.6; replication.md, "Elections and slow
 //! disks", "Damage".
 
-use std::collections::BTreeMap;
-
 use crate::error::{CampaignError, StepError};
 use crate::message::{Body, CampaignCause, LeaseReads, Message, Verdict};
 use crate::node::RaftNode;
 use crate::quorum::{VoteResult, joint_reached, joint_vote};
-use crate::types::{EntryId, EntryKind, Index, ReplicaId, Role, Term, VoteMemory};
+use crate::transfer::DiskWatch;
+use crate::types::{EntryId, EntryKind, Index, ReplicaId, Role, Term};
 use crate::unstable::Ballot;
 
 /// A word from outside that the leader is gone, and the pre-votes it starts.
@@ -21,34 +20,6 @@ pub(crate) struct Hint {
     /// Ticks until the next pre-vote.
     pub ticks_left: u32,
     pub attempts_left: u32,
-}
-
-/// What a replica may still vote in after its disk lost records.
-#[derive(Clone, Debug)]
-pub(crate) enum VoteFloor {
-    /// Nothing was lost.
-    None,
-    /// Terms told so far; every other voter has to tell one.
-    Collecting(BTreeMap<ReplicaId, Term>),
-    /// No vote in this term or an earlier one.
-    Above(Term),
-}
-
-impl VoteFloor {
-    pub(crate) fn new(memory: VoteMemory) -> VoteFloor {
-        match memory {
-            VoteMemory::Kept => VoteFloor::None,
-            VoteMemory::Lost => VoteFloor::Collecting(BTreeMap::new()),
-        }
-    }
-
-    fn allows(&self, term: Term) -> bool {
-        match self {
-            VoteFloor::None => true,
-            VoteFloor::Collecting(_) => false,
-            VoteFloor::Above(floor) => *floor < term,
-        }
-    }
 }
 
 // The candidate.
@@ -85,8 +56,8 @@ impl RaftNode {
         if is_restoring || self.health.is_tree_incomplete {
             return Err(CampaignError::TreeIncomplete);
         }
-        let is_floor_unknown = matches!(self.vote_floor, VoteFloor::Collecting(_));
-        if self.health.disk.is_stuck || self.health.is_log_damaged || is_floor_unknown {
+        let is_recovering = !self.recovery.allows_campaign();
+        if self.health.disk.is_stuck || self.health.is_log_damaged || is_recovering {
             return Err(CampaignError::Unhealthy);
         }
         if self.first_unapplied_change().is_some() {
@@ -110,6 +81,7 @@ impl RaftNode {
     pub(crate) fn become_candidate(&mut self, cause: CampaignCause) {
         assert!(self.role != Role::Leader);
         self.role = Role::Candidate;
+        self.disk_watch = DiskWatch::new(cause, self.ticks);
         self.set_leader(None);
         self.ballot = Ballot { term: self.ballot.term.next(), vote: Some(self.config.id) };
         self.start_round_of_votes();
@@ -277,7 +249,7 @@ impl RaftNode {
         let is_free = self.ballot.term < term || self.has_vote_for(from);
         let is_granted = is_free
             && !self.is_sticky()
-            && self.vote_floor.allows(term)
+            && self.recovery.allows_vote(last)
             && last.is_up_to_date_with(self.log.last());
         if is_granted {
             self.postpone_hint();
@@ -310,7 +282,10 @@ impl RaftNode {
     #[cold]
     #[inline(never)]
     fn learn(&mut self, committed: EntryId) {
-        if self.role == Role::Leader || self.is_term_unsure() || !self.log.matches(committed) {
+        if self.role == Role::Leader
+            || self.recovery.is_collecting()
+            || !self.log.matches(committed)
+        {
             return;
         }
         self.log.commit_to(committed.index);
@@ -327,10 +302,9 @@ impl RaftNode {
     #[cold]
     #[inline(never)]
     pub(crate) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
-        let term = self.ballot.term;
         let is_granted = self.has_vote_for(from)
             && (cause == CampaignCause::Transfer || !self.is_promised())
-            && self.vote_floor.allows(term)
+            && self.recovery.allows_vote(last)
             && last.is_up_to_date_with(self.log.last());
         let verdict = if is_granted { Verdict::Granted } else { Verdict::Refused };
         if is_granted {
@@ -402,49 +376,6 @@ impl RaftNode {
         if self.role == Role::Follower && self.lease_term != Some(self.ballot.term) {
             self.set_leader(None);
         }
-    }
-
-    /// Another voter told its term, in a handshake or a message (see [`VoteMemory::Lost`]).
-    #[cold]
-    #[inline(never)]
-    pub fn term_told(&mut self, from: ReplicaId, term: Term) {
-        let VoteFloor::Collecting(told) = &mut self.vote_floor else {
-            return;
-        };
-        let newest = told.entry(from).or_insert(term);
-        *newest = term.max(*newest);
-        self.maybe_know_vote_floor();
-    }
-
-    /// Once every other voter has told its term: whom this replica ever voted for is one of them,
-    /// and has that term on its disk.
-    pub(crate) fn maybe_know_vote_floor(&mut self) {
-        let VoteFloor::Collecting(told) = &self.vote_floor else {
-            return;
-        };
-        let is_told = |id: &ReplicaId| *id == self.config.id || told.contains_key(id);
-        let voters = &self.configuration.voters;
-        if voters.iter().chain(&self.configuration.voters_outgoing).all(is_told) {
-            let floor = told.values().copied().max().unwrap_or_default().max(self.ballot.term);
-            self.vote_floor = VoteFloor::Above(floor);
-            if self.ballot.term < floor {
-                self.become_follower(floor, None);
-            }
-        }
-    }
-
-    pub(crate) fn hear_term_of(&mut self, message: &Message) {
-        match message.body {
-            // These carry a term that nobody may be in.
-            Body::PreVoteRequest { .. } | Body::PreVoteAnswer { .. } => {}
-            _ if self.is_term_unsure() => self.term_told(message.from, message.term),
-            _ => {}
-        }
-    }
-
-    /// Whether the term may be older than what this replica once promised.
-    pub(crate) fn is_term_unsure(&self) -> bool {
-        matches!(self.vote_floor, VoteFloor::Collecting(_))
     }
 }
 

@@ -41,8 +41,8 @@
 //!
 //! # Where to look
 //! [`RaftNode`] in node.rs is the surface; election.rs, transfer.rs, replication.rs,
-//! thrift.rs, commit_news.rs, read_index.rs, snapshot.rs and membership.rs hold the handlers; log.rs
-//! and unstable.rs the log; progress.rs a leader's view of a follower; quorum.rs the arithmetic.
+//! thrift.rs, commit_news.rs, read_index.rs, snapshot.rs, recovery.rs and membership.rs hold the handlers;
+//! log.rs and unstable.rs the log; progress.rs a leader's view of a follower; quorum.rs the arithmetic.
 #![forbid(unsafe_code)]
 
 mod commit_news;
@@ -57,6 +57,7 @@ mod progress;
 pub mod quorum;
 mod read_index;
 mod ready;
+mod recovery;
 mod replication;
 mod snapshot;
 mod status;
@@ -77,10 +78,10 @@ pub use node::{INDEX_MAX, RaftNode, TERM_MAX};
 pub use progress::ProgressState;
 pub use quorum::MEMBERS_COUNT_MAX;
 pub use ready::Ready;
+pub use recovery::{RecoveryReport, RecoveryStage};
 pub use replication::SnapshotOutcome;
 pub use status::{PeerStatus, Status};
 pub use types::{
     Configuration, DiskHealth, ENTRY_OVERHEAD_BYTES, Entry, EntryId, EntryKind, HardState, Index,
     LocalHealth, ReadState, ReadyNumber, ReplicaId, Restored, Role, Snapshot, SoftState, Term,
-    VoteMemory,
 };

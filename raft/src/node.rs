@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::config::{Config, Random};
-use crate::election::{Hint, VoteFloor};
+use crate::election::Hint;
 use crate::error::{LogError, ProposeError, StartError, StepError};
 use crate::log::RaftLog;
 use crate::membership;
@@ -20,7 +20,8 @@ use crate::progress::Progress;
 use crate::quorum;
 use crate::read_index::ReadQueue;
 use crate::ready::Ready;
-use crate::transfer::Transfer;
+use crate::recovery::Recovery;
+use crate::transfer::{DiskWatch, Transfer};
 use crate::types::{
     Configuration, Entry, EntryId, EntryKind, HardState, Index, LocalHealth, ReadyNumber,
     ReplicaId, Restored, Role, Snapshot, SoftState, Term,
@@ -39,7 +40,7 @@ pub struct RaftNode {
     pub(crate) ballot_durable: Ballot,
     /// Term and vote that were handed over last.
     pub(crate) ballot_handed: Ballot,
-    pub(crate) vote_floor: VoteFloor,
+    pub(crate) recovery: Recovery,
 
     pub(crate) role: Role,
     pub(crate) leader: Option<ReplicaId>,
@@ -66,6 +67,7 @@ pub struct RaftNode {
     pub(crate) term_start: Index,
     pub(crate) uncommitted_size_bytes: usize,
     pub(crate) transfer: Option<Transfer>,
+    pub(crate) disk_watch: DiskWatch,
     /// A leader that sent TimeoutNow serves no lease read for the rest of its term.
     pub(crate) is_timeout_now_sent: bool,
     /// Something may have to be sent to the followers.
@@ -95,15 +97,8 @@ impl RaftNode {
         config.check()?;
         membership::check_configuration(&restored.configuration)
             .map_err(StartError::Configuration)?;
-        let Restored {
-            hard_state,
-            applied,
-            configuration,
-            entries,
-            log_base,
-            incarnation,
-            vote_memory,
-        } = restored;
+        let Restored { hard_state, applied, configuration, entries, log_base, incarnation } =
+            restored;
         let log = restore_log(&hard_state, log_base, applied, entries)?;
         let ballot = Ballot { term: hard_state.term, vote: hard_state.vote };
         let mut node = RaftNode {
@@ -113,7 +108,7 @@ impl RaftNode {
             ballot,
             ballot_durable: ballot,
             ballot_handed: ballot,
-            vote_floor: VoteFloor::new(vote_memory),
+            recovery: Recovery::NotBegun,
             role: Role::Follower,
             leader: None,
             soft_state_handed: SoftState { term: ballot.term, ..SoftState::default() },
@@ -131,6 +126,7 @@ impl RaftNode {
             term_start: Index(0),
             uncommitted_size_bytes: 0,
             transfer: None,
+            disk_watch: DiskWatch::default(),
             is_timeout_now_sent: false,
             is_flush_due: false,
             round: 0,
@@ -158,7 +154,6 @@ impl RaftNode {
     /// [`StepError`]; only [`StepError::CommittedConflict`] means that this replica must stop.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         self.check_message(&message)?;
-        self.hear_term_of(&message);
         if !self.take_term_of(&message) {
             return Ok(());
         }
@@ -386,6 +381,11 @@ impl RaftNode {
     /// Role, leader and term.
     pub fn soft_state(&self) -> SoftState {
         SoftState { role: self.role, leader: self.leader, term: self.ballot.term }
+    }
+
+    /// The term that is durable here.
+    pub fn durable_term(&self) -> Term {
+        self.ballot_durable.term
     }
 
     /// Commit index.

@@ -59,6 +59,10 @@ pub(crate) struct Progress {
     pub round: u64,
     pub round_tick: u64,
     pub disk: DiskHealth,
+    /// The sum of its sync ages over the ticks of the present period (see `DiskWatch`).
+    pub sync_age_sum_us: u64,
+    /// Periods in a row in which its disk was clearly faster than the leader's.
+    pub faster_periods: u32,
     pub inflights: Inflights,
 }
 
@@ -120,6 +124,8 @@ impl Progress {
             round: 0,
             round_tick: 0,
             disk: DiskHealth::default(),
+            sync_age_sum_us: 0,
+            faster_periods: 0,
             inflights,
         }
     }
@@ -201,6 +207,10 @@ impl Progress {
             ProgressState::Probe => {
                 // One append at a time: anything but an answer to that one is old.
                 if self.next.previous() != rejected {
+                    return false;
+                }
+                // The follower lost entries that it had acknowledged. Another probe would be the same one.
+                if rejected <= self.matched {
                     return false;
                 }
                 let agreed = rejected.min(hint.next()).max(Index(1));

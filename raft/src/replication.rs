@@ -350,7 +350,7 @@ impl RaftNode {
         entries: Vec<Entry>,
     ) -> Result<(), StepError> {
         assert!(self.role == Role::Follower);
-        if self.is_term_unsure() {
+        if self.recovery.is_collecting() {
             return Ok(());
         }
         if self.configuration.members().next().is_none() {
@@ -360,7 +360,14 @@ impl RaftNode {
             return Ok(());
         }
         if previous.index < self.log.base().index {
-            // Old news, dropped here: what is committed agrees with every leader.
+            // These entries were dropped here, and what is committed agrees with every leader. A later
+            // term at a committed index proves otherwise: the majority was put back to an older state.
+            let committed = self.log.committed();
+            let mut ids = std::iter::once(previous).chain(entries.iter().map(Entry::id));
+            if let Some(id) = ids.find(|id| id.index <= committed.index && committed.term < id.term)
+            {
+                return Err(StepError::CommittedConflict { index: id.index });
+            }
             self.answer_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
             return Ok(());
         }
@@ -395,7 +402,7 @@ impl RaftNode {
         if previous.index < self.log.base().index {
             return Ok(());
         }
-        if !self.log.matches(previous) || self.is_term_unsure() {
+        if !self.log.matches(previous) || self.recovery.is_collecting() {
             // Something was lost in between: the leader hears of it as from an empty append.
             return self.on_append(from, previous, commit, Vec::new());
         }
@@ -411,10 +418,14 @@ impl RaftNode {
 
     pub(crate) fn on_heartbeat(&mut self, from: ReplicaId, commit: Index, round: u64) {
         assert!(self.role == Role::Follower);
-        // A leader never tells more than this log holds; if one does, the log says where it ends.
-        if commit <= self.log.last().index && !self.is_term_unsure() {
-            self.log.commit_to(commit);
+        if self.log.last().index < commit {
+            // The leader caps this index at what this replica acknowledged, so entries were lost here.
+            self.begin_recovery();
         }
+        if self.recovery.is_collecting() {
+            return;
+        }
+        self.log.commit_to(commit);
         let disk = self.health.disk;
         self.send_now(from, Body::HeartbeatAnswer { round, disk });
     }

@@ -87,7 +87,7 @@ impl RaftNode {
     #[inline(never)]
     pub(crate) fn on_snapshot(&mut self, from: ReplicaId, snapshot: Snapshot) {
         assert!(self.role == Role::Follower);
-        if self.is_term_unsure() {
+        if self.recovery.is_collecting() {
             return;
         }
         let last = snapshot.last;

@@ -1,4 +1,5 @@
-//! Leader transfer: on wish, and by a leader whose disk is stuck.
+//! Leader transfer: on request, and by a leader whose disk is stuck or stays clearly slower than a
+//! follower's.
 //!
 //! Invariants: one transfer at a time, given up after T, or as soon as the target says that it does
 //! not campaign: proposals wait for nothing longer than they must; no proposal is taken while it
@@ -9,7 +10,7 @@
 use crate::error::{CampaignError, TransferError};
 use crate::message::{Body, CampaignCause};
 use crate::node::RaftNode;
-use crate::progress::ProgressState;
+use crate::progress::{Progress, ProgressState};
 use crate::types::{ReplicaId, Role};
 
 /// A leader transfer that runs.
@@ -22,6 +23,40 @@ pub(crate) struct Transfer {
     is_for_disk: bool,
     /// The target was asked to campaign.
     is_target_asked: bool,
+}
+
+/// A disk is clearly faster than another when its writes wait this many times less.
+const FASTER_FACTOR: u64 = 4;
+/// A leader's disk is not slow while its writes wait less than this on average.
+const SLOW_SYNC_AGE_US: u64 = 25_000;
+/// A follower whose oldest unsynced write is younger than this can always take over from a stuck disk.
+const HEALTHY_SYNC_AGE_US: u64 = 100_000;
+/// Periods in a row, of one election timeout each, that a follower's disk must be clearly faster.
+const FASTER_PERIODS_MIN: u32 = 5;
+/// Election timeouts after a transfer before the new leader hands over for a stuck disk. It takes no
+/// proposals meanwhile, so the pause is short.
+const STUCK_PAUSE_TIMEOUTS: u64 = 3;
+/// The same for a slow disk.
+const SLOW_PAUSE_TIMEOUTS: u64 = 30;
+
+/// What a leader remembers of its own disk, to compare it with the followers'.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DiskWatch {
+    /// The tick at which this replica took over by a transfer, if it did.
+    transferred_tick: Option<u64>,
+    period_ticks: u32,
+    /// The sum of the own sync ages over these ticks.
+    sync_age_sum_us: u64,
+    /// A hand-over that the caller has not yet heard of.
+    begun: Option<ReplicaId>,
+}
+
+impl DiskWatch {
+    /// For a campaign that begins at `tick`.
+    pub(crate) fn new(cause: CampaignCause, tick: u64) -> DiskWatch {
+        let transferred_tick = (cause == CampaignCause::Transfer).then_some(tick);
+        DiskWatch { transferred_tick, ..DiskWatch::default() }
+    }
 }
 
 impl RaftNode {
@@ -116,19 +151,32 @@ impl RaftNode {
         }
     }
 
-    /// A leader whose disk is stuck hands over to the caught-up voter with the youngest unsynced
-    /// write; where all are stuck it stays. The transfer itself needs no write here. The leader's own
-    /// age does not count: where entries wait for its pages its log may have nothing to sync.
+    /// Called at each tick of a leader. It hands over to the caught-up voter with the youngest unsynced
+    /// write, if its own disk is stuck and that voter's is not, or if that voter's has been clearly
+    /// faster for some time. A single slow sync moves nothing, and neither does a disk that all share.
     pub(crate) fn maybe_hand_over(&mut self) {
-        if !self.health.disk.is_stuck || self.transfer.is_some() {
+        self.compare_disks();
+        let own = self.health.disk;
+        let timeouts = if own.is_stuck { STUCK_PAUSE_TIMEOUTS } else { SLOW_PAUSE_TIMEOUTS };
+        let pause_ticks = timeouts * u64::from(self.config.election_timeout_ticks);
+        let is_paused =
+            self.disk_watch.transferred_tick.is_some_and(|tick| self.ticks < tick + pause_ticks);
+        if is_paused || self.transfer.is_some() {
             return;
         }
+        // Where entries wait for its pages, a stuck leader's log may have nothing to sync.
+        let age_us_max = HEALTHY_SYNC_AGE_US.max(u64::from(own.sync_age_us) / FASTER_FACTOR);
+        let is_better = |progress: &Progress| match own.is_stuck {
+            true => u64::from(progress.disk.sync_age_us) <= age_us_max,
+            false => FASTER_PERIODS_MIN <= progress.faster_periods,
+        };
         let commit = self.log.commit();
         let best = self
             .peers
             .iter()
             .filter(|(id, progress)| {
-                self.may_lead_next(**id)
+                is_better(progress)
+                    && self.may_lead_next(**id)
                     && progress.is_recently_active
                     && progress.state == ProgressState::Replicate
                     && commit <= progress.matched
@@ -140,7 +188,35 @@ impl RaftNode {
             let started = self.transfer_leader(target);
             assert!(started.is_ok(), "the filter above asks for more than a transfer does");
             let transfer = self.transfer.as_mut().expect("just started");
-            transfer.is_for_disk = true;
+            transfer.is_for_disk = own.is_stuck;
+            self.disk_watch.begun = Some(target);
+            self.peers.values_mut().for_each(|progress| progress.faster_periods = 0);
         }
+    }
+
+    /// Adds this tick's sync ages up, and compares the sums at the end of each period.
+    fn compare_disks(&mut self) {
+        let watch = &mut self.disk_watch;
+        watch.period_ticks += 1;
+        watch.sync_age_sum_us += u64::from(self.health.disk.sync_age_us);
+        for progress in self.peers.values_mut() {
+            progress.sync_age_sum_us += u64::from(progress.disk.sync_age_us);
+        }
+        if watch.period_ticks < self.config.election_timeout_ticks {
+            return;
+        }
+        let own_us = std::mem::take(&mut watch.sync_age_sum_us);
+        let is_slow =
+            SLOW_SYNC_AGE_US * u64::from(std::mem::take(&mut watch.period_ticks)) <= own_us;
+        for progress in self.peers.values_mut() {
+            let is_faster = FASTER_FACTOR * std::mem::take(&mut progress.sync_age_sum_us) <= own_us;
+            progress.faster_periods =
+                if is_slow && is_faster { progress.faster_periods.saturating_add(1) } else { 0 };
+        }
+    }
+
+    /// The target of a hand-over that this leader began because of its disk, once, for the caller's log.
+    pub fn take_disk_hand_over(&mut self) -> Option<ReplicaId> {
+        self.disk_watch.begun.take()
     }
 }

@@ -137,19 +137,6 @@ pub struct Restored {
     pub log_base: EntryId,
     /// Number of this start, durably raised before it: tells an answer meant for an earlier life.
     pub incarnation: u64,
-    /// Whether the vote may have been lost with damaged records.
-    pub vote_memory: VoteMemory,
-}
-
-/// Whether a restarted replica still knows whom it voted for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum VoteMemory {
-    /// The hard state is whole.
-    #[default]
-    Kept,
-    /// It may be older than the last vote: no vote until every other voter has told its term, and
-    /// then only in higher ones.
-    Lost,
 }
 
 /// How this replica's disk is doing, told to the others.

@@ -8,7 +8,7 @@ use harness::solo::*;
 use harness::{Cluster, change, config, id};
 use raft::{
     AppendOutcome, Body, ChangeStep, Config, Configuration, EntryId, EntryKind, HardState, Index,
-    Message, RaftNode, Ready, ReadyNumber, Restored, Role, Term, Verdict, VoteMemory,
+    Message, RaftNode, Ready, ReadyNumber, Role, Term, Verdict,
 };
 
 fn message(from: u64, term: u64, body: Body) -> Message {
@@ -331,50 +331,6 @@ fn rule_hint_an_election_that_nobody_refused_goes_on() {
     step(&mut node, 3, 2, vote(Verdict::Refused));
     assert!(asks_within(&mut node, 11));
     assert_eq!(node.soft_state().role, Role::PreCandidate);
-}
-
-// Replication.md: "Damage", rule 1.
-
-#[test]
-fn rule_damage_a_lost_vote_votes_for_nobody_until_every_other_voter_told_its_term() {
-    let restored = Restored {
-        hard_state: HardState { term: Term(2), vote: None, commit: Index(0) },
-        configuration: Configuration::of_voters((1..=3).map(id)),
-        vote_memory: VoteMemory::Lost,
-        ..Restored::default()
-    };
-    let mut node = RaftNode::new(config(1), restored).unwrap();
-    let request = |term: u64| Body::VoteRequest {
-        last: entry_id(9, term - 1),
-        committed: EntryId::default(),
-        cause: raft::CampaignCause::Timeout,
-    };
-    let verdict = |sent: Vec<Message>| match sent[0].body {
-        Body::VoteAnswer { verdict, .. } => verdict,
-        _ => panic!("{sent:?}"),
-    };
-    assert_eq!(verdict(step(&mut node, 2, 5, request(5))), Verdict::Refused);
-    assert_eq!(node.campaign(), Err(raft::CampaignError::Unhealthy));
-    let sent = step(&mut node, 2, 5, append(EntryId::default(), &[5], 1));
-    assert!(sent.is_empty(), "an answer would be a promise as well");
-    node.term_told(id(3), Term(7));
-    assert_eq!(node.soft_state().term, Term(7));
-    assert_eq!(verdict(step(&mut node, 2, 7, request(7))), Verdict::Refused);
-    assert_eq!(verdict(step(&mut node, 2, 8, request(8))), Verdict::Granted);
-}
-
-#[test]
-fn rule_damage_a_single_voter_has_nobody_to_ask() {
-    let restored = Restored {
-        hard_state: HardState { term: Term(2), vote: None, commit: Index(0) },
-        configuration: Configuration::of_voters([id(1)]),
-        vote_memory: VoteMemory::Lost,
-        ..Restored::default()
-    };
-    let mut node = RaftNode::new(config(1), restored).unwrap();
-    node.campaign().unwrap();
-    drain(&mut node);
-    assert_eq!(node.soft_state().role, Role::Leader);
 }
 
 // Replication.md: "Damage", rule 3.

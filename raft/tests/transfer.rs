@@ -317,3 +317,49 @@ fn a_stuck_member_does_not_campaign_and_ignores_timeout_now() {
         assert_eq!(node.soft_state().role, Role::PreCandidate, "its patience was over long ago");
     }
 }
+
+/// Sets each replica's sync age, in milliseconds.
+fn set_sync_ages(cluster: &mut Cluster, ages_ms: [u32; 3], is_leader_stuck: bool) {
+    for (number, age_ms) in (1..).zip(ages_ms) {
+        let is_stuck = is_leader_stuck && cluster.leader() == Some(number);
+        let disk = DiskHealth { sync_age_us: age_ms * 1_000, is_stuck };
+        cluster.node(number).set_health(raft::LocalHealth { disk, ..Default::default() });
+    }
+}
+
+#[test]
+fn a_slow_disk_costs_the_leadership_only_if_it_stays_clearly_slower() {
+    let timeout_ticks = config(1).election_timeout_ticks;
+    let mut cluster = Cluster::led(3);
+    // Short stalls, a disk that all share, and a disk that is slower but fast enough.
+    for _ in 0..10 {
+        set_sync_ages(&mut cluster, [500, 0, 0], false);
+        cluster.tick(2 * timeout_ticks);
+        set_sync_ages(&mut cluster, [0, 0, 0], false);
+        cluster.tick(2 * timeout_ticks);
+    }
+    for ages_ms in [[400, 200, 150], [20, 0, 0]] {
+        set_sync_ages(&mut cluster, ages_ms, false);
+        cluster.tick(20 * timeout_ticks);
+    }
+    assert_eq!((cluster.leader(), cluster.status(1).term), (Some(1), Term(1)));
+    set_sync_ages(&mut cluster, [100, 50, 10], false);
+    cluster.tick(7 * timeout_ticks);
+    assert_eq!(cluster.leader(), Some(3));
+    // The next move waits.
+    set_sync_ages(&mut cluster, [10, 50, 100], false);
+    cluster.tick(25 * timeout_ticks);
+    assert_eq!(cluster.leader(), Some(3));
+    cluster.tick(7 * timeout_ticks);
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+#[test]
+fn a_stuck_leader_stays_while_the_other_disks_are_about_to_be_stuck_too() {
+    let mut cluster = Cluster::led(3);
+    set_sync_ages(&mut cluster, [0, 990, 980], false);
+    cluster.tick(2);
+    set_sync_ages(&mut cluster, [1_010, 990, 980], true);
+    cluster.tick(5);
+    assert_eq!((cluster.leader(), cluster.status(1).term), (Some(1), Term(1)));
+}

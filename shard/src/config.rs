@@ -10,6 +10,9 @@ use crate::keyspace::Keyspace;
 /// The core that has the default keyspace, and with it the peers' door.
 pub const DEFAULT_OWNER: CoreId = CoreId(0);
 
+/// The release of corestone that this is.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// Tells a cluster's epoch to who is about to join, beside the list of members.
 pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
 

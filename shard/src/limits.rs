@@ -38,10 +38,12 @@ pub const GATEWAY_LIST_BYTES_MAX: usize = 8 << 20;
 pub const SHARED_EVENTS_BYTES_MIN: usize = 16 << 10;
 /// Bytes of events that a watch stream may be owed before its watches fall back to history.
 pub const WATCH_CREDIT_BYTES: usize = 1 << 20;
-/// Leases whose expiry is proposed in one scan: etcd's 500 each half second.
-pub const EXPIRIES_PER_SCAN_MAX: usize = 500;
-/// Distance of those scans.
-pub const EXPIRY_SCAN_US: u64 = 500_000;
+/// Expiries of leases that are in the log and not yet applied. They share WAL writes and round trips.
+pub const EXPIRIES_IN_FLIGHT_MAX: usize = 2_048;
+/// The leader looks for expired leases this often, and at once while more are waiting.
+pub const EXPIRY_SCAN_US: u64 = 100_000;
+/// Election timeouts that clients get to reconnect before a new leader expires their leases.
+pub const LEASE_GRACE_TIMEOUTS: u64 = 3;
 /// Pages of an interval that are sealed in one call at its end: about 0.4 ms, twice a step at most.
 pub const SEAL_PAGES_PER_STEP_MAX: u64 = 512;
 /// Pages of a checkpoint handed to the driver in one step.

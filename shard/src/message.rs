@@ -9,7 +9,9 @@ mod auth;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use engine::api::{self, AlarmType, Charge, Event, EventList, MemoryBudget, ResponseSize};
+use engine::api::{
+    self, AlarmType, Charge, ClusterVersion, Event, EventList, MemoryBudget, ResponseSize,
+};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::input::{ConnectionId, CoreId};
@@ -36,6 +38,8 @@ pub enum Message {
     MembersChanged {
         /// This one is none of them any more.
         is_removed: bool,
+        /// The default keyspace's cluster version.
+        cluster_version: ClusterVersion,
     },
     /// Back to the owner of the default keyspace: the members of another one, by its core.
     KeyspaceMembers(CoreId, Vec<u64>),
@@ -73,6 +77,8 @@ pub struct LeaderNews {
     pub raft_term: u64,
     /// Store revision at the time.
     pub revision: i64,
+    /// The keyspace's cluster version.
+    pub cluster_version: ClusterVersion,
     /// This member is a learner: it answers little.
     pub is_learner: bool,
 }
@@ -153,6 +159,8 @@ pub enum Call {
     },
     /// Change who belongs to the cluster.
     MemberChange(MemberChange),
+    /// Switch to the newest cluster version.
+    ClusterUpgrade,
     /// Hand leadership over; for the leader.
     MoveLeader {
         /// To this member.
@@ -299,6 +307,8 @@ pub enum ProposalClass {
     PhysicalCompaction,
     /// A change of the members, answered by `MembersChanged`.
     Members(MemberChangeKind),
+    /// A switch of the cluster version, answered by `Upgraded`.
+    ClusterUpgrade,
 }
 
 impl Call {
@@ -524,6 +534,8 @@ pub enum Outcome {
     },
     /// It was done, and there is no more to tell.
     Done,
+    /// The cluster has this version now.
+    Upgraded(ClusterVersion),
     /// No downgrade is under way.
     NoDowngrade,
     /// How the member is.
@@ -632,6 +644,16 @@ pub enum Unavailable {
     BadDowngradeTarget,
     /// The request needs a cluster version that the cluster has not switched to.
     ClusterVersionTooOld,
+    /// The cluster version cannot be raised while this member is not connected.
+    UpgradeMemberUnreachable {
+        /// Its id.
+        member_id: u64,
+    },
+    /// Nor while this member runs an older release.
+    UpgradeMemberTooOld {
+        /// Its id.
+        member_id: u64,
+    },
 }
 
 /// Remaining time of a lease; `ttl_s` is -1 for an unknown one.

@@ -39,6 +39,11 @@ scalars! {
     HasLeader, OwnerGauge, "etcd_server_has_leader", "Whether a leader is known, 1 or 0.";
     IsLeader, OwnerGauge, "etcd_server_is_leader", "Whether this member leads, 1 or 0.";
     IsLearner, OwnerGauge, "etcd_server_is_learner", "Whether this member is a learner.";
+    ClusterVersion, OwnerGauge, "corestone_cluster_version", "The cluster version in effect.";
+    ClusterVersionMax, OwnerGauge, "corestone_cluster_version_max",
+        "The highest cluster version that this member supports.";
+    RollbackRecovery, OwnerGauge, "corestone_rollback_recovery_in_progress",
+        "Whether this member is recovering from an old copy of its data directory, 1 or 0.";
     LeaderChanges, Counter, "etcd_server_leader_changes_seen_total", "Leader changes seen.";
     ProposalsCommitted, OwnerGauge, "etcd_server_proposals_committed_total", "Commit index.";
     ProposalsApplied, OwnerGauge, "etcd_server_proposals_applied_total", "Applied index.";
@@ -327,11 +332,12 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     let methods: Vec<_> = cores.iter().map(|cells| &cells[methods_start()..]).collect();
     method_metrics::render(&mut text, &methods, identity.methods);
     let (id, version) = (identity.member_id, identity.server_version);
-    let cluster_version = minor_version(version);
+    let (cluster_version, release) = (minor_version(version), crate::config::RELEASE);
     let _ = write!(
         text,
         "# TYPE etcd_server_id gauge\netcd_server_id{{server_id=\"{id:x}\"}} 1\n\
          # TYPE etcd_server_version gauge\netcd_server_version{{server_version=\"{version}\"}} 1\n\
+         # TYPE corestone_build_info gauge\ncorestone_build_info{{release=\"{release}\"}} 1\n\
          # TYPE etcd_cluster_version gauge\n\
          etcd_cluster_version{{cluster_version=\"{cluster_version}\"}} 1\n"
     );

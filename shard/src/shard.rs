@@ -93,9 +93,8 @@ impl<M: PageMap> Shard<M> {
             // Its pages are found in their places, or the replica is not made.
             wal.append_installed();
         }
-        let met_ids: Vec<u64> = wal.notes().map(|(member, _)| member).collect();
         let replica =
-            Replica::recover(config.clone(), map, chosen, group, incarnation, &met_ids, now_us)?;
+            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us)?;
         let peers = Peers::new(&config, incarnation, &wal, are_notes_lost);
         Ok(Shard::new(config, Some(Home { replica, wal, peers })))
     }
@@ -287,7 +286,8 @@ impl<M: PageMap> Shard<M> {
     fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
         let home = self.home.as_mut().filter(|home| home.peers.has(connection));
         let Some(home) = home else { return self.front.on_received(connection, bytes, fx) };
-        let roll = Roll { removed_ids: home.replica.told_removed_ids() };
+        let cluster_version = home.replica.cluster_version();
+        let roll = Roll { removed_ids: home.replica.told_removed_ids(), cluster_version };
         let stranger = home.peers.on_received(connection, &bytes, &roll, &mut home.wal, fx);
         fx.spent.push(bytes);
         if let Some(stranger) = stranger {
@@ -352,8 +352,8 @@ impl<M: PageMap> Shard<M> {
     fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
         match (message, &mut self.home) {
             (Message::Call(origin, call), Some(home)) => home.replica.on_call(origin, call),
-            (Message::MembersChanged { is_removed }, Some(home)) => {
-                home.replica.on_default_changed(is_removed);
+            (Message::MembersChanged { is_removed, cluster_version }, Some(home)) => {
+                home.replica.on_default_changed(is_removed, cluster_version);
             }
             (Message::KeyspaceMembers(core, ids), Some(home)) => {
                 home.replica.on_keyspace_members(core, ids);
@@ -434,7 +434,8 @@ impl<M: PageMap> Shard<M> {
         }
         if let Some(is_removed) = members_news {
             for core in (1..owners).map(CoreId) {
-                let message = Box::new(Message::MembersChanged { is_removed });
+                let cluster_version = news.cluster_version;
+                let message = Box::new(Message::MembersChanged { is_removed, cluster_version });
                 fx.push(Effect::Forward { to: core, message });
             }
         }

@@ -381,6 +381,16 @@ impl ShardWal {
         self.is_run_durable
     }
 
+    /// The term and the last index that the log holds, durable or not.
+    pub fn term_and_last_index(&self) -> (u64, u64) {
+        (self.hard_state.term.0, self.appended.index)
+    }
+
+    /// The index up to which the group's entries are durable.
+    pub fn durable_index(&self) -> u64 {
+        self.durable_index
+    }
+
     /// Whether the group's entries are durable up to `index`.
     pub fn is_synced_to(&self, index: u64) -> bool {
         index <= self.durable_index

@@ -23,7 +23,8 @@ fn probes_are_answered_however_their_bytes_are_cut() {
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
     for piece_size_bytes in [1, 3, 1000] {
         for (path, body) in [
-            ("/version", r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#),
+            ("/version", r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0","#),
+            ("/version", r#","clusterVersion":2,"clusterVersionMax":2}}"#),
             ("/health", r#"{"health":"true","reason":""}"#),
             ("/livez", "ok\n"),
             ("/readyz?verbose", "[+]linearizable_read ok\n"),

@@ -80,12 +80,50 @@ fn replication_elections_2_a_leader_with_a_stuck_disk_hands_over() {
     let id = group.ask(old, &mut client, &put(b"a"));
     let us =
         group.run_until("another leads", |group| group.leader().is_some_and(|slot| slot != old));
-    assert!(us < 300_000, "it took {us} us, longer than a heartbeat or two");
+    assert!((1_000_000..1_100_000).contains(&us), "it took {us} us, not an election timeout");
     assert!(group.answer(old, &mut client, id).is_some(), "the others committed it");
     let new = group.leader().unwrap();
     let mut client = group.connect(new);
     let id = group.ask(new, &mut client, &put(b"b"));
     assert!(group.answer(new, &mut client, id).expect("nobody waits for that disk").is_ok());
+}
+
+#[test]
+fn replication_elections_2_slow_syncs_neither_move_leadership_nor_hold_writes_up() {
+    let mut group = Group::serving(3);
+    let leader = group.leader().unwrap();
+    let term = group.member(leader).raft_status().term;
+    let mut client = group.connect(leader);
+    for _ in 0..10 {
+        group.member(leader).hold_disk(true);
+        for _ in 0..8 {
+            let id = group.ask(leader, &mut client, &put(b"a"));
+            group.advance(100_000);
+            assert!(group.answer(leader, &mut client, id).is_some_and(|outcome| outcome.is_ok()));
+        }
+        group.member(leader).hold_disk(false);
+        group.advance(2_000_000);
+    }
+    assert_eq!(group.member(leader).raft_status().term, term);
+}
+
+#[test]
+fn replication_elections_2_leadership_pauses_between_two_moves() {
+    let mut group = Group::serving(3);
+    let mut waits_us = Vec::new();
+    for _ in 0..2 {
+        let old = group.leader().unwrap();
+        let mut client = group.connect(old);
+        group.member(old).hold_disk(true);
+        group.ask(old, &mut client, &put(b"a"));
+        let has_moved = |group: &mut Group| group.leader().is_some_and(|slot| slot != old);
+        waits_us.push(group.run_until("another member leads", has_moved));
+        group.member(old).hold_disk(false);
+    }
+    assert!(
+        waits_us[0] < 1_100_000 && (2_900_000..3_100_000).contains(&waits_us[1]),
+        "{waits_us:?}"
+    );
 }
 
 #[test]

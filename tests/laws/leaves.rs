@@ -161,9 +161,10 @@ fn replication_leaves_2_what_an_earlier_life_sends_is_not_heard() {
     assert_eq!(member.raft_status().term, Term(0), "what was on its way is thrown away");
     assert!(later.heard(&mut member).iter().all(|body| !is_vote(body)));
     assert!(!member.is_connected(earlier.connection));
-    // And an earlier life that comes back is turned away.
+    // And an earlier life that comes back is refused while the later one is connected.
     let again = Scripted::dial(&mut member, &hello_of(2));
-    assert_eq!(again.refusal, Some(Refusal::Incarnation { known: 2 }));
+    assert_eq!(again.refusal, Some(Refusal::Busy));
+    assert!(member.is_connected(later.connection));
 }
 
 fn puts(group: &mut Group, slot: usize, count: usize) {

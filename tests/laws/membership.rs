@@ -457,9 +457,17 @@ fn replication_membership_4_births_and_lives_are_remembered_over_power_cuts() {
     (wiped.birth_id, wiped.incarnation) = (7, 6);
     assert_eq!(Scripted::dial(&mut member, &wiped).refusal, Some(Refusal::Birth));
     hello.incarnation = 4;
-    let refusal = Scripted::dial(&mut member, &hello).refusal;
-    assert_eq!(refusal, Some(Refusal::Incarnation { known: 5 }), "an old image of its disk");
-    assert_eq!(member.complaints.len(), 2, "{:?}", member.complaints);
+    let old_release = net::peer::Hello { cluster_version_max: 1, ..hello.clone() };
+    let refusal = Scripted::dial(&mut member, &old_release).refusal;
+    assert_eq!(refusal, Some(Refusal::Incarnation { known: 5 }), "it could not recover");
+    for _ in 0..2 {
+        let told = Scripted::dial(&mut member, &hello).hello.expect("an old image is let in");
+        assert_eq!(told.witnessed.incarnation, 5, "and learns that it is one");
+        member = start(member.lose_power(|| false), START_US);
+    }
+    Scripted::dial(&mut member, &wiped);
+    Scripted::dial(&mut member, &wiped);
+    assert_eq!(member.complaints.len(), 1, "{:?}", member.complaints);
     hello.incarnation = 6;
     assert!(Scripted::dial(&mut member, &hello).hello.is_some());
 }

@@ -53,6 +53,8 @@ pub fn hello_of(id: u64) -> Hello {
         incarnation: 1,
         purpose: Purpose::Raft,
         cores: 1,
+        cluster_version_max: engine::api::ClusterVersion::NEWEST.number(),
+        witnessed: net::peer::Watermark::default(),
         name: format!("scripted-{id}"),
         peer_urls: vec![url_of(id as usize - 1)],
     }
@@ -117,6 +119,7 @@ impl Scripted {
             match event {
                 Event::Hello(hello) => self.hello = Some(hello),
                 Event::Refused(refusal) => self.refusal = Some(refusal),
+                Event::Message { message: PeerMessage::Watermark(_), .. } => {}
                 Event::Message { message, .. } => self.inbox.push(message),
             }
         }

@@ -1,6 +1,9 @@
 //! A client of the binary protocol in the simulated world: the production codec, no sockets.
 
-use net::wire::{Answer, ClientHello, ClientRequest, ClientSession, Message, ReplyHeader, Request};
+use net::wire::{
+    Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, ReplyHeader, Request,
+    Versions,
+};
 use shard::input::{ConnectionId, Door};
 
 use super::member::SimMember;
@@ -39,6 +42,8 @@ pub struct SimClient {
     pub outcomes: Vec<(u64, Outcome)>,
     /// What watches were told, by watch.
     pub watched: Vec<(u64, WatchSaid)>,
+    /// Responses to requests about versions, in the order in which they came.
+    pub versions: Vec<Versions>,
 }
 
 impl SimClient {
@@ -47,7 +52,7 @@ impl SimClient {
         let connection = member.connect(Door::Binary);
         let session = ClientSession::new(&ClientHello { client: "sim", ..ClientHello::default() });
         let (outcomes, watched) = (Vec::new(), Vec::new());
-        let mut client = SimClient { session, connection, outcomes, watched };
+        let mut client = SimClient { session, connection, outcomes, watched, versions: Vec::new() };
         client.exchange(member);
         assert!(client.session.server().is_some(), "the server said hello");
         client
@@ -77,6 +82,13 @@ impl SimClient {
         let (outcomes, watched) = (&mut self.outcomes, &mut self.watched);
         let fed = self.session.feed(&bytes, &mut |message| match message {
             Message::Hello(_) | Message::Reconnect { .. } | Message::GoAway { .. } => {}
+            Message::Reply {
+                opcode: Opcode::VersionsReply | Opcode::ClusterUpgradeReply,
+                body,
+                ..
+            } => {
+                self.versions.push(Versions::decode(body).expect("the server's answers decode").1);
+            }
             Message::Reply { request_id, opcode, body } => {
                 let answer = Answer::decode(opcode, body).expect("the server's answers decode");
                 outcomes.push((request_id, Ok(answer)));

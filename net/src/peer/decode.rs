@@ -12,6 +12,7 @@ use super::message::{
     Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
 };
 use super::reader::{Reader, check_index, check_reserved, check_term};
+use super::watermark::Watermark;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
@@ -85,6 +86,16 @@ fn decode_kind(
             check_reserved(&fields.reserved)?;
             let entries = entries(part, fields.count.get())?;
             PeerMessage::Entries { sequence: fields.sequence.get(), entries }
+        }
+        MessageKind::Watermark => PeerMessage::Watermark(Watermark::from_bytes(part.fixed()?)),
+        MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
+        MessageKind::RecoveryReport => {
+            PeerMessage::RecoveryReport(Box::new(raft::RecoveryReport {
+                term: check_term(part.fixed::<U64>()?.get())?,
+                last: entry_id(part.fixed()?)?,
+                applied: check_index(part.fixed::<U64>()?.get())?,
+                configuration: configuration(part)?,
+            }))
         }
         MessageKind::Checkpoint => {
             let last = entry_id(part.fixed()?)?;

@@ -39,7 +39,12 @@ fn size_bytes(message: &PeerMessage) -> usize {
         PeerMessage::CommitNews { .. } => size_of::<CommitNewsFields>(),
         PeerMessage::Ask { .. } => size_of::<AskFields>(),
         PeerMessage::Reply { answer, .. } => size_of::<ReplyFields>() + keys_size_bytes(answer),
-        PeerMessage::MetaRequest => 0,
+        PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
+        PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
+        PeerMessage::RecoveryReport(report) => {
+            let configuration = configuration_size_bytes(&report.configuration);
+            2 * size_of::<U64>() + size_of::<EntryIdFields>() + configuration
+        }
         PeerMessage::Meta { configuration, meta, .. } => {
             size_of::<EntryIdFields>() + configuration_size_bytes(configuration) + meta.len()
         }
@@ -150,6 +155,14 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
             let (sequence, count) = (U64::new(*sequence), count(entries.len()));
             push(output, &EntriesFields { sequence, count, reserved: [0; 4] });
             encode_entries(entries, output);
+        }
+        PeerMessage::Watermark(watermark) => output.extend_from_slice(&watermark.to_bytes()),
+        PeerMessage::RecoveryRequest => {}
+        PeerMessage::RecoveryReport(report) => {
+            push(output, &U64::new(report.term.0));
+            push(output, &EntryIdFields::from(report.last));
+            push(output, &U64::new(report.applied.0));
+            encode_configuration(&report.configuration, output);
         }
         PeerMessage::Checkpoint { last, checksum } => {
             push(output, &EntryIdFields::from(*last));

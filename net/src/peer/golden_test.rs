@@ -19,10 +19,11 @@ use raft::{
 use std::fmt::Write;
 
 /// One line a message or handshake: its name, then the bytes.
-const GOLDEN: [&str; 3] = [
+const GOLDEN: [&str; 4] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
+    include_str!("../../testdata/peer-v4.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -136,6 +137,12 @@ fn messages() -> Vec<PeerMessage> {
     messages.push(PeerMessage::EntriesRequest { sequence: 23, first, last });
     messages.push(PeerMessage::Entries { sequence: 23, entries: entries() });
     messages.push(PeerMessage::Checkpoint { last: id(7, 4), checksum: Checksum(0xabcd) });
+    let watermark = super::Watermark { incarnation: 3, start_id: 0xabcd, term: 5, index: 7 };
+    let (term, last, applied) = (Term(5), id(7, 4), Index(6));
+    let report = raft::RecoveryReport { term, last, applied, configuration: configuration() };
+    messages.push(PeerMessage::Watermark(watermark));
+    messages.push(PeerMessage::RecoveryRequest);
+    messages.push(PeerMessage::RecoveryReport(Box::new(report)));
     messages
 }
 

@@ -10,6 +10,7 @@
 use super::error::PeerError;
 use super::limits::{FRAME_HEADER_SIZE_BYTES, PEER_URLS_MAX, TEXT_SIZE_BYTES_MAX};
 use super::reader::{Reader, check_reserved};
+use super::watermark::Watermark;
 use std::mem::offset_of;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -21,7 +22,10 @@ pub const MAGIC: [u8; 8] = *b"corepeer";
 pub const VERSION_MIN: u16 = 1;
 
 /// Newest version of the protocol that this code speaks.
-pub const VERSION_MAX: u16 = 3;
+pub const VERSION_MAX: u16 = 4;
+
+/// The version since which a hello names a cluster version and a watermark.
+const VERSION_WITH_WATERMARKS: u16 = 4;
 
 /// Whether a connection that was just accepted speaks the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,10 @@ pub struct Hello {
     pub name: String,
     /// Where the sender can be reached.
     pub peer_urls: Vec<String>,
+    /// The highest cluster version that the sender supports; 1 before protocol version 4.
+    pub cluster_version_max: u16,
+    /// The last watermark that the sender has of the receiver; zeros if it has none.
+    pub witnessed: Watermark,
 }
 
 /// Why a connection is not wanted.
@@ -215,6 +223,8 @@ impl Hello {
         for url in self.peer_urls.iter().filter(fits).take(PEER_URLS_MAX) {
             push_text(output, url);
         }
+        output.extend_from_slice(&self.cluster_version_max.to_le_bytes());
+        output.extend_from_slice(&self.witnessed.to_bytes());
     }
 
     /// The version that both sides speak, and who the other side is.
@@ -237,6 +247,10 @@ impl Hello {
             return Err(PeerError::Field("peer_urls"));
         }
         let peer_urls = (0..count).map(|_| text(&mut reader)).collect::<Result<_, _>>()?;
+        let (cluster_version_max, witnessed) = match VERSION_WITH_WATERMARKS <= version {
+            true => (reader.fixed::<U16>()?.get(), Watermark::from_bytes(reader.fixed()?)),
+            false => (1, Watermark::default()),
+        };
         let hello = Hello {
             cluster_id: fields.cluster_id.get(),
             epoch: fields.epoch.get(),
@@ -248,6 +262,8 @@ impl Hello {
             cores: fields.cores.get(),
             name,
             peer_urls,
+            cluster_version_max,
+            witnessed,
         };
         Ok((version, hello))
     }

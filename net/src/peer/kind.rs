@@ -92,6 +92,12 @@ kinds! {
     Entries = 0x35 since 1,
     /// The sender has a checkpoint.
     Checkpoint = 0x36 since 2,
+    /// How far the sender's durable state has come.
+    Watermark = 0x37 since 4,
+    /// The sender may have forgotten votes or entries.
+    RecoveryRequest = 0x38 since 4,
+    /// Response to that.
+    RecoveryReport = 0x39 since 4,
 }
 
 impl MessageKind {
@@ -112,6 +118,9 @@ impl MessageKind {
             PeerMessage::EntriesRequest { .. } => MessageKind::EntriesRequest,
             PeerMessage::Entries { .. } => MessageKind::Entries,
             PeerMessage::Checkpoint { .. } => MessageKind::Checkpoint,
+            PeerMessage::Watermark(_) => MessageKind::Watermark,
+            PeerMessage::RecoveryRequest => MessageKind::RecoveryRequest,
+            PeerMessage::RecoveryReport(_) => MessageKind::RecoveryReport,
         }
     }
 

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use engine::page::map::{Checksum, PageNumber};
 use raft::{Body, CommitNews, Configuration, Entry, EntryId, Index, ReplicaId, Term};
 
+use super::watermark::Watermark;
+
 /// One message of a group to the replica of that group on the other member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
@@ -84,6 +86,12 @@ pub enum PeerMessage {
         /// Last index.
         last: Index,
     },
+    /// How far the sender's durable state has come; the receiver repeats it in its next hello.
+    Watermark(Watermark),
+    /// The sender may have forgotten votes or entries, and asks for a report.
+    RecoveryRequest,
+    /// The response to that.
+    RecoveryReport(Box<raft::RecoveryReport>),
     /// The sender has a durable checkpoint; with index 0, none.
     Checkpoint {
         /// The last entry it contains.
@@ -236,6 +244,9 @@ impl PeerMessage {
             | PeerMessage::MetaRequest
             | PeerMessage::PageRequest { .. }
             | PeerMessage::EntriesRequest { .. }
+            | PeerMessage::Watermark(_)
+            | PeerMessage::RecoveryRequest
+            | PeerMessage::RecoveryReport(_)
             | PeerMessage::Checkpoint { .. } => Lane::Control,
             PeerMessage::Reply { answer, .. } => match answer {
                 Answer::TimeToLive { .. } => Lane::Bulk,

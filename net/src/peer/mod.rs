@@ -21,6 +21,7 @@ pub mod limits;
 mod message;
 mod outbox;
 mod reader;
+mod watermark;
 
 pub use connection::{Event, PeerConnection};
 pub use error::{PeerError, SendError};
@@ -31,6 +32,7 @@ pub use kind::MessageKind;
 pub use message::{
     Answer, AskFailure, KeysWanted, Lane, NotAppended, PageRun, PageWanted, PeerMessage, Question,
 };
+pub use watermark::Watermark;
 
 #[cfg(test)]
 mod codec_test;

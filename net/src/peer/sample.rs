@@ -255,6 +255,17 @@ impl Sample {
                 PeerMessage::EntriesRequest { sequence, first: Index(first), last }
             }
             MessageKind::Entries => PeerMessage::Entries { sequence, entries: self.entries() },
+            MessageKind::Watermark => {
+                let (incarnation, start_id, term, index) = (3, sequence, 5, self.below(100) as u64);
+                PeerMessage::Watermark(super::Watermark { incarnation, start_id, term, index })
+            }
+            MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
+            MessageKind::RecoveryReport => {
+                let (last, configuration) = (self.entry_id(), self.configuration());
+                let (term, applied) = (last.term, last.index);
+                let report = raft::RecoveryReport { term, last, applied, configuration };
+                PeerMessage::RecoveryReport(Box::new(report))
+            }
             MessageKind::Checkpoint => {
                 let checksum = Checksum(sequence);
                 PeerMessage::Checkpoint { last: self.entry_id(), checksum }
@@ -273,6 +284,8 @@ impl Sample {
 /// A hello of `from` to `to`.
 pub(super) fn hello(from: u64, to: u64) -> Hello {
     Hello {
+        cluster_version_max: 2,
+        witnessed: super::Watermark { incarnation: 1, start_id: 2, term: 3, index: 4 },
         cluster_id: 0xc1,
         epoch: 0,
         from_member: from,

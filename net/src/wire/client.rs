@@ -99,6 +99,11 @@ pub trait ClientRequest {
 
     /// Appends the body.
     fn encode(&self, output: &mut Vec<u8>);
+
+    /// The features that a server must have to understand it.
+    fn features(&self) -> u64 {
+        0
+    }
 }
 
 impl ClientRequest for Request<'_> {

@@ -82,6 +82,8 @@ impl WireApplication for Nobody {
         Flow::Continue
     }
 
+    fn on_version_request(&mut self, _: &mut Outbox, _: u64, _: super::VersionRequest) {}
+
     fn on_watch_credit(&mut self, _: &mut Outbox, _: u64, _: i64) {}
 }
 
@@ -298,9 +300,27 @@ fn cluster_lines() -> String {
     lines(&sent) + &lines(server.outbox().output())
 }
 
+fn versions_lines() -> String {
+    let mut client = ClientSession::new(&ClientHello { client: "c", ..ClientHello::default() });
+    let mut server = WireSession::new(identity(), ServerLimits::default());
+    let requests = [super::VersionRequest::Get, super::VersionRequest::Upgrade];
+    for request in requests {
+        client.request(&request).unwrap();
+    }
+    let sent = client.take_output(Vec::new());
+    assert_eq!(server.feed(&sent, &mut Nobody), FeedOutcome::Drained);
+    let versions = super::Versions::new("0.2.0", 1, 2);
+    for (request, id) in requests.into_iter().zip(1..) {
+        server.outbox().reply(id, 2, Reply::Versions(request, &versions));
+    }
+    lines(&sent) + &lines(server.outbox().output())
+}
+
 #[test]
 fn version_1_stays_as_it_is() {
-    let mut client = ClientSession::new(&ClientHello { client: "c", ..ClientHello::default() });
+    let features = super::FEATURE_RECONNECT;
+    let hello = ClientHello { client: "c", features, ..ClientHello::default() };
+    let mut client = ClientSession::new(&hello);
     for request in requests() {
         client.request(&request).unwrap();
     }
@@ -317,12 +337,14 @@ fn version_1_stays_as_it_is() {
     let answered = server.outbox().take_output(Vec::new());
 
     let actual = lines(&sent) + &lines(&answered);
-    let cluster = cluster_lines();
+    let (cluster, versions) = (cluster_lines(), versions_lines());
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found = actual.lines().chain(cluster.lines());
+        let mut found = actual.lines().chain(cluster.lines()).chain(versions.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");
     }
     assert_eq!(actual, GOLDEN, "the bytes of the protocol changed; now they are:\n{actual}");
     assert_eq!(cluster, GOLDEN_CLUSTER, "the bytes of the protocol changed");
+    let golden = include_str!("../../testdata/wire-v1-versions.txt");
+    assert_eq!(versions, golden, "the bytes of the protocol changed; now they are:\n{versions}");
 }

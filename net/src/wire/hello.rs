@@ -21,8 +21,11 @@ pub const VERSION_MAX: u16 = 1;
 /// Feature: the client follows [`Reconnect`](super::Opcode::Reconnect) hints.
 pub const FEATURE_RECONNECT: u64 = 1;
 
+/// Feature: the server takes a [`VersionRequest`](super::VersionRequest).
+pub const FEATURE_VERSIONS: u64 = 2;
+
 /// All features that this code knows.
-pub const FEATURES: u64 = FEATURE_RECONNECT;
+pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS;
 
 /// What a client says first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

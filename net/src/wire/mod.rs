@@ -22,6 +22,7 @@ mod reply;
 mod request;
 mod session;
 mod txn;
+mod versions;
 mod watch;
 
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
@@ -29,14 +30,15 @@ pub use cluster::{ClusterMember, ClusterRequest};
 pub use error::Malformed;
 pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_RECONNECT, FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits,
-    VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity,
+    ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes};
 pub use reply::{Answer, LeaseTimeToLive, MemberStatus, Reply, ReplyHeader};
 pub use request::{Password, Request};
 pub use session::{FeedOutcome, Flow, WireApplication, WireSession};
+pub use versions::{VersionRequest, Versions};
 pub use watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
 
 #[cfg(test)]

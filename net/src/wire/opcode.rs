@@ -67,6 +67,10 @@ opcodes! {
     MemberPromote = 0x45,
     /// Client: hands leadership to a member.
     MoveLeader = 0x46,
+    /// Client: asks the member for its release and the cluster version.
+    Versions = 0x47,
+    /// Client: switches the cluster to the highest version that all members support.
+    ClusterUpgrade = 0x48,
     /// Server: answers hello.
     HelloReply = 0x81,
     /// Server: answers a ping.
@@ -115,6 +119,10 @@ opcodes! {
     MemberPromoteReply = 0xc5,
     /// Server: leadership was handed over.
     MoveLeaderReply = 0xc6,
+    /// Server: the member's versions.
+    VersionsReply = 0xc7,
+    /// Server: the member's versions after the switch.
+    ClusterUpgradeReply = 0xc8,
     /// Server: a request failed (its id), or the connection does (id 0).
     Error = 0xf0,
     /// Server: please open a new connection and move there; this one goes on meanwhile.

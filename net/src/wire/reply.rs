@@ -9,6 +9,7 @@ use super::error::Malformed;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
+use super::versions::{VersionRequest, Versions};
 use engine::api::{DeleteRangeResponse, KvList, PutResponse, RangeResponse, Response, TxnResponse};
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -82,6 +83,7 @@ pub enum Reply<'a> {
     MemberUpdate { members: &'a [ClusterMember] },
     MemberPromote { members: &'a [ClusterMember] },
     MoveLeader,
+    Versions(VersionRequest, &'a Versions),
 }
 
 impl<'a> Reply<'a> {
@@ -126,6 +128,7 @@ impl<'a> Reply<'a> {
             Reply::MemberUpdate { .. } => Opcode::MemberUpdateReply,
             Reply::MemberPromote { .. } => Opcode::MemberPromoteReply,
             Reply::MoveLeader => Opcode::MoveLeaderReply,
+            Reply::Versions(request, _) => request.reply_opcode(),
         }
     }
 
@@ -149,6 +152,7 @@ impl<'a> Reply<'a> {
             | Reply::MemberRemove { .. }
             | Reply::MemberUpdate { .. }
             | Reply::MemberPromote { .. }
+            | Reply::Versions(..)
             | Reply::MoveLeader => 0,
         }
     }
@@ -181,6 +185,7 @@ impl<'a> Reply<'a> {
             | Reply::MemberUpdate { members }
             | Reply::MemberPromote { members } => encode_members(members, output),
             Reply::MoveLeader => {}
+            Reply::Versions(_, versions) => versions.encode(output),
         }
     }
 }

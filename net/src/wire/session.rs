@@ -15,6 +15,7 @@ use super::limits;
 use super::opcode::Opcode;
 use super::outbox::Outbox;
 use super::request::{Request, decode_whole_put};
+use super::versions::VersionRequest;
 use super::watch::decode_credit;
 use crate::etcd::status::{Code, Status, TOO_MANY_OPS};
 
@@ -58,6 +59,16 @@ pub trait WireApplication {
     ) -> Flow {
         outbox.error(request_id, &NO_CLUSTER);
         Flow::Continue
+    }
+
+    /// A request about versions came. An application without a cluster refuses it.
+    fn on_version_request(
+        &mut self,
+        outbox: &mut Outbox,
+        request_id: u64,
+        _request: VersionRequest,
+    ) {
+        outbox.error(request_id, &NO_CLUSTER);
     }
 
     /// A watch may send again: it has `credit_bytes` now, which may still be below 1.
@@ -296,6 +307,12 @@ impl WireSession {
             }
             self.outbox.opened(request_id);
             self.outbox.push_pong(request_id);
+            return Ok(Flow::Continue);
+        }
+        if let Some(request) = VersionRequest::decode(frame.opcode, frame.body) {
+            let request = request?;
+            self.outbox.opened(request_id);
+            app.on_version_request(&mut self.outbox, request_id, request);
             return Ok(Flow::Continue);
         }
         if let Some(request) = ClusterRequest::decode(frame.opcode, frame.body) {

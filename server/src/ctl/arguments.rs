@@ -67,6 +67,15 @@ pub(super) enum CtlCommand {
         #[arg(num_args = 0..)]
         words: Vec<String>,
     },
+    /// Commands for the whole cluster
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub(super) enum ClusterCommand {
+    /// Switches to the newest cluster version once all members support it. This cannot be undone
+    Upgrade,
 }
 
 #[derive(Debug, Args)]

@@ -1,8 +1,8 @@
 //! What the commands do: arguments to requests, requests to the server, answers to the printer.
 
 use super::arguments::{
-    CompactionArguments, CtlArguments, CtlCommand, DelArguments, GetArguments, MemberCommand,
-    PutArguments, TxnArguments,
+    ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, DelArguments, GetArguments,
+    MemberCommand, PutArguments, TxnArguments,
 };
 use super::printer::{Format, Printer, Shown};
 use super::txn_text::TxnText;
@@ -44,6 +44,10 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::Status => status::run_status(options, &mut printer).await?,
         CtlCommand::Endpoint(endpoint) => status::run(endpoint, options, &mut printer).await?,
         CtlCommand::Member(command) => member::run(command, options, &mut printer).await?,
+        CtlCommand::Cluster(ClusterCommand::Upgrade) => {
+            let response = connect(options)?.cluster_upgrade().await?;
+            printer.show(&response.header, &Shown::Upgraded(&response.body))?;
+        }
         CtlCommand::MoveLeader { words } => {
             member::move_leader(&words, options, &mut printer).await?;
         }

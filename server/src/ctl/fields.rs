@@ -22,7 +22,7 @@ pub(super) fn show(
         }
         // Each endpoint has a header of its own, or none.
         Shown::Statuses(_) | Shown::Healths(_) => {}
-        Shown::Members(_) => fields.header_of_cluster(header)?,
+        Shown::Members(_) | Shown::Upgraded(_) => fields.header_of_cluster(header)?,
         _ => fields.header(header)?,
     }
     match shown {
@@ -54,8 +54,11 @@ pub(super) fn show(
         Shown::Leases(ids) => ids.iter().try_for_each(|id| fields.lease_id("ID", *id)),
         Shown::Statuses(statuses) => statuses.iter().try_for_each(|one| {
             fields.header(&one.header)?;
-            fields.status(&one.header, &one.endpoint, &one.status)
+            fields.status(&one.header, &one.endpoint, &one.status)?;
+            fields.versions(&one.versions)?;
+            writeln!(fields.out)
         }),
+        Shown::Upgraded(versions) => fields.versions(versions),
         Shown::Healths(healths) => healths.iter().try_for_each(|health| fields.health(health)),
         Shown::Members(members) => members.iter().try_for_each(|member| fields.member(member)),
         Shown::MemberAdd { .. } | Shown::MemberChange { .. } => {
@@ -176,7 +179,12 @@ impl Fields<'_> {
         self.field("Errors", format_args!("[{}]", status.errors.join(" ")))?;
         self.field("Endpoint", quote(endpoint.as_bytes()))?;
         self.field("DowngradeTargetVersion", quote(b""))?;
-        self.field("DowngradeEnabled", false)?;
-        writeln!(self.out)
+        self.field("DowngradeEnabled", false)
+    }
+
+    fn versions(&mut self, versions: &corestone_client::Versions) -> io::Result<()> {
+        self.field("Release", quote(versions.release.as_bytes()))?;
+        self.field("ClusterVersion", versions.cluster_version)?;
+        self.field("ClusterVersionMax", versions.cluster_version_max)
     }
 }

@@ -40,6 +40,9 @@ pub(super) fn show(
             let leases = ids.iter().map(|id| LeaseId { id: *id }).collect();
             line(out, &Leases { header, leases })
         }
+        Shown::Upgraded(versions) => {
+            line(out, &Upgraded { header, corestone: Versions::of(versions) })
+        }
         Shown::Statuses(statuses) => {
             let endpoints: Vec<Endpoint<'_>> = statuses.iter().map(Endpoint::of).collect();
             // etcdctl shows an empty list so.
@@ -407,7 +410,7 @@ impl<'a> Health<'a> {
 impl<'a> Endpoint<'a> {
     fn of(one: &'a EndpointStatus) -> Endpoint<'a> {
         let status = Status::of(Header::of(&one.header), &one.status);
-        Endpoint { endpoint: &one.endpoint, status }
+        Endpoint { endpoint: &one.endpoint, status, corestone: Versions::of(&one.versions) }
     }
 }
 
@@ -417,6 +420,32 @@ struct Endpoint<'a> {
     endpoint: &'a str,
     #[serde(rename = "Status")]
     status: Status<'a>,
+    corestone: Versions<'a>,
+}
+
+#[derive(Serialize)]
+struct Upgraded<'a> {
+    header: Header,
+    corestone: Versions<'a>,
+}
+
+/// The same object as in `/version`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Versions<'a> {
+    release: &'a str,
+    cluster_version: u16,
+    cluster_version_max: u16,
+}
+
+impl<'a> Versions<'a> {
+    fn of(versions: &'a corestone_client::Versions) -> Versions<'a> {
+        Versions {
+            release: &versions.release,
+            cluster_version: versions.cluster_version,
+            cluster_version_max: versions.cluster_version_max,
+        }
+    }
 }
 
 #[derive(Serialize)]

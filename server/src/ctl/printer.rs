@@ -3,7 +3,7 @@
 use super::{EXIT_BAD_FEATURE, Failure, fields, json, simple, table};
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, Granted, LeaseTimeToLive, MemberAdded, MemberStatus,
-    PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchMessage,
+    PutResponse, RangeResponse, ResponseHeader, TxnResponse, Versions, WatchMessage,
 };
 use std::io::{self, Write};
 use std::time::Duration;
@@ -49,6 +49,7 @@ pub(super) struct EndpointStatus {
     pub(super) endpoint: String,
     pub(super) header: ResponseHeader,
     pub(super) status: MemberStatus,
+    pub(super) versions: Versions,
 }
 
 /// Whether an endpoint answers.
@@ -88,6 +89,7 @@ pub(super) enum Shown<'a> {
     Leases(&'a [i64]),
     Statuses(&'a [EndpointStatus]),
     Healths(&'a [EndpointHealth]),
+    Upgraded(&'a Versions),
     Members(&'a [ClusterMember]),
     MemberAdd { added: &'a MemberAdded, is_learner: bool },
     MemberChange { id: u64, change: MemberChange, members: &'a [ClusterMember] },

@@ -208,18 +208,20 @@ fn status() -> EndpointStatus {
             is_learner: false,
             errors: Vec::new(),
         },
+        versions: corestone_client::Versions::new("0.2.0", 1, 2),
     }
 }
 
 #[test]
 fn the_status_of_members() {
     let simple = "127.0.0.1:33791, 628170c800dbcee, 3.7.1, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, \
-                  false, 2, 28, 28, , , false\n";
+                  false, 2, 28, 28, , , false, 0.2.0, 1, 2\n";
     let json = format!(
         "{{\"Endpoint\":\"127.0.0.1:33791\",\"Status\":{{\"header\":{{{JSON_HEADER}}},\
          \"version\":\"3.7.1\",\"dbSize\":20480,\"leader\":443629905751424238,\"raftIndex\":28,\
          \"raftTerm\":2,\"raftAppliedIndex\":28,\"dbSizeInUse\":16384,\
-         \"storageVersion\":\"3.7.0\",\"dbSizeQuota\":2147483648,\"downgradeInfo\":{{}}}}}}"
+         \"storageVersion\":\"3.7.0\",\"dbSizeQuota\":2147483648,\"downgradeInfo\":{{}}}},\
+         \"corestone\":{{\"release\":\"0.2.0\",\"clusterVersion\":1,\"clusterVersionMax\":2}}}}"
     );
     let fields = format!(
         "{FIELDS_HEADER}\"Version\" : \"3.7.1\"\n\"StorageVersion\" : \"3.7.0\"\n\
@@ -227,7 +229,8 @@ fn the_status_of_members() {
          \"Leader\" : 443629905751424238\n\"IsLearner\" : false\n\"RaftIndex\" : 28\n\
          \"RaftTerm\" : 2\n\"RaftAppliedIndex\" : 28\n\"Errors\" : []\n\
          \"Endpoint\" : \"127.0.0.1:33791\"\n\"DowngradeTargetVersion\" : \"\"\n\
-         \"DowngradeEnabled\" : false\n\n"
+         \"DowngradeEnabled\" : false\n\"Release\" : \"0.2.0\"\n\"ClusterVersion\" : 1\n\
+         \"ClusterVersionMax\" : 2\n\n"
     );
     let two = [status(), status()];
     let shown = |format| shown(format, false, &Shown::Statuses(&two));
@@ -242,11 +245,13 @@ fn the_status_of_members() {
     assert!(lines[0].starts_with(&rule(top)), "{table}");
     let names = "│    ENDPOINT     │       ID        │ VERSION │ STORAGE VERSION │ DB SIZE │ IN USE │ \
                  PERCENTAGE NOT IN USE │ QUOTA  │ IS LEADER │ IS LEARNER │ RAFT TERM │ RAFT INDEX │ \
-                 RAFT APPLIED INDEX │ ERRORS │ DOWNGRADE TARGET VERSION │ DOWNGRADE ENABLED │";
+                 RAFT APPLIED INDEX │ ERRORS │ DOWNGRADE TARGET VERSION │ DOWNGRADE ENABLED │ \
+                 RELEASE │ CLUSTER VERSION │ CLUSTER VERSION MAX │";
     assert_eq!(lines[1], names);
     let row = "│ 127.0.0.1:33791 │ 628170c800dbcee │   3.7.1 │           3.7.0 │   20 kB │  16 kB │ \
                \x20                 20% │ 2.1 GB │      true │      false │         2 │         28 │ \
-               \x20               28 │        │                          │             false │";
+               \x20               28 │        │                          │             false │ \
+               \x20 0.2.0 │               1 │                   2 │";
     assert_eq!((lines[3], lines[4]), (row, row));
     assert_eq!(lines.len(), 6);
     assert_eq!(super::printer_test::shown(Format::Json, false, &Shown::Statuses(&[])), "null\n");

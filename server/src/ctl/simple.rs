@@ -1,6 +1,6 @@
 //! The simple format: for people, and for scripts that match etcdctl's words.
 
-use super::printer::{EndpointStatus, MemberChange, Shown, Style};
+use super::printer::{MemberChange, Shown, Style};
 use super::table::{member_row, status_row};
 use corestone_client::{
     EventType, KeyValue, LeaseTimeToLive, ResponseHeader, ResponseOp, TxnResponse,
@@ -51,9 +51,11 @@ pub(super) fn show(
             ids.iter().try_for_each(|id| writeln!(out, "{id:016x}"))
         }
         Shown::Statuses(statuses) => {
-            statuses.iter().try_for_each(|EndpointStatus { endpoint, header, status }| {
-                writeln!(out, "{}", status_row(endpoint, header, status).join(", "))
-            })
+            statuses.iter().try_for_each(|one| writeln!(out, "{}", status_row(one).join(", ")))
+        }
+        Shown::Upgraded(versions) => {
+            let (cluster_id, version) = (header.cluster_id, versions.cluster_version);
+            writeln!(out, "Cluster {cluster_id:x} is at cluster version {version}")
         }
         Shown::Healths(healths) => healths.iter().try_for_each(|health| {
             let (endpoint, took) = (&health.endpoint, health.took);

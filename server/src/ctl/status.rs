@@ -5,7 +5,7 @@ use super::caller::seal;
 use super::commands::connect;
 use super::printer::{EndpointHealth, EndpointStatus, Format, Printer, Shown};
 use super::{EXIT_ERROR, Failure};
-use corestone_client::{Error, MemberStatus, Options, Response, ResponseHeader};
+use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
 use std::io::{self, Write};
 use std::time::Instant;
 
@@ -70,11 +70,9 @@ pub(super) async fn run_status<W: Write>(
 ) -> Result<(), Failure> {
     let mut failed = 0;
     let mut statuses = Vec::new();
-    for (endpoint, answer) in ask_all(&options).await? {
-        match answer {
-            Ok(Response { header, body: status }) => {
-                statuses.push(EndpointStatus { endpoint, header, status });
-            }
+    for endpoint in &options.endpoints {
+        match status_of(endpoint, &connect(only(&options, endpoint))?).await {
+            Ok(status) => statuses.push(status),
             Err(error) => {
                 failed += 1;
                 let line = format!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -88,6 +86,17 @@ pub(super) async fn run_status<W: Write>(
         0 => Ok(()),
         _ => Err(Failure::new(EXIT_ERROR, "not every endpoint told its status")),
     }
+}
+
+async fn status_of(endpoint: &str, client: &Client) -> Result<EndpointStatus, Error> {
+    let Response { header, body: status } = client.status().await?;
+    let versions = match client.versions().await {
+        Ok(response) => response.body,
+        // Only the first release lacks the call.
+        Err(Error::Status { code: UNIMPLEMENTED, .. }) => Versions::new("0.1.0", 1, 1),
+        Err(error) => return Err(error),
+    };
+    Ok(EndpointStatus { endpoint: endpoint.to_owned(), header, status, versions })
 }
 
 /// Healthy is who answers a linearizable read; what it finds does not matter.
@@ -117,3 +126,5 @@ async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Res
 
 /// The gRPC code: who may not read the key has been answered all the same.
 const PERMISSION_DENIED: u32 = 7;
+/// The gRPC code of a call that the server does not know.
+const UNIMPLEMENTED: u32 = 12;

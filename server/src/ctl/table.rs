@@ -4,7 +4,7 @@
 
 use super::printer::{EndpointStatus, Shown};
 use super::simple::human_size;
-use corestone_client::{ClusterMember, MemberStatus, ResponseHeader};
+use corestone_client::ClusterMember;
 use std::io::{self, Write};
 
 pub(super) fn show(out: &mut Vec<u8>, shown: &Shown<'_>) -> io::Result<()> {
@@ -14,8 +14,7 @@ pub(super) fn show(out: &mut Vec<u8>, shown: &Shown<'_>) -> io::Result<()> {
             draw(out, &MEMBER_COLUMNS, &rows)
         }
         Shown::Statuses(statuses) => {
-            let row =
-                |one: &EndpointStatus| status_row(&one.endpoint, &one.header, &one.status).to_vec();
+            let row = |one| status_row(one).to_vec();
             draw(out, &STATUS_COLUMNS, &statuses.iter().map(row).collect::<Vec<_>>())
         }
         Shown::Healths(healths) => {
@@ -44,11 +43,8 @@ pub(super) fn member_row(member: &ClusterMember) -> [String; 6] {
 }
 
 /// A status, column by column.
-pub(super) fn status_row(
-    endpoint: &str,
-    header: &ResponseHeader,
-    status: &MemberStatus,
-) -> [String; 16] {
+pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
+    let EndpointStatus { endpoint, header, status, versions } = one;
     let (size, in_use) = (status.db_size_bytes, status.db_size_in_use_bytes);
     let not_in_use_percent = if size <= 0 { 0 } else { 100 - in_use.saturating_mul(100) / size };
     let quota = match status.db_size_quota_bytes {
@@ -73,6 +69,9 @@ pub(super) fn status_row(
         // There is no downgrade to tell of.
         String::new(),
         false.to_string(),
+        versions.release.clone(),
+        versions.cluster_version.to_string(),
+        versions.cluster_version_max.to_string(),
     ]
 }
 
@@ -103,7 +102,7 @@ fn draw(out: &mut Vec<u8>, columns: &[&str], rows: &[Vec<String>]) -> io::Result
 const MEMBER_COLUMNS: [&str; 6] =
     ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
-const STATUS_COLUMNS: [&str; 16] = [
+const STATUS_COLUMNS: [&str; 19] = [
     "ENDPOINT",
     "ID",
     "VERSION",
@@ -120,6 +119,9 @@ const STATUS_COLUMNS: [&str; 16] = [
     "ERRORS",
     "DOWNGRADE TARGET VERSION",
     "DOWNGRADE ENABLED",
+    "RELEASE",
+    "CLUSTER VERSION",
+    "CLUSTER VERSION MAX",
 ];
 
 const HEALTH_COLUMNS: [&str; 4] = ["ENDPOINT", "HEALTH", "TOOK", "ERROR"];

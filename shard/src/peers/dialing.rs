@@ -123,9 +123,8 @@ impl Peers {
     /// A dial succeeded: the hello leaves at once.
     pub fn on_dialed(&mut self, dial: DialId, connection: ConnectionId) {
         let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
-        self.own.to_member = member;
-        self.own.purpose = purpose;
-        let link = Link::dialed(member, purpose, self.dialed_connection(), self.now_us);
+        let peer = net::peer::PeerConnection::dialer(&self.hello_for(member, purpose));
+        let link = Link::dialed(member, purpose, peer, self.now_us);
         self.add_link(connection, link);
         self.touch(connection);
         if purpose == Purpose::Raft {

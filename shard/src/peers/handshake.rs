@@ -1,11 +1,13 @@
 //! Who is let in: the checks of a hello, and what has to be durable before anything is heard.
 //!
-//! Invariants: another cluster, another epoch, a removed id, a second birth of a known id and an
-//! earlier start of it are refused with a log line; who is unknown yet is admitted on the addresses
-//! it brings. Source: replication.md, "Membership" 2 and 4.
+//! Invariants: another cluster, another epoch, a removed id, a known id with another data directory and
+//! a release too old for the cluster version are refused with a log line. A member that is not known yet is
+//! admitted on the addresses it brings. A member with an old copy of its directory learns so from the hello
+//! and recovers (`replica/rollback.rs`); one of release 0.1 cannot, and is refused.
 
+use engine::api::ClusterVersion;
 use engine::wal::limits::NOTES_MAX;
-use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal};
+use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
 
 use super::link::{Link, Phase};
 use super::{Acquaintance, Dialing, Peer, PeerEvent, Peers, Roll, STRANGERS_MAX};
@@ -78,6 +80,8 @@ impl Peers {
             peer.urls.clone_from(&hello.peer_urls);
             peer.url_next = 0;
         }
+        // What is known of earlier starts outlives the note of this one.
+        peer.watermark = peer.witnessed();
         let met = Acquaintance { birth_id: hello.birth_id, incarnation: hello.incarnation };
         let is_noted = peer.met == Some(met) && !std::mem::take(&mut peer.is_note_stale);
         if is_noted && wal.is_note_durable(peer.note) {
@@ -85,7 +89,7 @@ impl Peers {
         }
         let note = match is_noted {
             true => peer.note,
-            false => wal.append_note(hello.from_member, &encode_note(met)),
+            false => wal.append_note(hello.from_member, &encode_note(met, peer.watermark)),
         };
         self.close_earlier(connection, hello.from_member, met, fx);
         let peer = self.peers.get_mut(&hello.from_member).expect("just made");
@@ -144,6 +148,10 @@ impl Peers {
         if roll.removed_ids.binary_search(&hello.from_member).is_ok() {
             return Err(Refusal::Removed);
         }
+        if hello.cluster_version_max < roll.cluster_version.number() {
+            let version = net::peer::VERSION_MAX;
+            return Err(Refusal::Version { min: version, max: version });
+        }
         let Some(peer) = self.peers.get(&hello.from_member) else {
             // Who was removed is refused above, and takes nobody's place.
             let is_removed = |member: &u64| roll.removed_ids.binary_search(member).is_ok();
@@ -156,7 +164,14 @@ impl Peers {
             return Err(Refusal::Birth);
         }
         if hello.incarnation < met.incarnation {
-            return Err(Refusal::Incarnation { known: met.incarnation });
+            if hello.cluster_version_max < ClusterVersion::V2.number() {
+                return Err(Refusal::Incarnation { known: met.incarnation });
+            }
+            // While the later start is heard from, this is a late hello and no rolled-back directory.
+            let link = peer.link.map(|connection| &self.links[&connection]);
+            if link.is_some_and(|link| self.now_us < link.received_us + SILENCE_US) {
+                return Err(Refusal::Busy);
+            }
         }
         Ok(())
     }
@@ -246,7 +261,9 @@ impl Peers {
         peer.is_missed = false;
         peer.backoff_us = 0;
         peer.last_complaint = None;
-        self.events.push(PeerEvent::Opened { member });
+        let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
+        self.events.push(PeerEvent::Witnessed { member, watermark });
+        self.events.push(PeerEvent::Opened { member, cluster_version_max });
         let fields = vec![("remote-peer-id", format!("\"{member:x}\""))];
         let message = "established a connection with a peer".to_string();
         fx.log(LogLevel::Info, message, fields);
@@ -264,10 +281,9 @@ impl Peers {
     }
 
     fn open(&mut self, connection: ConnectionId, hello: &Hello) {
+        let mine = self.hello_for(hello.from_member, hello.purpose);
         let link = self.links.get_mut(&connection).expect("it is being admitted");
         if !link.is_dialed {
-            let mine =
-                Hello { to_member: hello.from_member, purpose: hello.purpose, ..self.own.clone() };
             link.peer.accept(&mine);
         }
         link.phase = Phase::Open;
@@ -313,8 +329,14 @@ impl Peers {
             peer.dialing = None;
             peer.back_off(self.now_us, &mut self.random);
         }
-        if refusal == Refusal::Removed {
-            self.events.push(PeerEvent::Removed);
+        match refusal {
+            Refusal::Removed => self.events.push(PeerEvent::Removed),
+            Refusal::Birth => self.events.push(PeerEvent::Disowned { member }),
+            Refusal::Incarnation { known: incarnation } => {
+                let watermark = Watermark { incarnation, ..Watermark::default() };
+                self.events.push(PeerEvent::Witnessed { member, watermark });
+            }
+            _ => {}
         }
         self.complain("a peer refused the connection", member, refusal, fx);
         self.close(connection, fx);
@@ -333,10 +355,11 @@ impl Peers {
 
     /// Says whether there was room for the line.
     fn log_refusal(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) -> bool {
-        let fields = vec![
+        let mut fields = vec![
             ("remote-peer-id", format!("\"{member:x}\"")),
             ("reason", format!("\"{refusal:?}\"")),
         ];
+        fields.extend(remedy(refusal).map(|remedy| ("remedy", format!("\"{remedy}\""))));
         if !matches!(refusal, Refusal::Busy | Refusal::Itself) {
             return self.warn(what, fields, fx);
         }
@@ -345,19 +368,34 @@ impl Peers {
     }
 }
 
-fn encode_note(met: Acquaintance) -> [u8; 16] {
-    let mut value = [0; 16];
-    value[..8].copy_from_slice(&met.birth_id.to_le_bytes());
-    value[8..].copy_from_slice(&met.incarnation.to_le_bytes());
-    value
+/// What an operator can do about a refusal.
+fn remedy(refusal: Refusal) -> Option<&'static str> {
+    match refusal {
+        Refusal::Birth | Refusal::Incarnation { .. } => Some(
+            "the refused member's data directory was replaced: remove that member, add it again and \
+             start it on an empty directory",
+        ),
+        Refusal::Epoch { .. } => Some(
+            "one side was started with --force-new-cluster: add the other to that cluster as a new \
+             member with an empty directory",
+        ),
+        Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
+        _ => None,
+    }
 }
 
-/// What a note of the WAL says of a member; `None` if it is not one of ours.
-pub(super) fn decode_note(value: &[u8]) -> Option<Acquaintance> {
-    let (birth_id, incarnation) = value.split_first_chunk()?;
-    let incarnation = incarnation.try_into().ok()?;
-    Some(Acquaintance {
-        birth_id: u64::from_le_bytes(*birth_id),
-        incarnation: u64::from_le_bytes(incarnation),
-    })
+/// The WAL's note on a member: the id of its data directory, its incarnation, its watermark.
+pub(super) fn encode_note(met: Acquaintance, watermark: Watermark) -> Vec<u8> {
+    [&met.birth_id.to_le_bytes()[..], &met.incarnation.to_le_bytes(), &watermark.to_bytes()]
+        .concat()
+}
+
+/// Reads such a note. Release 0.1 wrote it without a watermark.
+pub(super) fn decode_note(value: &[u8]) -> (Option<Acquaintance>, Watermark) {
+    let ([birth_id, incarnation, rest @ ..], _) = value.as_chunks() else {
+        return (None, Watermark::default());
+    };
+    let [birth_id, incarnation] = [birth_id, incarnation].map(|word| u64::from_le_bytes(*word));
+    let watermark = rest.as_flattened().first_chunk().map(Watermark::from_bytes);
+    (Some(Acquaintance { birth_id, incarnation }), watermark.unwrap_or_default())
 }

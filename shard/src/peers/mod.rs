@@ -14,8 +14,9 @@ mod traffic;
 
 use std::collections::BTreeMap;
 
+use engine::api::ClusterVersion;
 use net::peer::{
-    Event, Hello, PeerConnection, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff,
+    Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark,
     cluster_meant, is_hello,
 };
 
@@ -42,7 +43,11 @@ const HANDSHAKE_US_MAX: u64 = 2_000_000;
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// A member can be talked to.
-    Opened { member: u64 },
+    Opened { member: u64, cluster_version_max: u16 },
+    /// A member has once seen this one at `watermark`. Comes before its `Opened`.
+    Witnessed { member: u64, watermark: Watermark },
+    /// A member knows this one with another data directory.
+    Disowned { member: u64 },
     /// A member says that this one was removed from the cluster.
     Removed,
     /// The connection with a member ended: what was on its way is lost.
@@ -61,6 +66,8 @@ pub(crate) enum PeerEvent {
 pub(crate) struct Roll<'a> {
     /// Members that were removed.
     pub removed_ids: &'a [u64],
+    /// A peer has to support it.
+    pub cluster_version: ClusterVersion,
 }
 
 /// A member as it was last met; durable before it is heard.
@@ -79,6 +86,8 @@ struct Peer {
     /// The configuration names it.
     is_member: bool,
     met: Option<Acquaintance>,
+    /// The last watermark that it sent; stored in the same note.
+    watermark: Watermark,
     /// The note that says so.
     note: u64,
     /// What is noted of it may be lost: it is noted again.
@@ -97,6 +106,18 @@ struct Peer {
     /// Whether there is a connection, as the figures say; `None` if they do not.
     told_active: Option<bool>,
     timed: Option<Timed>,
+}
+
+impl Peer {
+    /// The furthest that this member is known to have come.
+    fn witnessed(&self) -> Watermark {
+        match self.met {
+            Some(Acquaintance { incarnation, .. }) if self.watermark.incarnation < incarnation => {
+                Watermark { incarnation, start_id: 0, ..self.watermark }
+            }
+            _ => self.watermark,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +144,8 @@ pub(crate) struct Peers {
     /// Links that may have output.
     touched: Vec<ConnectionId>,
     events: Vec<PeerEvent>,
+    /// Members whose watermark is not yet in the WAL.
+    unstored_watermarks: Vec<u64>,
     /// Reused.
     received: Vec<Event>,
     /// What is known of the members may be older than what was noted.
@@ -157,11 +180,13 @@ impl Peers {
             cores: config.cores,
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),
+            cluster_version_max: ClusterVersion::NEWEST.number(),
+            witnessed: Watermark::default(),
         };
         let mut peers = BTreeMap::new();
-        for (member, value) in wal.notes() {
-            let met = handshake::decode_note(value);
-            peers.insert(member, Peer { met, ..Peer::default() });
+        for (member, value) in wal.notes().filter(|(member, _)| *member != config.member_id) {
+            let (met, watermark) = handshake::decode_note(value);
+            peers.insert(member, Peer { met, watermark, ..Peer::default() });
         }
         Peers {
             own,
@@ -174,6 +199,7 @@ impl Peers {
             next_dial: 0,
             touched: Vec::new(),
             events: Vec::new(),
+            unstored_watermarks: Vec::new(),
             received: Vec::new(),
             are_notes_lost,
             are_members_new: false,
@@ -346,6 +372,32 @@ impl Peers {
             traffic.sent_failures += 1;
         }
         sent
+    }
+
+    /// Sends a message that only newer releases know. Returns false if it should be sent again later; a
+    /// member with an older release is skipped.
+    pub fn send_if_known(&mut self, member: u64, message: &PeerMessage) -> bool {
+        let Some(connection) = self.peers.get(&member).and_then(|peer| peer.link) else {
+            return false;
+        };
+        matches!(self.send_by(connection, message), Ok(()) | Err(SendError::Version))
+    }
+
+    /// A member has sent its watermark.
+    pub fn on_watermark(&mut self, member: u64, watermark: Watermark) {
+        if let Some(peer) = self.peers.get_mut(&member) {
+            peer.watermark = watermark;
+            self.unstored_watermarks.push(member);
+        }
+    }
+
+    /// Writes new watermarks to the WAL.
+    pub fn store_watermarks(&mut self, wal: &mut ShardWal) {
+        while let Some(member) = self.unstored_watermarks.pop() {
+            if let Some(Peer { met: Some(met), watermark, .. }) = self.peers.get(&member) {
+                wal.append_note(member, &handshake::encode_note(*met, *watermark));
+            }
+        }
     }
 
     /// Sends a message by a given connection, if that is still there.
@@ -534,8 +586,10 @@ impl Peers {
         }
     }
 
-    fn dialed_connection(&self) -> PeerConnection {
-        PeerConnection::dialer(&self.own)
+    /// This member's hello for `member`.
+    fn hello_for(&self, member: u64, purpose: Purpose) -> Hello {
+        let witnessed = self.peers.get(&member).map(Peer::witnessed).unwrap_or_default();
+        Hello { to_member: member, purpose, witnessed, ..self.own.clone() }
     }
 }
 

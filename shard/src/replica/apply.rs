@@ -3,7 +3,7 @@
 //! Invariants: entries are applied in order, each once; a long one in slices over several steps;
 //! its answer and events leave with the last slice, in the step that published it.
 
-use engine::api::{Reject, Response};
+use engine::api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command;
 use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;
@@ -168,6 +168,7 @@ impl<M: PageMap> Replica<M> {
     fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         self.on_auth_applied(&outcome);
         count(&outcome.response, metrics);
+        self.background.has_grown |= takes_space(&outcome.response);
         if outcome.members_changed && is_done(&outcome.response) {
             self.on_members_changed();
         }
@@ -204,6 +205,9 @@ impl<M: PageMap> Replica<M> {
                 let members = self.member_list();
                 self.answer(origin, Outcome::MembersChanged { kind, members });
             }
+            Some(Waiter::Call { origin, class: ProposalClass::ClusterUpgrade }) => {
+                self.answer(origin, Outcome::Upgraded(self.cluster_version()));
+            }
             Some(Waiter::Call { origin, .. }) => self.answer_write(origin, outcome),
             Some(Waiter::Expiry { lease }) => {
                 match outcome.response {
@@ -215,6 +219,7 @@ impl<M: PageMap> Replica<M> {
                     _ => metrics.add(Scalar::LeasesExpired, 1),
                 }
             }
+            Some(Waiter::Renewals { batch }) => self.on_renewals_applied(batch, metrics),
             Some(Waiter::Following) => self.on_followed(is_done(&outcome.response)),
             Some(Waiter::Background) => {
                 self.background.on_own_applied(&outcome.response);
@@ -223,7 +228,7 @@ impl<M: PageMap> Replica<M> {
                 }
                 self.needs_step = true;
             }
-            None => {}
+            Some(Waiter::LeaseTick) | None => {}
         }
     }
 
@@ -269,6 +274,22 @@ impl<M: PageMap> Replica<M> {
 
 fn is_done(response: &Response) -> bool {
     matches!(response, Response::Done { .. })
+}
+
+/// Whether an entry was a write of the kind that the quota refuses.
+fn takes_space(response: &Response) -> bool {
+    fn has_put(txn: &TxnResponse) -> bool {
+        txn.responses.iter().any(|op| match op {
+            ResponseOp::Put(_) => true,
+            ResponseOp::Txn(nested) => has_put(nested),
+            ResponseOp::Range(_) | ResponseOp::DeleteRange(_) => false,
+        })
+    }
+    match response {
+        Response::Put(_) | Response::LeaseGrant { .. } => true,
+        Response::Txn(txn) => has_put(txn),
+        _ => false,
+    }
 }
 
 fn is_compacted(response: &Response) -> bool {

@@ -10,7 +10,7 @@
 //! nobody is removed there while another keyspace would be left without its members.
 //! Source: replication.md, Membership 3.
 
-use engine::api::Command;
+use engine::api::{ClusterVersion, Command};
 use engine::engine::Member;
 use engine::page::map::PageMap;
 
@@ -64,8 +64,9 @@ impl Following {
 
 impl<M: PageMap> Replica<M> {
     /// The default keyspace may have other members now; `is_removed` if this one is none of them.
-    pub fn on_default_changed(&mut self, is_removed: bool) {
+    pub fn on_default_changed(&mut self, is_removed: bool, cluster_version: ClusterVersion) {
         assert!(self.config.follows_default());
+        self.versions.on_default_version(cluster_version);
         if is_removed {
             self.following.dismissed_since_us.get_or_insert(self.now_us);
         }

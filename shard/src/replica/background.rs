@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{AlarmType, ClusterVersion, Command, ProposalId, Response, RevokeCause};
+use engine::api::{AlarmType, Command, ProposalId, Response, RevokeCause};
 use engine::command;
 use engine::engine::CompactMark;
 use engine::page::map::PageMap;
@@ -21,7 +21,7 @@ use super::{Replica, Stage};
 use crate::config::AutoCompaction;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::founding;
-use crate::limits::{EXPIRIES_PER_SCAN_MAX, EXPIRY_SCAN_US};
+use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US};
 use crate::message::{Origin, Outcome, Unavailable};
 use crate::wal::ShardWal;
 
@@ -60,9 +60,13 @@ pub(super) struct Background {
     pub is_alarm_proposed: bool,
     /// The disk is full but for a reserve.
     pub is_space_short: bool,
+    /// A write was applied since the quota was last checked.
+    pub has_grown: bool,
     /// Refused for space, to be told when the alarm is up.
     pub refused: Vec<Origin>,
     next_expiry_us: u64,
+    /// The last scan left expired leases behind, because too many expiries were in flight.
+    has_expiry_backlog: bool,
     /// A removal that met a broken page is tried again then.
     next_removal_us: u64,
     /// It goes on then though nobody else writes.
@@ -106,12 +110,12 @@ impl Background {
         }
     }
 
-    /// An entry is applied, whoever proposed it: unless it ends an interval and no more, the store
-    /// is not idle.
+    /// An entry is applied, whoever proposed it: unless it only ends an interval or keeps lease time,
+    /// the store is not idle.
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
             self.idle_checkpoints = self.idle_checkpoints.saturating_add(1);
-        } else {
+        } else if !command::is_lease_time(entry) {
             self.on_activity(now_us);
         }
     }
@@ -213,11 +217,14 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     fn bring_up(&mut self, fx: &mut Effects) {
+        if self.is_forcing {
+            return;
+        }
         if self.removed_ids.contains(&self.config.member_id) {
             return self.on_removed(fx);
         }
         let has_leader = self.raft.soft_state().leader.is_some();
-        if self.is_forcing
+        if self.rollback.is_recovering()
             || !has_leader
             || self.background.is_own_pending
             || !self.committed.is_empty()
@@ -250,6 +257,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.restart_leases();
         self.stage = Stage::Serving;
+        self.background.has_grown = false;
         self.background.on_activity(self.now_us);
         let fields = vec![
             ("member-id", format!("\"{:x}\"", self.config.member_id)),
@@ -261,8 +269,9 @@ impl<M: PageMap> Replica<M> {
         fx.push(Effect::Serve);
     }
 
-    fn begin_group(&mut self) {
-        let version = ClusterVersion::NEWEST;
+    /// Proposes the next of a new group's first entries: genesis, cluster version, members.
+    pub(super) fn begin_group(&mut self) {
+        let version = self.versions.for_new_group(self.config.follows_default());
         let command = if self.engine.genesis().is_none() {
             founding::genesis(&self.config)
         } else if self.engine.cluster_version() < version {
@@ -284,7 +293,10 @@ impl<M: PageMap> Replica<M> {
 
     /// Comes after the reads of the step: a renewal that arrived in it counts first.
     pub(super) fn expire_leases(&mut self) {
-        if self.background.next_expiry_us <= self.now_us && self.is_keeper() {
+        let has_room = || self.leases.revoking_count() <= EXPIRIES_IN_FLIGHT_MAX / 2;
+        let is_due = self.background.next_expiry_us <= self.now_us
+            || (self.background.has_expiry_backlog && has_room());
+        if is_due && self.is_keeper() {
             self.revoke_expired();
         }
     }
@@ -292,15 +304,19 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn revoke_expired(&mut self) {
         self.background.next_expiry_us = self.now_us + EXPIRY_SCAN_US;
+        self.background.has_expiry_backlog = false;
         self.needs_step |= self.reads.release_renewals();
         if self.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::Corrupt) {
             // Nothing may change now: they run out when the alarm is disarmed.
             return;
         }
-        for lease in self.leases.take_expired(self.now_us, EXPIRIES_PER_SCAN_MAX) {
+        let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.leases.revoking_count());
+        for lease in self.leases.take_expired(self.now_us, count_max) {
             let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };
             self.propose_checked(encoded(&revoke), Waiter::Expiry { lease });
         }
+        // After refused proposals the count is lower, and the next try waits for the next scan.
+        self.background.has_expiry_backlog = EXPIRIES_IN_FLIGHT_MAX <= self.leases.revoking_count();
     }
 
     /// One step at a time, with a client's proposal if there is one; each goes on from the tree's own

@@ -1,20 +1,26 @@
-//! A cluster that lost its quorum for good goes on with one member: etcd's --force-new-cluster.
+//! `--force-new-cluster`: a cluster that lost its quorum for good goes on with this member alone.
 //!
-//! Invariants: the whole log is kept, what was not known to be committed too, since cutting it at
-//! the commit index would lose acknowledged writes; the others are removed by entries after it, in a
-//! term far above any that they may have reached; until that is applied no entry changes who votes
-//! here. Members of the old cluster are kept away by the epoch in the handshake, which the driver
-//! raised before. Source: replication.md, Membership 5.
+//! Any intact data directory will do: a voter's, a learner's or a removed member's.
+//!
+//! Invariants:
+//! - The whole log is kept, also entries that were not known to be committed. Cutting it at the commit
+//!   index would lose acknowledged writes.
+//! - The member list is changed by entries after it, in a term far above any that the others can reach.
+//!   Meanwhile this member is the only voter, whatever the entries say.
+//! - The member serves only after a checkpoint holds the new list, so a restart without the flag does
+//!   not depend on replaying the old cluster's changes.
+//!
+//! The epoch in the handshake, which the server raised before, keeps the old members away.
+//! Source: docs/disaster-recovery.md.
 
-use engine::api::Command;
+use engine::api::{ClusterVersion, Command, Founder};
 use engine::page::map::PageMap;
 use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
 
 use super::Replica;
 use super::pending::Waiter;
-use crate::config::Config;
-use crate::effect::{Effects, LogLevel};
-use crate::wal::ShardWal;
+use crate::config::{Config, Origin};
+use crate::effect::{Effect, Effects, LogLevel};
 
 /// Distance of the forced term from any that the old cluster may still reach.
 const TERM_DISTANCE: u64 = 1 << 20;
@@ -34,34 +40,57 @@ pub(super) fn force(config: &Config, restored: &mut Restored) {
 }
 
 impl<M: PageMap> Replica<M> {
-    /// Removes the members of the old cluster, one at a time.
-    pub(super) fn run_force(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    /// Takes a forced start one entry further.
+    pub(super) fn run_force(&mut self, fx: &mut Effects) {
         if self.is_forcing {
-            self.remove_others(wal, fx);
+            self.force_on(fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn remove_others(&mut self, wal: &ShardWal, fx: &mut Effects) {
-        if !self.is_leader() || !self.has_applied_own_term() {
+    fn force_on(&mut self, fx: &mut Effects) {
+        if !self.is_leader() || !self.has_applied_own_term() || self.background.is_own_pending() {
             return;
         }
-        if self.background.is_own_pending() {
-            return;
-        }
-        let own = self.config.member_id;
-        let command = match self.members.iter().find(|member| member.id != own) {
-            Some(other) => Command::MemberRemove { member_id: other.id },
-            None if self.is_learner() => Command::MemberPromote { member_id: own },
-            // A start that forgot it would ask those who are gone for their votes.
-            None if !wal.is_note_durable(wal.commit_note()) => return,
-            None => {
-                self.is_forcing = false;
-                let message = "the cluster goes on with this member alone".to_string();
-                let fields = vec![("member-id", format!("\"{own:x}\""))];
-                return fx.log(LogLevel::Warn, message, fields);
+        if self.members.is_empty() {
+            if matches!(self.config.origin, Origin::Joiner { .. }) && !self.config.follows_default()
+            {
+                // The data is with the others. An empty cluster in its place would look like a loss.
+                let reason = "--force-new-cluster: this member was added to a cluster but has received \
+                              none of its data; force another member, or restore a backup";
+                return fx.push(Effect::Fail { reason: reason.to_string() });
             }
+            return self.begin_group();
+        }
+        let config = self.config.clone();
+        let member_id = config.member_id;
+        let command = if !self.has_member(member_id) {
+            let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
+            match self.cluster_version() < ClusterVersion::V2 {
+                true => Command::ClusterUpgrade(ClusterVersion::V2),
+                false => {
+                    Command::MembersReset(Founder { member_id, name: &config.name, peer_urls })
+                }
+            }
+        } else if self.is_learner() {
+            // First, so that a replay never meets a group without voters.
+            Command::MemberPromote { member_id }
+        } else if let Some(other) = self.members.iter().find(|member| member.id != member_id) {
+            Command::MemberRemove { member_id: other.id }
+        } else if self.checkpoint.is_under_way() {
+            return;
+        } else if self.checkpoint.durable().index < self.engine.applied_index() {
+            Command::Checkpoint
+        } else {
+            self.is_forcing = false;
+            self.needs_step = true;
+            let message = "the cluster goes on with this member alone".to_string();
+            return fx.log(
+                LogLevel::Warn,
+                message,
+                vec![("member-id", format!("\"{member_id:x}\""))],
+            );
         };
         let is_proposed = self.propose_own(&command, Waiter::Background);
         self.background.set_own_pending(is_proposed);

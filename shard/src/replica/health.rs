@@ -1,8 +1,7 @@
-//! How this member's disk is doing, for Raft to hand over in time.
+//! Measures this member's disk for Raft, which decides when a leader hands over (`raft/src/transfer.rs`).
 //!
-//! Invariants: a member in that state does not campaign, is no target of a transfer and takes no
-//! proposals; nothing is decided here beyond the bounds. Source: replication.md, "Elections and
-//! slow disks" 2.
+//! Invariant: a member whose disk is stuck does not campaign, is no target of a transfer and takes no
+//! proposals. A slow sync is not a stuck disk: the followers form a quorum without the leader's disk.
 
 use engine::page::map::PageMap;
 use raft::{DiskHealth, LocalHealth};
@@ -11,11 +10,10 @@ use super::Replica;
 use crate::effect::{Effects, LogLevel};
 use crate::wal::ShardWal;
 
-/// An unsynced write older than this, and than a multiple of the median, is a stuck disk.
-const STUCK_SYNC_AGE_US_MIN: u64 = 50_000;
+/// An unsynced write older than the election timeout, and than this many median syncs, is a stuck disk.
 const STUCK_SYNC_MEDIANS: u64 = 8;
 /// A tick that comes so late follows a pause of the process.
-const PAUSE_US_MIN: u64 = STUCK_SYNC_AGE_US_MIN / 2;
+const PAUSE_US_MIN: u64 = 25_000;
 /// Apply that waits this long for a checkpoint is a stuck disk too.
 const STUCK_APPLY_US: u64 = 1_000_000;
 /// Where a write and its sync take longer at the median, commits do without this disk.
@@ -52,8 +50,8 @@ impl Health {
 }
 
 impl<M: PageMap> Replica<M> {
-    /// Tells Raft, once a tick, and the operator when it begins to cost this member its leadership.
-    pub(super) fn observe_health(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    /// Tells Raft, once a tick.
+    pub(super) fn observe_health(&mut self, wal: &ShardWal) {
         if self.raft.configuration().members_count() <= 1 {
             // With nobody to hand over to, a slow disk is only slow. What was said of it while there
             // were others must not outlive them: proposals would be held for ever.
@@ -61,30 +59,32 @@ impl<M: PageMap> Replica<M> {
             return self.tell_health(self.is_store_away());
         }
         let age_us = wal.sync_age_us(self.now_us);
-        let bound_us = STUCK_SYNC_AGE_US_MIN.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
+        let bound_us =
+            self.config.election_timeout_us.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
         let apply_waits = self
             .health
             .apply_waits_since_us
             .is_some_and(|since_us| since_us + STUCK_APPLY_US <= self.now_us);
-        let why_stuck = [
-            (bound_us < age_us, "a write waits for its sync"),
-            (wal.is_half_full(), "half of what may wait to be written waits"),
-            (apply_waits, "entries wait for a checkpoint"),
-        ];
-        let reason = why_stuck.into_iter().find_map(|(is_so, reason)| is_so.then_some(reason));
-        if let Some(reason) = reason.filter(|_| self.is_leader() && !self.health.disk.is_stuck) {
-            let fields = vec![
-                ("reason", format!("\"{reason}\"")),
-                ("sync-age-ms", (age_us / 1_000).to_string()),
-                ("usual-sync-us", wal.sync_median_us().to_string()),
-            ];
-            let message = "the disk is slow: whose is quicker is to lead".to_string();
-            fx.log(LogLevel::Info, message, fields);
-        }
+        let is_stuck = bound_us < age_us || wal.is_half_full() || apply_waits;
         let sync_age_us = u32::try_from(age_us).unwrap_or(u32::MAX);
-        self.health.disk = DiskHealth { sync_age_us, is_stuck: reason.is_some() };
+        self.health.disk = DiskHealth { sync_age_us, is_stuck };
         self.health.is_disk_slow = SLOW_SYNC_US < wal.sync_median_us();
         self.tell_health(self.is_store_away());
+    }
+
+    /// Logs a leader transfer that the last tick began because of this member's disk.
+    pub(super) fn log_hand_over(&mut self, wal: &ShardWal, fx: &mut Effects) {
+        let Some(target) = self.raft.take_disk_hand_over() else { return };
+        let message = match self.health.disk.is_stuck {
+            true => "the disk is stuck; transferring leadership. Check this member's disk",
+            false => "the disk is slower than a follower's; transferring leadership",
+        };
+        let fields = vec![
+            ("transferee-member-id", format!("\"{:x}\"", target.0)),
+            ("sync-age-ms", (self.health.disk.sync_age_us / 1_000).to_string()),
+            ("usual-sync-us", wal.sync_median_us().to_string()),
+        ];
+        fx.log(LogLevel::Info, message.to_string(), fields);
     }
 
     /// Tells Raft whether the tree is complete, with the disk as it was seen last.

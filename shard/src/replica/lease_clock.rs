@@ -2,8 +2,8 @@
 //! state of the engine; only the time is kept here.
 //!
 //! Invariants: a lease never expires before its TTL has passed since the confirmation of its last
-//! renewal; a new leader gives every lease its full TTL; a lease whose revocation was proposed is
-//! never renewed. Source: fact sheet of semantics, section 7; replication law "Reads and leases".
+//! renewal; a new leader counts only the time that the log proves to have passed; a lease whose
+//! revocation was proposed is never renewed. Source: docs/format/cluster-version.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,17 +32,32 @@ pub struct LeaseClock {
 }
 
 impl LeaseClock {
-    /// Starts over, as a new leader does: every lease gets its full TTL and `extra_us` on top.
+    /// Starts over, as a new leader does. `leases` gives each id, its TTL and the microseconds since its
+    /// last renewal. A lease with less than `grace_us` left gets that much, so that its client can
+    /// reconnect, but no lease outlives its TTL by more: further leader changes do not add to it.
     pub fn restart(
         &mut self,
-        leases: impl Iterator<Item = (i64, i64)>,
+        leases: impl Iterator<Item = (i64, i64, u64)>,
         now_us: u64,
-        extra_us: u64,
+        grace_us: u64,
     ) {
         self.clear();
-        for (id, ttl_s) in leases {
-            self.start(id, ttl_s, now_us + extra_us);
+        for (id, ttl_s, age_us) in leases {
+            let ttl_us = deadline_us(0, ttl_s);
+            let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
+            let remaining_us = ttl_us.saturating_sub(age_us).max(grace_us);
+            self.insert(id, ttl_s, now_us.saturating_add(remaining_us));
         }
+    }
+
+    /// Whether there are no leases.
+    pub fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    /// How many leases have a revocation on its way.
+    pub fn revoking_count(&self) -> usize {
+        self.leases.len() - self.deadlines.len()
     }
 
     /// No lease is known any more: the records that say which there are cannot be read now.
@@ -53,7 +68,10 @@ impl LeaseClock {
 
     /// A lease was granted.
     pub fn start(&mut self, id: i64, ttl_s: i64, now_us: u64) {
-        let deadline_us = deadline_us(now_us, ttl_s);
+        self.insert(id, ttl_s, deadline_us(now_us, ttl_s));
+    }
+
+    fn insert(&mut self, id: i64, ttl_s: i64, deadline_us: u64) {
         let replaced = self.leases.insert(id, Lease { ttl_s, deadline_us, is_revoking: false });
         assert!(replaced.is_none(), "a lease id is granted once");
         self.deadlines.insert((deadline_us, id));
@@ -95,7 +113,7 @@ impl LeaseClock {
 
     /// Ids by remaining time.
     pub fn ids_by_deadline(&self) -> Vec<i64> {
-        let revoking_count = self.leases.len() - self.deadlines.len();
+        let revoking_count = self.revoking_count();
         let revoking = self.leases.iter().filter(|(_, lease)| lease.is_revoking);
         let revoking = revoking.map(|(id, lease)| (lease.deadline_us, *id)).take(revoking_count);
         let mut all: Vec<_> = revoking.chain(self.deadlines.iter().copied()).collect();
@@ -167,13 +185,15 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_gives_the_full_ttl() {
+    fn a_new_leader_keeps_the_remaining_ttl_and_gives_the_grace_once() {
         let mut clock = LeaseClock::default();
-        clock.restart([(1, 5), (2, 3)].into_iter(), 100 * SECOND_US, SECOND_US);
-        assert_eq!(clock.ids_by_deadline(), [2, 1]);
-        assert!(clock.take_expired(104 * SECOND_US - 1, 10).is_empty());
-        assert_eq!(clock.take_expired(200 * SECOND_US, 1), [2]);
-        assert_eq!(clock.take_expired(200 * SECOND_US, 1), [1]);
+        let ages_s = [0, 4, 9, 11, 13, 500];
+        let leases = ages_s.map(|age_s| (age_s as i64 + 1, 10, age_s * SECOND_US));
+        clock.restart(leases.into_iter(), 100 * SECOND_US, 3 * SECOND_US);
+        let remaining_s = leases.map(|(id, ..)| clock.remaining_s(id, 100 * SECOND_US).unwrap().0);
+        assert_eq!(remaining_s, [10, 6, 3, 2, 0, 0]);
+        assert_eq!(clock.take_expired(102 * SECOND_US - 1, 10), [14, 501]);
+        assert_eq!(clock.revoking_count(), 2);
     }
 
     #[test]
@@ -202,7 +222,7 @@ mod tests {
         assert!(clock.take_expired(9 * SECOND_US, 10).is_empty());
         // In a state that was installed, 7 was revoked; now it is granted again.
         clock.start(7, 5, 6 * SECOND_US);
-        clock.restart([(1, 5), (7, 5)].into_iter(), 7 * SECOND_US, 0);
+        clock.restart([(1, 5, 0), (7, 5, 0)].into_iter(), 7 * SECOND_US, 0);
         assert_eq!(clock.ids_by_deadline(), [1, 7]);
     }
 

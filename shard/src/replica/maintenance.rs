@@ -8,6 +8,7 @@ use engine::page::map::{Corruption, PageMap};
 use super::Replica;
 use super::auth::Identity;
 use super::damage::page_repair::Need;
+use crate::limits::LEASE_GRACE_TIMEOUTS;
 use crate::message::{Call, LeaseTimeToLive, Member, Origin, Outcome, Status};
 use crate::metrics::{Metrics, Scalar};
 
@@ -39,8 +40,7 @@ impl<M: PageMap> Replica<M> {
         self.members.iter().map(member).collect()
     }
 
-    /// A new leader keeps the leases from when it has applied the first entry of its term: each
-    /// gets its full time again, as nobody knows when it was renewed last.
+    /// A new leader keeps the leases from when it has applied the first entry of its term.
     pub(super) fn take_over_leases(&mut self) {
         let term = self.raft.soft_state().term.0;
         if !self.is_leader() || self.lease_term == term || !self.has_applied_own_term() {
@@ -57,9 +57,9 @@ impl<M: PageMap> Replica<M> {
         self.needs_step = true;
     }
 
-    /// All leases begin anew; as soon as they can be read, if a page of theirs is broken.
+    /// Sets all deadlines from the lease records; as soon as they can be read, if a page is corrupt.
     pub(super) fn restart_leases(&mut self) {
-        let leases = match self.engine.leases() {
+        let leases = match self.engine.lease_ages() {
             Ok(leases) => leases,
             Err(corruption) if self.has_others() => {
                 self.on_broken_page(&corruption, Need::Read);
@@ -71,8 +71,9 @@ impl<M: PageMap> Replica<M> {
             Err(corruption) => panic!("the leases cannot be read: {corruption}"),
         };
         self.are_leases_stale = false;
-        let full = leases.iter().map(|lease| (lease.id, lease.ttl_s));
-        self.leases.restart(full, self.now_us, self.config.election_timeout_us);
+        let ages = leases.iter().map(|(lease, age_ms)| (lease.id, lease.ttl_s, age_ms * 1_000));
+        let grace_us = LEASE_GRACE_TIMEOUTS * self.config.election_timeout_us;
+        self.leases.restart(ages, self.now_us, grace_us);
     }
 
     /// Leases that could not be read before.

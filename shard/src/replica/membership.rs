@@ -403,18 +403,15 @@ impl<M: PageMap> Replica<M> {
 
     /// Proposes the members that the cluster begins with.
     pub(super) fn found_members(&mut self) {
-        let is_forced = self.config.follows_default() && self.config.is_force_new_cluster;
         let alone = || InitialMember {
             id: self.config.member_id,
             name: self.config.name.clone(),
             peer_urls: self.config.peer_urls.clone(),
         };
         let members = match self.config.origin.clone() {
-            // The others were left behind before anybody had written them down.
-            Birth::Founder { .. } if self.config.is_force_new_cluster => vec![alone()],
+            // The others were left behind before this member received anything.
+            _ if self.config.is_force_new_cluster => vec![alone()],
             Birth::Founder { members } => members,
-            // A keyspace that it never got: it goes on alone, and nobody will ever send it anything.
-            Birth::Joiner { .. } if is_forced => vec![alone()],
             // Who joins a cluster finds its members in what it is sent.
             Birth::Joiner { .. } => return,
         };

@@ -13,7 +13,7 @@ use raft::{Body, CommitNews, Message, ReadyNumber, ReplicaId, StepError};
 
 use super::Replica;
 use super::growth::PeerProposal;
-use crate::effect::{Effects, LogLevel};
+use crate::effect::{Effect, Effects, LogLevel};
 use crate::peers::{PeerEvent, Peers};
 
 /// Raft's messages between a Ready and the wire.
@@ -61,12 +61,20 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     pub fn on_peer_event(&mut self, event: PeerEvent, peers: &mut Peers, fx: &mut Effects) {
         match event {
-            PeerEvent::Opened { member } => {
+            PeerEvent::Witnessed { member, watermark } => {
+                self.rollback.on_witnessed(member, watermark, &mut self.raft, fx);
+            }
+            PeerEvent::Disowned { member } => self.on_disowned(member, fx),
+            PeerEvent::Opened { member, cluster_version_max } => {
+                self.versions.on_opened(member, cluster_version_max);
+                self.rollback.on_opened(member);
                 self.connected_since_us.insert(member, self.now_us);
                 self.tell_checkpoints(member, peers);
             }
             PeerEvent::Closed { member } => {
                 self.connected_since_us.remove(&member);
+                self.versions.on_closed(member);
+                self.rollback.on_closed(member);
                 self.raft.report_closed(ReplicaId(member));
                 self.forwarding.on_closed(member);
                 self.commit_telling.on_closed(member);
@@ -79,7 +87,19 @@ impl<M: PageMap> Replica<M> {
             PeerEvent::Gone { member } => self.raft.peer_unreachable_hint(ReplicaId(member)),
             PeerEvent::Message { member, connection, message } => match message {
                 // For Raft, who mends its log is a member that is down.
-                PeerMessage::Raft(_) if self.is_mending() => {}
+                PeerMessage::Raft(_)
+                | PeerMessage::RecoveryRequest
+                | PeerMessage::RecoveryReport(_)
+                    if self.is_mending() => {}
+                PeerMessage::Watermark(watermark) => peers.on_watermark(member, watermark),
+                PeerMessage::RecoveryRequest => {
+                    let report = Box::new(self.raft.recovery_report(ReplicaId(member)));
+                    // If it is lost, the member asks again.
+                    let _ = peers.send_by(connection, &PeerMessage::RecoveryReport(report));
+                }
+                PeerMessage::RecoveryReport(report) => {
+                    self.raft.on_recovery_report(ReplicaId(member), *report);
+                }
                 PeerMessage::Raft(Message { from, body: Body::Snapshot { snapshot }, .. })
                     if self.raft.commit() < snapshot.last.index =>
                 {
@@ -145,12 +165,33 @@ impl<M: PageMap> Replica<M> {
 
     fn on_raft_message(&mut self, message: Message, fx: &mut Effects) {
         let from = message.from;
-        match self.raft.step(message) {
+        self.rollback.guard(&mut self.raft);
+        let stepped = self.raft.step(message);
+        self.rollback.after_message(from.0, &mut self.raft, fx);
+        match stepped {
             Ok(()) => {}
             Err(StepError::CommittedConflict { index }) => {
                 panic!("entry {} was committed here and member {:x} replaces it", index.0, from.0)
             }
             Err(error) => complain(from, &error, fx),
+        }
+    }
+
+    /// A peer knows this member's id with another data directory. The member cannot know what it once
+    /// promised, so it ends, unless it has data and a quorum that accepts it.
+    #[cold]
+    fn on_disowned(&mut self, member: u64, fx: &mut Effects) {
+        let lacks_quorum = self.rollback.on_disowned(member, &self.raft);
+        let is_empty = self.members.is_empty() && !self.is_store_away();
+        if lacks_quorum || is_empty {
+            let own = self.config.member_id;
+            let reason = format!(
+                "member {member:x} knows member {own:x} with another data directory: this one was \
+                 emptied or replaced. Put the original directory back, or run `etcdctl member remove \
+                 {own:x}` and `etcdctl member add`, then start this member on an empty directory with \
+                 --initial-cluster-state=existing"
+            );
+            fx.push(Effect::Fail { reason });
         }
     }
 

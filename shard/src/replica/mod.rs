@@ -14,6 +14,7 @@ mod authority;
 mod background;
 mod backup;
 mod checkpoint;
+mod cluster_version;
 mod commit_news;
 mod comparison;
 mod damage;
@@ -26,6 +27,7 @@ mod growth;
 mod health;
 mod holes;
 pub(crate) mod lease_clock;
+mod lease_log;
 mod look_ahead;
 mod maintenance;
 mod membership;
@@ -36,12 +38,13 @@ mod propose;
 mod read;
 mod reads;
 mod recovery;
+mod rollback;
 mod transfer;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::api::EventList;
+use engine::api::{ClusterVersion, EventList};
 use engine::engine::{Engine, Member};
 use engine::page::map::PageMap;
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
@@ -60,6 +63,7 @@ use auth::{Gate, Identity};
 use authority::Following;
 use background::Background;
 use checkpoint::CheckpointState;
+use cluster_version::Versions;
 use commit_news::CommitTelling;
 use comparison::Comparison;
 use damage::mending::Mending;
@@ -75,11 +79,13 @@ use gathering::Gathering;
 use growth::Growth;
 use health::Health;
 use lease_clock::LeaseClock;
+use lease_log::LeaseLog;
 use look_ahead::LookAhead;
 use messages::Messages;
 use overlap::Overlap;
 use pending::{PendingProposals, Waiter};
 use reads::Reads;
+use rollback::Rollback;
 use transfer::install::Installing;
 use transfer::receiving::Receiving;
 use transfer::send::Sending;
@@ -127,6 +133,9 @@ pub(crate) struct Replica<M> {
     are_events_listed: bool,
     reads: Reads,
     leases: LeaseClock,
+    lease_log: LeaseLog,
+    versions: Versions,
+    rollback: Rollback,
     watches: Watches,
     checkpoint: CheckpointState,
     background: Background,
@@ -246,6 +255,8 @@ impl<M: PageMap> Replica<M> {
         self.work_units_left = STEP_WORK_UNITS;
         self.needs_step = false;
         self.reads.drop_abandoned();
+        self.rollback.run(now_us, &mut self.raft, wal, peers, fx);
+        peers.store_watermarks(wal);
         self.run_mending(wal, peers, fx);
         self.run_forwarding(wal, peers);
         self.ask_for_commit_news(peers);
@@ -268,7 +279,7 @@ impl<M: PageMap> Replica<M> {
         self.run_install(wal, fx);
         self.run_sending(peers, fx);
         self.take_over_leases();
-        self.run_force(wal, fx);
+        self.run_force(fx);
         self.run_moves();
         self.run_following();
         self.run_growth(peers);
@@ -278,7 +289,9 @@ impl<M: PageMap> Replica<M> {
             if !self.are_leases_stale {
                 self.run_reads(metrics);
             }
+            self.run_lease_log(metrics);
             self.expire_leases();
+            self.run_cluster_version(fx);
             self.run_watches(metrics, fx);
         }
         self.run_checkpoint(wal, metrics, fx);
@@ -406,6 +419,7 @@ impl<M: PageMap> Replica<M> {
                 let added = self.random.next().max(1);
                 self.on_member_change(origin, change, added);
             }
+            Call::ClusterUpgrade => self.on_cluster_upgrade(origin),
             Call::MoveLeader { target } => self.on_move_leader(origin, target),
             Call::WatchCreate(create) => self.on_watch_create(origin, create),
             Call::WatchCancel { watch_id } => self.on_watch_cancel(origin, watch_id),
@@ -512,8 +526,8 @@ impl<M: PageMap> Replica<M> {
     pub fn leader_news(&self) -> LeaderNews {
         let soft = self.raft.soft_state();
         let (has_leader, raft_term) = (soft.leader.is_some(), soft.term.0);
-        let is_learner = self.is_learner();
-        LeaderNews { has_leader, raft_term, revision: self.revision(), is_learner }
+        let (cluster_version, is_learner) = (self.cluster_version(), self.is_learner());
+        LeaderNews { has_leader, raft_term, revision: self.revision(), cluster_version, is_learner }
     }
 
     /// The newest published revision, where the store itself may be behind it for a while.
@@ -552,11 +566,13 @@ impl<M: PageMap> Replica<M> {
             self.raft.paused();
         }
         if !self.health.is_first_after_pause(self.next_tick_us, self.now_us) {
-            self.observe_health(wal, fx);
+            self.observe_health(wal);
         }
         self.next_tick_us = self.now_us + self.tick_us;
         if !self.is_mending() {
+            self.rollback.guard(&mut self.raft);
             self.raft.tick();
+            self.log_hand_over(wal, fx);
         }
         match self.stage {
             Stage::Serving if self.is_leader() => self.checkpoint_for_others(fx),
@@ -679,6 +695,9 @@ impl<M: PageMap> Replica<M> {
         let soft = self.raft.soft_state();
         metrics.set(Scalar::HasLeader, u64::from(soft.leader.is_some()));
         metrics.set(Scalar::IsLearner, u64::from(self.is_learner()));
+        metrics.set(Scalar::ClusterVersion, self.cluster_version().number().into());
+        metrics.set(Scalar::ClusterVersionMax, ClusterVersion::NEWEST.number().into());
+        metrics.set(Scalar::RollbackRecovery, self.rollback.is_recovering().into());
         metrics.set(Scalar::SnapshotApplying, u64::from(self.is_installing()));
         metrics.set(Scalar::IsLeader, u64::from(soft.role == Role::Leader));
         metrics.set(Scalar::ProposalsCommitted, self.raft.commit().0);

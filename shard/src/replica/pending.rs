@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use engine::api::ProposalId;
 
 use crate::message::{Origin, ProposalClass};
+use crate::random::Random;
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(super) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;
@@ -23,6 +24,10 @@ pub(super) enum Waiter {
     Call { origin: Origin, class: ProposalClass },
     /// The expiry of a lease.
     Expiry { lease: i64 },
+    /// A batch of lease renewals, by its number.
+    Renewals { batch: u64 },
+    /// A tick of the lease clock.
+    LeaseTick,
     /// A step in the background.
     Background,
     /// A change of the members that the default keyspace made before.
@@ -32,7 +37,10 @@ pub(super) enum Waiter {
 impl Waiter {
     /// Whether it is appended in the leader's own term or never: another leader may know better.
     pub fn is_of_one_term(&self) -> bool {
-        matches!(self, Waiter::Expiry { .. } | Waiter::Following)
+        matches!(
+            self,
+            Waiter::Expiry { .. } | Waiter::Renewals { .. } | Waiter::LeaseTick | Waiter::Following
+        )
     }
 }
 
@@ -58,8 +66,11 @@ pub(super) struct PendingProposals {
 }
 
 impl PendingProposals {
-    pub fn new(member_id: u64, incarnation: u64) -> PendingProposals {
-        let (counter_first, ring, waiting) = (1, VecDeque::new(), 0);
+    /// Counters begin at a random number, because a data directory that was put back from a copy uses an
+    /// incarnation for the second time, and must not take an old entry for one of its own.
+    pub fn new(member_id: u64, incarnation: u64, seed: u64) -> PendingProposals {
+        let counter_first = 1 + (Random::new(seed).next() >> 2);
+        let (ring, waiting) = (VecDeque::new(), 0);
         PendingProposals { member_id, incarnation, counter_first, ring, waiting }
     }
 
@@ -173,13 +184,17 @@ impl PendingProposals {
 mod tests {
     use super::*;
 
+    fn from_one() -> PendingProposals {
+        PendingProposals { counter_first: 1, ..PendingProposals::new(1, 4, 0) }
+    }
+
     fn id(counter: u64) -> ProposalId {
         ProposalId { member_id: 1, incarnation: 4, counter }
     }
 
     #[test]
     fn proposals_complete_once_and_in_any_order() {
-        let mut pending = PendingProposals::new(1, 4);
+        let mut pending = from_one();
         for lease in 0..3 {
             assert_eq!(pending.next_id().counter, 1 + lease as u64);
             pending.insert(Waiter::Expiry { lease }, 100, 0);
@@ -194,7 +209,7 @@ mod tests {
 
     #[test]
     fn an_entry_of_an_earlier_life_completes_nothing() {
-        let mut pending = PendingProposals::new(1, 4);
+        let mut pending = from_one();
         pending.insert(Waiter::Background, 100, 0);
         assert_eq!(pending.complete(ProposalId { incarnation: 3, ..id(1) }), None);
         assert_eq!(pending.complete(ProposalId { member_id: 2, ..id(1) }), None);
@@ -203,7 +218,7 @@ mod tests {
 
     #[test]
     fn overdue_ones_are_taken_and_their_entries_then_complete_nothing() {
-        let mut pending = PendingProposals::new(1, 4);
+        let mut pending = from_one();
         pending.insert(Waiter::Expiry { lease: 7 }, 100, 0);
         pending.insert(Waiter::Background, 50, 0);
         assert_eq!(pending.take_overdue(99), None);
@@ -216,7 +231,7 @@ mod tests {
 
     #[test]
     fn one_that_waits_for_long_keeps_nobody_out() {
-        let mut pending = PendingProposals::new(1, 4);
+        let mut pending = from_one();
         pending.insert(Waiter::Background, 100, 0);
         for counter in 2..PROPOSALS_PENDING_MAX as u64 + 10 {
             pending.insert(Waiter::Following, 100, 0);
@@ -233,7 +248,7 @@ mod tests {
 
     #[test]
     fn what_an_earlier_leader_held_is_lost_when_the_next_term_begins() {
-        let mut pending = PendingProposals::new(1, 4);
+        let mut pending = from_one();
         for lease in 1..=3 {
             pending.insert(Waiter::Expiry { lease }, 100, lease as u64);
         }

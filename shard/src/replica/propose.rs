@@ -118,6 +118,8 @@ impl<M: PageMap> Replica<M> {
                 self.answer(origin, Outcome::Failed(why));
             }
             Waiter::Expiry { lease } => self.leases.put_back(lease),
+            Waiter::Renewals { batch } => self.on_renewals_lost(batch),
+            Waiter::LeaseTick => {}
             Waiter::Following => self.on_followed(false),
             Waiter::Background => {
                 self.background.on_proposal_lost();
@@ -164,8 +166,11 @@ impl<M: PageMap> Replica<M> {
     /// A member whose disk is full but for its reserve says so while it still can: from then on no
     /// member takes in what needs space (storage.md, Pages 7). The alarm stays until somebody
     /// disarms it, and comes back if that was too early.
+    ///
+    /// So does a member whose quota is used up by writes that other members accepted.
     pub(super) fn raise_space_alarm(&mut self) {
-        if self.background.is_space_short && !self.has_space_alarm() {
+        let is_over_quota = std::mem::take(&mut self.background.has_grown) && self.exceeds_quota(0);
+        if (self.background.is_space_short || is_over_quota) && !self.has_space_alarm() {
             self.propose_space_alarm();
         }
     }

@@ -192,7 +192,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Whether it is for this member to say when leases end.
-    fn keeps_leases(&self) -> bool {
+    pub(super) fn keeps_leases(&self) -> bool {
         self.is_leader() && self.lease_term == self.raft.soft_state().term.0
     }
 
@@ -300,6 +300,10 @@ impl<M: PageMap> Replica<M> {
             return self.reads.renewals.push(Read { origin, call, identity, deadline_us });
         }
         let work = match call {
+            Call::LeaseKeepAlive { id } if self.has_lease_log() => {
+                self.reads.count -= 1;
+                return self.queue_renewal(origin, id, deadline_us);
+            }
             Call::Range(request) => {
                 metrics.add(Scalar::Ranges, 1);
                 match self.engine.range_start(&request.request()) {

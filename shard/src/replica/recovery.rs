@@ -15,15 +15,13 @@ use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaBroken, SlotState, choose_meta};
 use engine::wal::record::{EntryId as WalEntryId, Install};
 use engine::wal::recovered::{RecoverError, RecoveredGroup as WalGroup};
-use raft::{
-    CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term,
-    VoteMemory,
-};
+use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
 use super::auth::Gate;
 use super::authority::Following;
 use super::background::Background;
 use super::checkpoint::CheckpointState;
+use super::cluster_version::Versions;
 use super::commit_news::CommitTelling;
 use super::comparison::Comparison;
 use super::damage::mending::Mending;
@@ -37,19 +35,21 @@ use super::gathering::Gathering;
 use super::growth::Growth;
 use super::health::Health;
 use super::lease_clock::LeaseClock;
+use super::lease_log::LeaseLog;
 use super::look_ahead::LookAhead;
 use super::membership::configuration_of;
 use super::messages::Messages;
 use super::overlap::Overlap;
 use super::pending::PendingProposals;
 use super::reads::Reads;
+use super::rollback::Rollback;
 use super::transfer::receiving::Receiving;
 use super::transfer::send::Sending;
 use super::watches::Watches;
 use super::{Outbox, Replica, Stage};
 use crate::config::Config;
 use crate::random::Random;
-use crate::wal::kind_from_number;
+use crate::wal::{ShardWal, kind_from_number};
 
 /// Why a shard cannot start. Nothing was changed.
 #[derive(Clone, Debug)]
@@ -289,16 +289,18 @@ pub(crate) fn choose_checkpoint(meta_pages: &[Option<Vec<u8>>; 2]) -> Checkpoint
 
 impl<M: PageMap> Replica<M> {
     /// A replica that goes on from the checkpoint that was chosen and the WAL's `group`.
-    /// `met_ids` are members that a broken page, a store, or entries could be had from.
     pub fn recover(
         config: Config,
         map: M,
         chosen: CheckpointChoice,
         group: RecoveredGroup,
         incarnation: u64,
-        met_ids: &[u64],
+        wal: &ShardWal,
         now_us: u64,
     ) -> Result<Replica<M>, StartError> {
+        // The members that a corrupt page, a store or entries could be fetched from.
+        let met_ids: Vec<u64> =
+            wal.notes().map(|(member, _)| member).filter(|id| *id != config.member_id).collect();
         let may_ask = !met_ids.is_empty() && !config.is_force_new_cluster;
         let (meta, lost) = match chosen.for_log(&group) {
             Ok(meta) => (meta, None),
@@ -336,12 +338,15 @@ impl<M: PageMap> Replica<M> {
             now_us,
             tick_us: tick_us(&config),
             next_tick_us: now_us + tick_us(&config),
-            pending: PendingProposals::new(config.member_id, incarnation),
+            pending: PendingProposals::new(config.member_id, incarnation, config.seed),
             committed: VecDeque::new(),
             events: EventList::default(),
             are_events_listed: false,
             reads: Reads::default(),
             leases: LeaseClock::default(),
+            lease_log: LeaseLog::default(),
+            versions: Versions::default(),
+            rollback: Rollback::new(&config, incarnation, wal),
             watches: Watches::new(config.watch_progress_interval_us, now_us),
             checkpoint,
             background: Background::default(),
@@ -430,7 +435,6 @@ pub(super) fn consensus<M: PageMap>(
         entries,
         log_base: group.log_base,
         incarnation,
-        vote_memory: VoteMemory::Kept,
     };
     if config.is_force_new_cluster {
         force(config, &mut restored);

@@ -41,6 +41,8 @@ pub(crate) struct Context {
     pub slow_calls: SlowCalls,
     /// This member is a learner.
     pub is_learner: bool,
+    /// The cluster version of this core's keyspace.
+    pub cluster_version: engine::api::ClusterVersion,
     /// Store revision last heard of, for answers that need no replica.
     pub revision: i64,
     /// Since when none is.
@@ -72,6 +74,7 @@ impl Context {
             metrics: Metrics::new(methods),
             slow_calls: SlowCalls::default(),
             is_learner: false,
+            cluster_version: Default::default(),
             revision: 0,
             leaderless_since_us: Some(0),
             is_stopping: false,
@@ -104,7 +107,8 @@ impl Context {
 
     /// What the owner of the keyspace knows of the leader.
     pub fn observe_leader(&mut self, news: LeaderNews) {
-        let LeaderNews { has_leader, raft_term, revision, is_learner } = news;
+        let LeaderNews { has_leader, raft_term, revision, cluster_version, is_learner } = news;
+        self.cluster_version = cluster_version;
         self.is_learner = is_learner;
         self.revision = revision;
         self.raft_term = raft_term;

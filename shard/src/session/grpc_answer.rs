@@ -134,6 +134,7 @@ pub(super) fn encode(
             encode_members_changed(out, responder, *kind, members);
         }
         Outcome::Done => encode::encode_header_only(out, None),
+        Outcome::Upgraded(_) => unreachable!("only the binary protocol asks for this"),
         Outcome::NoDowngrade => {
             let version = crate::metrics::cluster_version(&context.config.server_version);
             let version = version.strip_suffix(".0").unwrap_or(&version).to_owned();

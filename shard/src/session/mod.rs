@@ -685,7 +685,8 @@ const TOO_MANY_MEMBERS: Status =
 
 const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
-    "corestone: members are changed through the default keyspace; this one follows by itself",
+    "corestone: members are changed through the default keyspace, and so is the cluster version; this \
+     one follows by itself",
 );
 
 const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
@@ -693,6 +694,12 @@ const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
     "corestone: the request needs a newer cluster version; upgrade every member, then run \
      `corestone ctl cluster upgrade`",
 );
+
+fn upgrade_refused(member_id: u64, why: &str) -> Status {
+    let message =
+        format!("corestone: cannot raise the cluster version: member {member_id:x} {why}");
+    Status { code: Code::FailedPrecondition, message: message.into() }
+}
 
 /// etcd's status for what a replica could not do.
 pub(super) fn status_of(why: Unavailable) -> Status {
@@ -723,6 +730,12 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::Learner => status::NOT_SUPPORTED_FOR_LEARNER,
         Unavailable::NotDefaultKeyspace => NOT_DEFAULT_KEYSPACE,
         Unavailable::ClusterVersionTooOld => CLUSTER_VERSION_TOO_OLD,
+        Unavailable::UpgradeMemberUnreachable { member_id } => {
+            upgrade_refused(member_id, "is not connected; start it or remove it")
+        }
+        Unavailable::UpgradeMemberTooOld { member_id } => {
+            upgrade_refused(member_id, "runs an older release; upgrade it first")
+        }
         Unavailable::NoVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
         Unavailable::BadDowngradeTarget => status::INVALID_DOWNGRADE_TARGET_VERSION,
     }

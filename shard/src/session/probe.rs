@@ -132,7 +132,7 @@ impl Probe {
     ) -> Option<HttpReply> {
         let as_member = |call| Call::Claimed(Claim::Member, Box::new(call));
         let call = match self {
-            Probe::Version => return Some(version_reply(&context.config.server_version)),
+            Probe::Version => return Some(version_reply(context)),
             Probe::NotFound => return Some(not_found_reply()),
             Probe::MethodNotAllowed => return Some(method_not_allowed_reply()),
             Probe::Metrics => {
@@ -192,11 +192,15 @@ impl Probe {
 }
 
 /// The answer of /version.
-fn version_reply(server_version: &str) -> HttpReply {
+fn version_reply(context: &Context) -> HttpReply {
+    let server_version = &context.config.server_version;
+    let (release, version) = (crate::config::RELEASE, context.cluster_version);
+    let version_max = engine::api::ClusterVersion::NEWEST;
     let cluster = crate::metrics::cluster_version(server_version);
     let body = format!(
         "{{\"etcdserver\":\"{server_version}\",\"etcdcluster\":\"{cluster}\",\
-         \"storage\":\"{cluster}\"}}"
+         \"storage\":\"{cluster}\",\"corestone\":{{\"release\":\"{release}\",\
+         \"clusterVersion\":{version},\"clusterVersionMax\":{version_max}}}}}"
     );
     HttpReply { status: 200, content_type: JSON, body: body.into_bytes() }
 }

@@ -53,9 +53,9 @@ fn a_member_with_a_slow_disk_does_not_slow_commits() {
     assert_equal(&cluster, &ALL);
 }
 
-/// The leader's disk hangs for 3 s: it hands over without a write of its own.
+/// The leader's disk hangs for 5 s: the followers commit without it, and then one of them takes over.
 #[test]
-fn a_leader_whose_disk_hangs_hands_over_in_200_ms() {
+fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
     let _turn = alone();
     let folder = tempfile::TempDir::new().unwrap();
     let hang_file = |member: usize| folder.path().join(format!("hang-{member}"));
@@ -91,7 +91,7 @@ fn a_leader_whose_disk_hangs_hands_over_in_200_ms() {
         gaps.push(longest);
         assert_ne!(leader(&cluster, &without(&ALL, old)), old);
         // Who reads its log learns why.
-        assert!(cluster.member(old).log().contains("the disk is slow"));
+        assert!(cluster.member(old).log().contains("the disk is stuck"));
         assert_equal(&cluster, &ALL);
     }
     println!("longest write gap when the leader's disk hangs for {HANG:?}: {gaps:?}");
@@ -111,4 +111,5 @@ fn move_leader(cluster: &Cluster, to: usize) {
 
 const PUTS: usize = 41;
 const ROUNDS: usize = 3;
-const HANG: Duration = Duration::from_secs(3);
+/// Longer than the pause between two moves of leadership.
+const HANG: Duration = Duration::from_secs(5);

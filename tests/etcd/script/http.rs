@@ -70,6 +70,10 @@ fn normalised(body: &str, frame: &Frame) -> String {
         // What is left of it.
         text = replaced(&text, "TTL", |_| "some".to_owned());
     }
+    if let Some((of_etcd, _)) = text.split_once(r#","corestone":{"release""#) {
+        // corestone's own versions follow etcd's fields.
+        text = format!("{of_etcd}}}");
+    }
     for label in ["etcdserver", "etcdcluster", "storage"] {
         text = replaced(&text, label, version);
     }

@@ -319,6 +319,7 @@ impl<M: PageMap> Replica<M> {
             | Call::Backup
             | Call::MemberChange(_)
             | Call::MoveLeader { .. }
+            | Call::ClusterUpgrade
             | Call::Defragment
             | Call::Downgrade(_)
             | Call::Auth(AuthCall::UserList | AuthCall::RoleList)

@@ -12,7 +12,7 @@
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
-use raft::{EntryId, HardState, Index, RaftNode, Restored, VoteMemory};
+use raft::{EntryId, HardState, Index, RaftNode, Restored};
 
 use super::mending::Mending;
 use super::page_repair::Need;
@@ -105,7 +105,6 @@ impl Consensus {
             entries: Vec::new(),
             log_base: EntryId::default(),
             incarnation,
-            vote_memory: VoteMemory::Kept,
         };
         let raft = RaftNode::new(raft_config(config, incarnation), restored)
             .map_err(|error| StartError::Raft(error.to_string()))?;

@@ -9,12 +9,12 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::api::{EventList, Reject};
+use engine::api::{ClusterVersion, EventList, Reject};
 use net::etcd::status::{self, Status};
 use net::wire::{
     ClusterMember, ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
-    ReplyHeader, Request, ServerIdentity, ServerLimits, WatchCreateRequest, WatchFilter,
-    WireApplication, WireSession,
+    ReplyHeader, Request, ServerIdentity, ServerLimits, VersionRequest, Versions,
+    WatchCreateRequest, WatchFilter, WireApplication, WireSession,
 };
 
 use super::{Context, admission, status_of};
@@ -214,6 +214,13 @@ impl BinarySession {
                 };
                 outbox.reply(id, term, reply);
             }
+            Outcome::Upgraded(version) => {
+                outbox.reply(
+                    id,
+                    term,
+                    Reply::Versions(VersionRequest::Upgrade, &versions(*version)),
+                );
+            }
             Outcome::Done => outbox.reply(id, term, Reply::MoveLeader),
             Outcome::Refused(reject) => {
                 if *reject == Reject::AuthNotEnabled {
@@ -315,6 +322,21 @@ impl WireApplication for Program<'_> {
         Flow::Continue
     }
 
+    fn on_version_request(&mut self, outbox: &mut Outbox, id: u64, request: VersionRequest) {
+        match request {
+            VersionRequest::Get => {
+                let versions = versions(self.context.cluster_version);
+                outbox.reply(id, self.context.raft_term, Reply::Versions(request, &versions));
+            }
+            VersionRequest::Upgrade if self.context.is_stopping => {
+                outbox.error(id, &status::STOPPED)
+            }
+            VersionRequest::Upgrade => {
+                self.context.call_as(self.connection, id, self.caller, Call::ClusterUpgrade);
+            }
+        }
+    }
+
     fn on_watch_credit(&mut self, outbox: &mut Outbox, id: u64, _credit_bytes: i64) {
         self.drain(id, outbox);
     }
@@ -401,6 +423,10 @@ impl Program<'_> {
             shares_events: false,
         })
     }
+}
+
+fn versions(in_effect: ClusterVersion) -> Versions {
+    Versions::new(crate::config::RELEASE, in_effect.number(), ClusterVersion::NEWEST.number())
 }
 
 fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {

@@ -1,0 +1,239 @@
+//! Detects that this member's data directory was put back from an older copy, and drives the recovery.
+//!
+//! A member sends each peer a watermark of its durable state about once a second. The peer stores it and
+//! repeats it in its next hello. A member that is behind its own watermark may have forgotten votes and
+//! entries, and goes through Raft's recovery (`raft/src/recovery.rs`).
+//!
+//! Invariants:
+//! - A peer's watermark is checked before any of its Raft messages is handled.
+//! - The recovery is recorded in the WAL, so a restart does not end it.
+//! - No watermark is sent during a recovery, so the peers keep their evidence until it is over.
+//!
+//! Source: docs/disaster-recovery.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use net::peer::{PeerMessage, Watermark};
+use raft::{RaftNode, RecoveryStage};
+
+use crate::config::Config;
+use crate::effect::{Effects, LogLevel};
+use crate::peers::Peers;
+use crate::random::Random;
+use crate::wal::ShardWal;
+
+/// A peer is sent a changed watermark this often.
+const WATERMARK_INTERVAL_US: u64 = 1_000_000;
+/// Reports are requested again this often.
+const REQUEST_INTERVAL_US: u64 = 100_000;
+/// A recovery that waits for reports logs their members this often.
+const WARNING_INTERVAL_US: u64 = 5_000_000;
+
+/// The rollback guard of one replica.
+#[derive(Debug)]
+pub(crate) struct Rollback {
+    member_id: u64,
+    /// The highest term and index that the data directory has held in this start.
+    reached: Watermark,
+    record: Record,
+    /// The record as it was last written to the WAL.
+    written: Record,
+    /// Connected peers, each with the watermark that it was last sent.
+    peers: BTreeMap<u64, Watermark>,
+    /// Peers that know this member with another data directory.
+    disowned_by: BTreeSet<u64>,
+    next_us: u64,
+    next_warning_us: u64,
+}
+
+/// What is kept in the WAL, in a note under the member's own id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Record {
+    is_recovering: bool,
+    /// The highest start that a recovery has accounted for: a watermark may still name it.
+    recovered_incarnation: u64,
+}
+
+impl Record {
+    fn encode(self) -> [u8; 9] {
+        let mut bytes = [u8::from(self.is_recovering); 9];
+        bytes[1..].copy_from_slice(&self.recovered_incarnation.to_le_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Record> {
+        let (flag, incarnation) = bytes.split_first()?;
+        let recovered_incarnation = u64::from_le_bytes(*incarnation.first_chunk()?);
+        Some(Record { is_recovering: *flag != 0, recovered_incarnation })
+    }
+}
+
+impl Rollback {
+    /// The guard of a start that has just opened `wal`.
+    pub fn new(config: &Config, incarnation: u64, wal: &ShardWal) -> Rollback {
+        let note = wal.notes().find(|(key, _)| *key == config.member_id);
+        let written = note.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
+        // An operator who forces a new cluster accepts this directory as it is.
+        let is_recovering = written.is_recovering && !config.is_force_new_cluster;
+        let start_id = Random::new(config.seed ^ 0x7374_6172).next().max(1);
+        let (term, index) = wal.term_and_last_index();
+        Rollback {
+            member_id: config.member_id,
+            reached: Watermark { incarnation, start_id, term, index },
+            record: Record { is_recovering, ..written },
+            written,
+            peers: BTreeMap::new(),
+            disowned_by: BTreeSet::new(),
+            next_us: 0,
+            next_warning_us: 0,
+        }
+    }
+
+    /// Whether the member may have forgotten votes or entries.
+    pub fn is_recovering(&self) -> bool {
+        self.record.is_recovering
+    }
+
+    /// A connection with `member` is open.
+    pub fn on_opened(&mut self, member: u64) {
+        self.peers.insert(member, Watermark::default());
+        self.disowned_by.remove(&member);
+        self.next_us = 0;
+    }
+
+    /// The connection with `member` has ended.
+    pub fn on_closed(&mut self, member: u64) {
+        self.peers.remove(&member);
+    }
+
+    /// `member` has once seen this member at `witnessed`.
+    pub fn on_witnessed(
+        &mut self,
+        member: u64,
+        witnessed: Watermark,
+        raft: &mut RaftNode,
+        fx: &mut Effects,
+    ) {
+        if !self.is_behind(witnessed) {
+            return;
+        }
+        let record = &mut self.record;
+        record.recovered_incarnation = record.recovered_incarnation.max(witnessed.incarnation);
+        if !self.record.is_recovering {
+            raft.begin_recovery();
+            self.begin(member, fx);
+        }
+    }
+
+    fn is_behind(&self, witnessed: Watermark) -> bool {
+        let own = self.reached;
+        let is_twin = witnessed.incarnation == own.incarnation
+            && ![0, own.start_id].contains(&witnessed.start_id);
+        let is_later_start = (is_twin || own.incarnation < witnessed.incarnation)
+            && self.record.recovered_incarnation < witnessed.incarnation;
+        is_later_start || own.term < witnessed.term || own.index < witnessed.index
+    }
+
+    fn begin(&mut self, witness: u64, fx: &mut Effects) {
+        self.record.is_recovering = true;
+        (self.next_us, self.next_warning_us) = (0, 0);
+        let message = "the data directory is older than a peer remembers, as if it was put back from a \
+                       copy; this member does not vote until it has caught up";
+        let fields = vec![("remote-peer-id", format!("\"{witness:x}\""))];
+        fx.log(LogLevel::Warn, message.to_string(), fields);
+    }
+
+    /// Raft has handled a message of `member`, which may have shown that entries were lost here.
+    #[inline]
+    pub fn after_message(&mut self, member: u64, raft: &mut RaftNode, fx: &mut Effects) {
+        if !self.record.is_recovering && raft.poll_recovery() == RecoveryStage::Collecting {
+            self.begin(member, fx);
+        }
+    }
+
+    /// Carries a recovery over to a Raft node that was made after it began. To be called before the node
+    /// is stepped or ticked.
+    #[inline]
+    pub fn guard(&self, raft: &mut RaftNode) {
+        if self.record.is_recovering && raft.poll_recovery() == RecoveryStage::NotBegun {
+            raft.begin_recovery();
+        }
+    }
+
+    /// `member` refused a connection because it knows this member with another data directory. Returns
+    /// whether the remaining voters are too few for a quorum.
+    pub fn on_disowned(&mut self, member: u64, raft: &RaftNode) -> bool {
+        self.disowned_by.insert(member);
+        let voters = &raft.configuration().voters;
+        let remaining = voters.iter().filter(|id| !self.disowned_by.contains(&id.0));
+        remaining.count() <= voters.len() / 2
+    }
+
+    /// Sends watermarks, or takes the recovery a step further.
+    #[inline]
+    pub fn run(
+        &mut self,
+        now_us: u64,
+        raft: &mut RaftNode,
+        wal: &mut ShardWal,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let (term, index) = wal.term_and_last_index();
+        self.reached.term = self.reached.term.max(term);
+        self.reached.index = self.reached.index.max(index);
+        if self.record.is_recovering {
+            self.recover(now_us, raft, peers, fx);
+        }
+        if self.record != self.written {
+            self.written = self.record;
+            wal.append_note(self.member_id, &self.record.encode());
+        }
+        if self.next_us <= now_us && !self.record.is_recovering && wal.is_run_durable() {
+            self.next_us = now_us + WATERMARK_INTERVAL_US;
+            self.send_watermarks(raft, wal, peers);
+        }
+    }
+
+    #[cold]
+    fn send_watermarks(&mut self, raft: &RaftNode, wal: &ShardWal, peers: &mut Peers) {
+        let (term, index) = (raft.durable_term().0, raft.commit().0.min(wal.durable_index()));
+        let watermark = Watermark { term, index, ..self.reached };
+        for (member, sent) in self.peers.iter_mut().filter(|(_, sent)| **sent != watermark) {
+            if peers.send_if_known(*member, &PeerMessage::Watermark(watermark)) {
+                *sent = watermark;
+            }
+        }
+    }
+
+    #[cold]
+    fn recover(&mut self, now_us: u64, raft: &mut RaftNode, peers: &mut Peers, fx: &mut Effects) {
+        self.guard(raft);
+        match raft.poll_recovery() {
+            RecoveryStage::Done => {
+                (self.record.is_recovering, self.next_us) = (false, 0);
+                let message = "this member has caught up with the cluster and votes again";
+                return fx.log(LogLevel::Info, message.to_string(), Vec::new());
+            }
+            // Without a leader a voter may have lost the unsynced entries that it reported.
+            RecoveryStage::CatchingUp if raft.soft_state().leader.is_some() => return,
+            _ if now_us < self.next_us => return,
+            _ => self.next_us = now_us + REQUEST_INTERVAL_US,
+        }
+        for member in self.peers.keys() {
+            peers.send_if_known(*member, &PeerMessage::RecoveryRequest);
+        }
+        if self.next_warning_us <= now_us {
+            let is_first = self.next_warning_us == 0;
+            self.next_warning_us = now_us + WARNING_INTERVAL_US;
+            let missing = raft.missing_reports();
+            if !is_first && !missing.is_empty() {
+                let ids: Vec<_> = missing.iter().map(|id| format!("{:x}", id.0)).collect();
+                let message = "recovery waits for every other voter; start these members with this \
+                               release, or remove them from the cluster";
+                let fields = vec![("member-ids", format!("\"{}\"", ids.join(",")))];
+                fx.log(LogLevel::Warn, message.to_string(), fields);
+            }
+        }
+    }
+}
