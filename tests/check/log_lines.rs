@@ -21,12 +21,14 @@ const EXPECTED: &[(Excuse, &str)] = &[
     (Excuse::Rot, "no entry is applied: a broken page was found on no other member"),
     (Excuse::Rot, "a broken page was found on no other member"),
     (Excuse::Rot, "watches that are behind are not served"),
+    (Excuse::Forgetting, "the data directory is older than a peer remembers"),
+    (Excuse::Forgetting, "recovery waits for every other voter"),
+    (Excuse::Force, "the cluster goes on with this member alone"),
     (Excuse::Turnover, "the member has been permanently removed from the cluster"),
 ];
 
-/// Who was removed, whose directory was wiped, who is dialed at the address of either, and a hello
-/// that was on its way when its sender was started again, are turned away for these reasons and no
-/// other.
+/// A removed member, a wiped one, and a dial to the address of either are refused for these reasons and
+/// no other.
 const TURNED_AWAY: &[&str] = &[
     "refused a peer's connection",
     "a peer refused the connection",
@@ -36,7 +38,6 @@ const REASONS: &[(Excuse, &str)] = &[
     (Excuse::Turnover, "\"Removed"),
     (Excuse::Turnover, "\"Birth"),
     (Excuse::Turnover, "\"NotMe"),
-    (Excuse::LateHello, "\"Incarnation"),
 ];
 
 /// What may excuse a line.
@@ -49,8 +50,10 @@ pub enum Excuse {
     Rot,
     /// Members come and go.
     Turnover,
-    /// The sender of a hello was started again while it was on its way.
-    LateHello,
+    /// A member loses what was durable: its directory is rolled back, or the end of its log rots.
+    Forgetting,
+    /// A new cluster is forced.
+    Force,
 }
 
 /// Judges one line.

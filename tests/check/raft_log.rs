@@ -116,6 +116,11 @@ impl LogBook {
         Ok(())
     }
 
+    /// A member's disk was put back from a copy, with the term and the vote that it had then.
+    pub fn on_rolled_back(&mut self, member: u64) {
+        self.ballots.remove(&member);
+    }
+
     /// How many committed entries were seen.
     pub fn committed_count(&self) -> usize {
         self.committed.len()

@@ -40,6 +40,8 @@ pub enum Sight {
     ChangeRefused,
     DirectoryWiped,
     BirthRefused,
+    RolledBack,
+    Forced,
     PeersPortAsked,
     Crossing,
     GrpcCall,
@@ -49,7 +51,7 @@ pub enum Sight {
 }
 
 /// Their names, in the same order.
-const NAMES: [&str; 38] = [
+const NAMES: &[&str] = &[
     "elections",
     "kills",
     "power cuts",
@@ -82,6 +84,8 @@ const NAMES: [&str; 38] = [
     "changes of members refused",
     "directories wiped",
     "second births refused",
+    "directories rolled back",
+    "clusters forced",
     "lists asked of peer ports",
     "messages between cores",
     "calls over gRPC",

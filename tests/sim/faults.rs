@@ -94,6 +94,8 @@ impl World {
             FaultKind::StrayWrite => self.begin_straying(),
             FaultKind::LatentError => self.break_block(),
             FaultKind::Ambush => self.lay_ambush(),
+            FaultKind::Rollback => self.roll_back(),
+            FaultKind::Force => self.force_new_cluster(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: a plan that dwells on something is drawn as any other first, so that the rest of it
 //! meets what it dwells on in every combination.
 
-use super::plan::{FaultKind, Plan, Turnover, VOTERS_MIN_BESIDE_DAMAGE, needs_peers};
+use super::plan::{DAMAGES, FaultKind, Plan, Turnover, VOTERS_MIN_BESIDE_DAMAGE, needs_peers};
 use super::random::Random;
 
 /// What a seed dwells on. Plans that dwell on something are shorter, and denser in what it needs:
@@ -27,6 +27,8 @@ pub enum Focus {
     Disk,
     /// Members that come and go while leaders change.
     Members,
+    /// Data directories put back from copies, and forced clusters.
+    Recovery,
 }
 
 impl Focus {
@@ -41,6 +43,7 @@ impl Focus {
             "rot" => Some(Focus::Rot),
             "disk" => Some(Focus::Disk),
             "members" => Some(Focus::Members),
+            "recovery" => Some(Focus::Recovery),
             _ => None,
         }
     }
@@ -113,6 +116,24 @@ impl Plan {
                     has_wipes: random.chance(500),
                 });
             }
+            Focus::Recovery => {
+                plan.faults.retain(|(kind, _)| !DAMAGES.contains(kind));
+                plan.election_timeout_us = 300_000;
+                plan.heartbeat_interval_us = 30_000;
+                plan.callers = 4;
+                plan.shares.put += 20;
+                plan.dwell_on(FaultKind::Kill, 3 * often(random));
+                plan.dwell_on(FaultKind::Isolate, 2 * often(random));
+                if random.chance(700) {
+                    plan.turnover = None;
+                    plan.dwell_on(FaultKind::Rollback, often(random) / 2);
+                } else {
+                    let mean_us = random.between(100_000, 600_000);
+                    let (members_max, voters_min, has_wipes) = (members + 2, 1, false);
+                    plan.turnover = Some(Turnover { mean_us, members_max, voters_min, has_wipes });
+                    plan.dwell_on(FaultKind::Force, random.between(1_000_000, 6_000_000));
+                }
+            }
             Focus::Watches => {
                 plan.dwell_on(FaultKind::BreakAll, often(random));
                 plan.dwell_on(FaultKind::Throttle, often(random));
@@ -134,6 +155,7 @@ impl Plan {
             turnover.voters_min = turnover.voters_min.max(VOTERS_MIN_BESIDE_DAMAGE);
             turnover.has_wipes = false;
         }
+        plan.drop_impossible_disasters();
         plan.calm_us = 5_000_000 + 5 * plan.election_timeout_us;
         plan
     }

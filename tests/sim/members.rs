@@ -4,7 +4,7 @@
 //! So that what was acknowledged keeps one copy, one is wiped at a time, never one of two voters,
 //! and only one that every other voter has met, as a disk that was wiped before anybody knew it
 //! cannot be told from a new one; nor one whose command line names no other member. The process
-//! that is started in the empty directory, under its old id, is let in by nobody; the machine serves
+//! that is started in the empty directory, under its old id, is refused and ends; the machine serves
 //! again as a new member.
 //! Source: replication.md, Membership 2 and 4; issue 5.
 
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// The newest configuration that a running member has applied.
-    fn configuration(&self) -> Option<Configuration> {
+    pub(super) fn configuration(&self) -> Option<Configuration> {
         let statuses = self.members.iter().filter_map(|member| {
             let status = member.raft_status()?;
             (member.standing != Standing::Impostor).then_some(status)

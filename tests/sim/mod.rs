@@ -11,6 +11,7 @@ pub mod clients;
 pub mod clock;
 pub mod cores;
 pub mod coverage;
+mod disaster;
 pub mod disk;
 mod faults;
 pub mod focus;

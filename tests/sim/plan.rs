@@ -47,9 +47,13 @@ pub enum FaultKind {
     StrayWrite,
     /// A block of its disk cannot be read any more; see `latent`.
     LatentError,
+    /// A member's data directory is put back from a copy; see `disaster`.
+    Rollback,
+    /// All members are lost but one, which is started with `--force-new-cluster`; see `disaster`.
+    Force,
 }
 
-/// All kinds.
+/// All kinds but the disasters, which are drawn by themselves.
 pub const KINDS: [FaultKind; 18] = [
     FaultKind::Kill,
     FaultKind::PowerCut,
@@ -72,7 +76,8 @@ pub const KINDS: [FaultKind; 18] = [
 ];
 
 /// Kinds that one member's disk alone suffers: what it loses, others hold.
-const DAMAGES: [FaultKind; 3] = [FaultKind::Rot, FaultKind::StrayWrite, FaultKind::LatentError];
+pub(super) const DAMAGES: [FaultKind; 3] =
+    [FaultKind::Rot, FaultKind::StrayWrite, FaultKind::LatentError];
 /// Of them, those that are drawn apart, so that plans without them are what they were.
 const DRAWN_APART: [FaultKind; 2] = [FaultKind::StrayWrite, FaultKind::LatentError];
 
@@ -197,7 +202,14 @@ impl Plan {
         };
         let election_timeout_us = *random.pick(&[300_000, 1_000_000, 1_000_000, 2_000_000]);
         let rots = faults.iter().any(|(kind, _)| DAMAGES.contains(kind));
-        Plan {
+        let mut disasters = Random::new(seed ^ 0xd15a_57e5);
+        if 1 < members && disasters.chance(400) {
+            faults.push((FaultKind::Rollback, disasters.between(500_000, 3_000_000)));
+        }
+        if disasters.chance(120) {
+            faults.push((FaultKind::Force, disasters.between(4_000_000, 12_000_000)));
+        }
+        let mut plan = Plan {
             seed,
             members,
             cores_max: *Random::new(seed ^ 0xc07e_5000).pick(&[1, 1, 2, 3]),
@@ -229,7 +241,20 @@ impl Plan {
             buried_keys_min: *random.pick(&[0, 1, 3, 20]),
             log_tail_entries: *random.pick(&[10, 100, 1_000, 5_000]),
             wal_segment_size_bytes: *random.pick(&[2 << 20, 2 << 20, 4 << 20]),
-        }
+        };
+        plan.drop_impossible_disasters();
+        plan
+    }
+
+    /// Leaves out disasters that would lose writes together with other faults of the plan: beside a
+    /// damaged disk, or where a new member has no watermark of the one that is rolled back.
+    pub(super) fn drop_impossible_disasters(&mut self) {
+        let (damages, has_turnover) = (self.damages(), self.turnover.is_some());
+        self.faults.retain(|(kind, _)| match kind {
+            FaultKind::Rollback => !damages && !has_turnover,
+            FaultKind::Force => !damages,
+            _ => true,
+        });
     }
 
     /// The steady load that a benchmark measures: no faults, a minute of it.
@@ -378,6 +403,6 @@ mod tests {
             seen.extend(plan.faults.iter().map(|(kind, _)| *kind));
             assert!(plan.heartbeat_interval_us < plan.election_timeout_us);
         }
-        assert_eq!(seen.len(), KINDS.len());
+        assert_eq!(seen.len(), KINDS.len() + [FaultKind::Rollback, FaultKind::Force].len());
     }
 }

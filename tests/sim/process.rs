@@ -46,8 +46,6 @@ pub struct Member {
     pub process: Option<Process>,
     /// Processes so far.
     pub life: u64,
-    /// When the last one began.
-    pub started_us: u64,
     /// Nobody answers for it, not even to refuse.
     pub has_power: bool,
     /// Syncs take this much longer, until then.
@@ -114,7 +112,6 @@ impl Member {
             clock: Clock::new(now_us, random.between(1, 1 << 40), rate),
             process: None,
             life: 0,
-            started_us: now_us,
             has_power: true,
             slow_disk: (0, 0),
             slow_wal: (0, 0),
@@ -135,7 +132,6 @@ impl Member {
     pub fn start(&mut self, now_us: u64, seed: u64) -> Result<(), StartError> {
         assert!(self.process.is_none());
         self.life += 1;
-        self.started_us = now_us;
         self.is_leading = false;
         self.has_power = true;
         self.is_disk_failing = false;

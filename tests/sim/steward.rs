@@ -50,6 +50,8 @@ pub struct Steward {
     hoped_host: Option<usize>,
     /// What a peer port answered so far, and since when it is asked.
     peek: Option<(Vec<u8>, u64)>,
+    /// A new cluster was forced: it does nothing any more.
+    is_retired: bool,
     /// What it was told for certain.
     pub ledger: Ledger,
 }
@@ -69,8 +71,15 @@ impl Steward {
             next_host: founders.len(),
             hoped_host: None,
             peek: None,
+            is_retired: false,
             ledger: Ledger::new(founders),
         }
+    }
+
+    /// A new cluster was forced, with this member alone.
+    pub fn retire(&mut self, member_id: u64) {
+        self.is_retired = true;
+        self.ledger = Ledger::new(&[member_id]);
     }
 
     /// A directory was wiped, as it wished.
@@ -286,7 +295,7 @@ impl Steward {
 
 impl Client for Steward {
     fn on_wake(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        if Phase::Calm < scene.phase {
+        if Phase::Calm < scene.phase || self.is_retired {
             return;
         }
         let is_late =
@@ -325,6 +334,9 @@ impl Client for Steward {
     }
 
     fn on_bytes(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+        if self.is_retired {
+            return;
+        }
         if self.peek.is_some() {
             return self.on_peeked(bytes, scene, wishes);
         }
@@ -352,6 +364,9 @@ impl Client for Steward {
     }
 
     fn on_broken(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+        if self.is_retired {
+            return;
+        }
         if let Some((question, _)) = self.waits.take() {
             self.forget(question);
         }

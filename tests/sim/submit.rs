@@ -13,14 +13,13 @@ use shard::input::{ConnectionId, Input};
 use super::coverage::Sight;
 use super::member::password_outcome;
 use super::plan::FaultKind;
-use super::process::{Member, Process};
+use super::process::{Process, Standing};
 use super::queue::Happening;
 use super::rot::Written;
 use super::session::Phase;
 use super::trace::Level;
 use super::world::World;
 use crate::check::bounds::Bound;
-use crate::check::log_lines::Excuse;
 use crate::check::{Complaint, log_lines};
 
 impl World {
@@ -55,6 +54,7 @@ impl World {
                 self.complain(judged);
                 self.process_mut(slot).is_serving = true;
                 self.trace.say(Level::Faults, self.now_us, || format!("member {slot} serves"));
+                self.on_serving(slot);
             }
             Effect::Stop => {
                 let cores = &mut self.process_mut(slot).cores;
@@ -74,6 +74,13 @@ impl World {
             Effect::EndProcess => {
                 let what = format!("member {slot} gives up");
                 self.complain(Err(Complaint::new("world", what)));
+            }
+            Effect::Fail { reason }
+                if self.members[slot].standing == Standing::Impostor
+                    && reason.contains("another data directory") =>
+            {
+                self.end_process(slot, false);
+                self.start_later(slot);
             }
             Effect::Fail { reason } => {
                 let what = format!("member {slot} fails: {reason}");
@@ -330,23 +337,8 @@ impl World {
             self.judge_roles(slot);
             self.spring_ambush(slot);
         }
-        let mut excuses = self.excuses.clone();
-        if self.has_late_hello(fields) {
-            excuses.push(Excuse::LateHello);
-        }
-        let judged = log_lines::check(slot as u64, level, message, fields, &excuses);
+        let judged = log_lines::check(slot as u64, level, message, fields, &self.excuses);
         self.complain(judged);
-    }
-
-    /// Whether the hello of a life that is over may still be on its way from the member of a line.
-    fn has_late_hello(&self, fields: &[(&'static str, String)]) -> bool {
-        let is_of = |member: &Member| {
-            let id = format!("\"{:x}\"", member.config.member_id);
-            fields.iter().any(|(name, value)| *name == "remote-peer-id" && *value == id)
-        };
-        let member = self.members.iter().find(|member| is_of(member));
-        let since_us = member.map(|member| self.now_us - member.started_us);
-        since_us.is_some_and(|since_us| since_us < LATE_US_MAX)
     }
 
     /// A role changed: who leads must hold all that was committed in earlier terms.
@@ -370,8 +362,6 @@ impl World {
 
 /// What a member says that was removed.
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// What a member sent may arrive so long after its end: links outlive it for a while.
-const LATE_US_MAX: u64 = 10_000_000;
 /// How long unsent bytes hold up a close.
 const CLOSE_US_MAX: u64 = 1_000_000;
 /// Of the states that are put in place, so many meet a power cut where there are any.

@@ -12,7 +12,7 @@ use super::ambush::Ambush;
 use super::clients::{ClientSlot, make_clients};
 use super::coverage::Coverage;
 use super::network::{Arrival, End, Host, LinkId, Network};
-use super::plan::Plan;
+use super::plan::{FaultKind, Plan};
 use super::process::Member;
 use super::queue::{Happening, Queue};
 use super::random::Random;
@@ -56,6 +56,8 @@ pub struct World {
     pub(super) excuses: Vec<Excuse>,
     /// What waits for the next leader.
     pub(super) ambush: Ambush,
+    /// The copy of a disk that a rollback puts back.
+    pub(super) copy: Option<super::storage::DiskImage>,
     pub(super) next_number: u64,
     /// Reused.
     pub(super) wishes: Vec<Wish>,
@@ -89,6 +91,12 @@ impl World {
         if plan.turnover.is_some() {
             excuses.push(Excuse::Turnover);
         }
+        if plan.has(FaultKind::Rollback) || plan.damages() {
+            excuses.push(Excuse::Forgetting);
+        }
+        if plan.has(FaultKind::Force) {
+            excuses.push(Excuse::Force);
+        }
         let mut world = World {
             now_us: 0,
             queue: Queue::default(),
@@ -107,6 +115,7 @@ impl World {
             log_ends: BTreeMap::new(),
             excuses,
             ambush: Ambush::None,
+            copy: None,
             next_number: 1,
             wishes: Vec::new(),
             arrivals: Vec::new(),

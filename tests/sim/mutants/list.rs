@@ -10,8 +10,12 @@ mod consensus;
 mod grpc;
 mod loss;
 mod members;
+mod recovery;
 mod semantics;
 mod storage;
+
+/// In place of a focus: random seeds cannot show this mutant, so the tests in `laws/` have to.
+pub const LAWS: &str = "laws";
 
 /// One rule broken.
 pub struct Mutant {
@@ -49,6 +53,7 @@ pub fn all() -> Vec<&'static Mutant> {
         storage::MUTANTS,
         loss::MUTANTS,
         members::MUTANTS,
+        recovery::MUTANTS,
         semantics::MUTANTS,
         grpc::MUTANTS,
     ];

@@ -4,7 +4,8 @@
 //!         [--threads T] [--list]
 //!
 //! The sources are copied beside the build, every mutant goes into the copy behind a switch, and
-//! one build of the simulator runs each. A mutant that N seeds (default 1000) do not catch, or
+//! one build of the simulator runs each; one that needs a certain interleaving is run against the
+//! tests in `laws/` instead. A mutant that N seeds (default 1000) do not catch, or
 //! whose place is gone, ends the program with status 1, and so does a seed that complains with none
 //! switched on (the control, 20 seeds of each size of cluster unless told otherwise).
 
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-use list::{Edit, all};
+use list::{Edit, LAWS, all};
 
 /// The crates that mutants live in.
 const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     let place = target.join("mutants");
     match plant(root, &place.join("tree")).and_then(|()| build(&place)) {
-        Ok(simulator) => run_all(&simulator, &options),
+        Ok(simulator) => run_all(&simulator, &place, &options),
         Err(message) => fail(&message),
     }
 }
@@ -149,17 +150,39 @@ fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(text.into_bytes()))
 }
 
-/// Builds the copy as what is shipped is built, but in less time.
-fn build(place: &Path) -> Result<PathBuf, String> {
-    let built = Command::new("cargo")
-        .args(["build", "--release", "-p", "tests", "--bin", "sim", "--quiet"])
+/// A cargo command for the copy, which is built as what is shipped is, but in less time.
+fn cargo(place: &Path, arguments: &[&str]) -> Command {
+    let mut cargo = Command::new("cargo");
+    cargo
+        .args(arguments)
+        .args(["--release", "-p", "tests", "--quiet"])
         .args(["--config", "profile.release.lto=false"])
         .args(["--config", "profile.release.codegen-units=16"])
         .args(["--config", "profile.release.opt-level=2"])
+        // Tests always unwind; with the same setting both programs share one build of the crates.
+        .args(["--config", "profile.release.panic=\"unwind\""])
         .env("CARGO_TARGET_DIR", place.join("build"))
         .env("RUSTFLAGS", "--cap-lints allow")
-        .current_dir(place.join("tree"))
-        .status();
+        .env_remove("SIM_MUTANT")
+        .current_dir(place.join("tree"));
+    cargo
+}
+
+/// The first test of `laws/` that fails with a mutant; `None` if all pass.
+fn run_laws(place: &Path, mutant: Option<usize>) -> Option<String> {
+    let mut command = cargo(place, &["test", "--test", LAWS]);
+    command.envs(mutant.map(|number| ("SIM_MUTANT", number.to_string())));
+    let output = command.output().expect("cargo built the simulator just now");
+    if output.status.success() {
+        return None;
+    }
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let failed = text.lines().find_map(|line| line.strip_prefix("---- ")?.split(' ').next());
+    Some(format!("{LAWS} | {}", failed.unwrap_or("the tests do not build")))
+}
+
+fn build(place: &Path) -> Result<PathBuf, String> {
+    let built = cargo(place, &["build", "--bin", "sim"]).status();
     match built {
         Ok(status) if status.success() => Ok(place.join("build/release/sim")),
         Ok(status) => Err(format!("the build of the mutants failed: {status}")),
@@ -167,9 +190,13 @@ fn build(place: &Path) -> Result<PathBuf, String> {
     }
 }
 
-fn run_all(simulator: &Path, options: &Options) -> ExitCode {
+fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
+    if let Some(how) = run_laws(place, None) {
+        return fail(&format!("without any mutant: {how}"));
+    }
     let sizes: &[usize] = if options.control_seeds == 0 { &[] } else { &[1, 3, 5] };
-    let focuses = ["swarm", "duels", "power", "leases", "watches", "rot", "disk", "members"];
+    let focuses =
+        ["swarm", "duels", "power", "leases", "watches", "rot", "disk", "members", "recovery"];
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);
         match control {
@@ -186,9 +213,9 @@ fn run_all(simulator: &Path, options: &Options) -> ExitCode {
         }
         tried += 1;
         let began = Instant::now();
-        let how = {
-            let cluster = (mutant.members, mutant.focus);
-            run(simulator, Some(number), cluster, options.seeds, options)
+        let how = match mutant.focus {
+            LAWS => run_laws(place, Some(number)),
+            focus => run(simulator, Some(number), (mutant.members, focus), options.seeds, options),
         };
         let took_s = began.elapsed().as_secs_f64();
         match how {
