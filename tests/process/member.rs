@@ -68,6 +68,8 @@ pub struct Member {
     /// Whether that cluster exists already.
     is_joining: bool,
     prepare: Option<Prepare>,
+    /// Another build of corestone than this tree's.
+    binary: Option<PathBuf>,
     /// `None` until the first start.
     child: Option<Child>,
     log: LogCapture,
@@ -122,6 +124,7 @@ impl Member {
             initial_cluster: None,
             is_joining: false,
             prepare: None,
+            binary: None,
             child: None,
             log: LogCapture::default(),
         }
@@ -138,6 +141,11 @@ impl Member {
         {
             self.directory = directory;
         }
+    }
+
+    /// From the next start on, the process is this build of corestone; `None` is this tree's.
+    pub fn change_binary(&mut self, binary: Option<&std::path::Path>) {
+        self.binary = binary.map(PathBuf::from);
     }
 
     /// From the next start on, the process has this name.
@@ -336,7 +344,7 @@ impl Member {
 
     fn command(&self) -> Command {
         let path = match &self.program {
-            Program::Corestone(_) => corestone_binary(),
+            Program::Corestone(_) => self.binary.as_deref().unwrap_or_else(|| corestone_binary()),
             Program::Etcd(path) => path,
         };
         let mut command = match &self.namespace {

@@ -1,0 +1,170 @@
+//! Data directories and backups of every format version still open, and a cluster of the previous release
+//! upgrades member by member.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ::tests::process::{Cluster, Member, corestone_binary};
+
+use crate::ask::{ask, assert_equal, insist, metric, wait_for_metric};
+use crate::load::{Load, verify};
+use crate::read::{list, number, text};
+use crate::{PATIENCE, alone, corestone};
+
+const FORMAT_VERSIONS: [u64; 2] = [1, 2];
+const ALL: [usize; 3] = [0, 1, 2];
+const CLUSTER_VERSION: &str = "corestone_cluster_version";
+
+/// A member that has not started, with `data/` and `backup.db` of a fixture unpacked beside its directory.
+fn unpacked(format: u64) -> (Member, PathBuf) {
+    let member = Member::unstarted(&corestone(), &[]);
+    let place = member.data_directory().with_file_name("fixture");
+    std::fs::create_dir(&place).unwrap();
+    let archive = format!("{}/fixtures/format-{format}/fixture.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut tar = Command::new("tar");
+    assert!(
+        tar.args(["--no-same-owner", "-xzf", &archive, "-C"])
+            .arg(&place)
+            .status()
+            .unwrap()
+            .success()
+    );
+    (member, place)
+}
+
+/// What `fixtures/make.sh` wrote.
+fn assert_contents(url: &str) {
+    let all = insist(url, "KV.Range", r#"key: "a" range_end: "z""#);
+    let kvs = list(&all, "kvs");
+    let found =
+        kvs.iter().map(|kv| (text(kv, "key"), text(kv, "value"), number(kv, "mod_revision")));
+    let large = "x".repeat(20_000);
+    let expected = [
+        ("compacted", "new", 3),
+        ("in-the-wal", "value", 8),
+        ("large", &large, 5),
+        ("leased", "value", 4),
+    ];
+    let expected =
+        expected.map(|(key, value, revision)| (key.to_owned(), value.to_owned(), revision));
+    assert_eq!(found.collect::<Vec<_>>(), expected);
+    let lease = insist(url, "Lease.LeaseTimeToLive", &format!("ID: {}", number(&kvs[3], "lease")));
+    assert!((86_000..=86_400).contains(&number(&lease, "TTL")), "{lease:?}");
+    assert!(format!("{:?}", insist(url, "Auth.UserGet", r#"name: "ann""#)).contains("reader"));
+    let role = insist(url, "Auth.RoleGet", r#"role: "reader""#);
+    assert_eq!(text(&list(&role, "perm")[0], "key"), "large");
+}
+
+/// Runs `corestone ctl` and returns its output, or its error text.
+fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
+    let (host, port) = member.binary_address();
+    let mut command = Command::new(corestone_binary());
+    let output =
+        command.args(["ctl", &format!("--endpoints={host}:{port}")]).args(words).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+#[test]
+fn a_data_directory_of_every_format_opens_and_upgrades() {
+    let _turn = alone();
+    for format in FORMAT_VERSIONS {
+        let (mut member, place) = unpacked(format);
+        std::fs::rename(place.join("data"), member.data_directory()).unwrap();
+        member.add_keyspace("events");
+        member.restart();
+        let urls = [member.client_url(), member.keyspace_url()];
+        assert_contents(&urls[0]);
+        let history = insist(&urls[0], "KV.Range", r#"key: "deleted" revision: 6"#);
+        assert_eq!(number(&history, "count"), 1);
+        assert!(ask(&urls[0], "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
+        // Opening changes no version, and a new keyspace does not run ahead of the cluster.
+        for url in &urls {
+            wait_for_metric(url, CLUSTER_VERSION, format);
+            assert_eq!(metric(url, CLUSTER_VERSION), format);
+        }
+        let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
+        assert!(upgraded.ends_with("is at cluster version 2\n"), "{upgraded}");
+        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
+        member.kill();
+        member.restart();
+        assert_contents(&urls[0]);
+        let status = ctl(&member, &["endpoint", "status"]).unwrap();
+        assert!(status.ends_with(&format!(", {}, 2, 2\n", shard::config::RELEASE)), "{status}");
+    }
+}
+
+#[test]
+fn a_backup_of_every_format_restores() {
+    let _turn = alone();
+    for format in FORMAT_VERSIONS {
+        let (mut member, place) = unpacked(format);
+        let mut restore = Command::new(corestone_binary());
+        restore.args(["snapshot", "restore"]).arg(place.join("backup.db"));
+        let output = restore.arg("--data-dir").arg(member.data_directory()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        member.restart();
+        assert_contents(&member.client_url());
+        wait_for_metric(&member.client_url(), CLUSTER_VERSION, 2);
+    }
+}
+
+/// Restarts a member with another binary, or with this tree's, while the others take writes.
+fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Option<&Path>) {
+    let member = cluster.member(number);
+    // Both ways of stopping are used in practice.
+    if number == 0 {
+        member.kill();
+    } else {
+        assert!(member.terminate().success());
+    }
+    member.change_binary(binary);
+    load.wait_for_new(100);
+    member.restart();
+    load.wait_for_new(100);
+}
+
+#[test]
+fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
+    let Some(previous) = std::env::var_os("CORESTONE_TEST_PREVIOUS").map(PathBuf::from) else {
+        return println!("skipped: CORESTONE_TEST_PREVIOUS does not name a build of release 0.1");
+    };
+    let _turn = alone();
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
+    ALL.iter().for_each(|number| cluster.member(*number).change_binary(Some(&previous)));
+    cluster.found().unwrap();
+    let urls: Vec<String> = ALL.iter().map(|number| cluster.client_url(*number)).collect();
+    insist(&urls[0], "Lease.LeaseGrant", "ID: 7 TTL: 600");
+    let load = Load::start(&urls, Vec::new());
+    load.wait_for_new(100);
+
+    change_release(&mut cluster, &load, 0, None);
+    change_release(&mut cluster, &load, 1, None);
+    let refusal = ctl(cluster.member(0), &["cluster", "upgrade"]).unwrap_err();
+    assert!(refusal.contains("runs an older release"), "{refusal}");
+    let status = ctl(cluster.member(0), &["endpoint", "status", "--cluster"]).unwrap();
+    assert_eq!(status.matches(", 0.1.0, 1, 1\n").count(), 1, "{status}");
+    assert_eq!(status.matches(", 1, 2\n").count(), 2, "{status}");
+    change_release(&mut cluster, &load, 2, None);
+    change_release(&mut cluster, &load, 1, Some(&previous));
+    change_release(&mut cluster, &load, 1, None);
+    ctl(cluster.member(2), &["cluster", "upgrade"]).unwrap();
+    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
+    load.wait_for_new(100);
+
+    // After the switch the previous release ends instead of serving, and does the directory no harm.
+    let member = cluster.member(1);
+    member.kill();
+    member.change_binary(Some(&previous));
+    member.spawn();
+    assert!(member.wait_until_ended(PATIENCE).is_some_and(|status| !status.success()));
+    member.change_binary(None);
+    member.restart();
+    load.wait_for_new(100);
+    verify(&cluster, &ALL, &load.stop());
+    assert_equal(&cluster, &ALL);
+    assert_eq!(number(&insist(&urls[1], "Lease.LeaseTimeToLive", "ID: 7"), "grantedTTL"), 600);
+    for member in cluster.members() {
+        assert!(!member.log().contains("older than a peer remembers"));
+    }
+}
