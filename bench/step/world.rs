@@ -131,6 +131,7 @@ fn config() -> Config {
         member_id: member.id,
         birth_id: 1,
         epoch: 0,
+        checks_peer_addresses: false,
         name: member.name.clone(),
         origin: Origin::Founder { members: vec![member] },
         peer_urls,

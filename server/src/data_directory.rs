@@ -313,6 +313,7 @@ mod tests {
             keyspaces: Vec::new(),
             epoch: 0,
             birth: None,
+            checks_peer_addresses: true,
         }
     }
 

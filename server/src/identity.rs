@@ -40,6 +40,10 @@ pub struct Identity {
     /// How it was born; not there in directories that are older than clusters of several members.
     #[serde(default)]
     pub birth: Option<Birth>,
+    /// The cluster has refused peers whose certificates do not match their addresses since it was founded.
+    /// Not written when false, so that the release that founded an older cluster can still read the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_peer_addresses: bool,
 }
 
 /// How a member was born.
@@ -164,6 +168,7 @@ mod tests {
             cores: 1,
             keyspaces: vec!["events".to_owned()],
             epoch: 3,
+            checks_peer_addresses: true,
             birth,
         }
     }
@@ -187,6 +192,8 @@ mod tests {
                     \"cores\": 2}";
         let identity = Identity::parse(text).unwrap();
         assert_eq!((identity.epoch, identity.keyspaces.len()), (0, 0));
+        assert!(!identity.checks_peer_addresses);
+        assert!(!identity.render().contains("checks_peer"), "the older release refuses the field");
         let urls = ["http://localhost:2380".to_owned()];
         let Origin::Founder { members } = identity.origin(&urls) else { panic!("a founder") };
         assert_eq!(members.len(), 1);

@@ -19,7 +19,10 @@ use std::{
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 pub use shard::effect::LogLevel;
 
-use crate::log_file::{LogFile, Rotation};
+use crate::{
+    config::secrets::redact,
+    log_file::{LogFile, Rotation},
+};
 
 /// A line's fields: names and values that are JSON already.
 pub type Fields<'a> = &'a [(&'static str, String)];
@@ -140,7 +143,7 @@ impl Logger {
     }
 
     fn enqueue(&self, entry: &Entry<'_>, worth: u64) {
-        let text = entry.render(SystemTime::now(), self.is_json);
+        let text = redact(&entry.render(SystemTime::now(), self.is_json)).into_owned();
         if let Err(TrySendError::Full(_)) = self.lines.try_send(Line::Text(text)) {
             self.dropped.fetch_add(worth, Ordering::Relaxed);
         }

@@ -46,17 +46,6 @@ impl Cpus {
         u16::try_from(allowed.clamp(1, usize::from(CORES_MAX_DEFAULT)))
             .expect("at most the default maximum")
     }
-
-    /// The CPU for a core. Members on one host start at different CPUs, by their directories.
-    pub fn placement(&self, core: u16, data_directory: &Path) -> usize {
-        let text = data_directory.as_os_str().as_encoded_bytes();
-        // FNV-1a: any spread will do, so long as it is the same at each start.
-        let hash = text.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-        let start = usize::try_from(hash >> 32).expect("32 bits fit");
-        self.mask[(start + usize::from(core)) % self.mask.len()]
-    }
 }
 
 /// Pins the calling thread.
@@ -231,10 +220,6 @@ mod tests {
         assert_eq!(cpus(64, Some(2)).cores(0), 2);
         assert_eq!(cpus(1, Some(8)).cores(0), 1);
         assert_eq!(cpus(2, None).cores(7), 7);
-        let two = cpus(2, None);
-        let start = two.placement(0, Path::new("a"));
-        assert_ne!(start, two.placement(1, Path::new("a")));
-        assert_eq!(start, two.placement(2, Path::new("a")));
     }
 
     #[test]

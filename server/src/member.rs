@@ -33,6 +33,7 @@ use crate::{
     cores::{CoreError, KeyspacePlan, Plan, run_core},
     data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random},
     driver::{
+        affinity::CpuPlacement,
         clock::Clock,
         listener::{ListenOptions, Listener},
         mesh::Mesh,
@@ -92,6 +93,8 @@ struct Member {
     logger: Logger,
     /// Held until the process has ended.
     _directory: DataDirectory,
+    /// Other members on this host see the claim for as long as it is held.
+    _placement: Option<CpuPlacement>,
 }
 
 impl Member {
@@ -118,8 +121,9 @@ impl Member {
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.make()?;
         }
-        let client_options = listen_options(settings, settings.tls.as_ref())?;
-        let peer_options = listen_options(settings, settings.peer_tls.as_ref())?;
+        let client_options = listen_options(settings, settings.tls.as_ref(), &directory.identity)?;
+        let peer_options =
+            listen_options(settings, settings.peer_tls.as_ref(), &directory.identity)?;
         let origin = directory.identity.origin(&settings.peer_urls);
         let listeners = bind_all(settings, [&client_options, &peer_options], &origin, logger)?;
         let settings = &as_bound(settings, &listeners);
@@ -154,11 +158,20 @@ impl Member {
             logger: logger.clone(),
         });
         let mut listeners_by_core = listeners_by_core.into_iter();
+        let placement =
+            settings.is_pinned.then(|| CpuPlacement::claim(&cpus.mask, cores, &directory.identity));
         for core in 0..cores {
-            let cpu = settings.is_pinned.then(|| cpus.placement(core, directory.path()));
+            let cpu = placement.as_ref().map(|placement| placement.cpu_of(core));
             start_core(&plan, CoreId(core), cpu, listeners_by_core.next(), tell.clone())?;
         }
-        Ok(Member { mesh, news, cores, logger: logger.clone(), _directory: directory })
+        Ok(Member {
+            mesh,
+            news,
+            cores,
+            logger: logger.clone(),
+            _directory: directory,
+            _placement: placement,
+        })
     }
 
     fn wait(&self) -> Ended {
@@ -249,11 +262,9 @@ fn open_directory(
 fn listen_options(
     settings: &Settings,
     files: Option<&TlsFiles>,
+    identity: &Identity,
 ) -> Result<ListenOptions, StartError> {
-    let load = |files: &TlsFiles| {
-        let is_naming_users = files.is_naming_users;
-        files.load().map(|config| Acceptance { config, is_naming_users })
-    };
+    let load = |files| Acceptance::load(files, identity);
     Ok(ListenOptions { reuse_port: settings.reuse_port, tls: files.map(load).transpose()? })
 }
 
@@ -521,6 +532,7 @@ pub(crate) fn shard_config(
         member_id: identity.member_id,
         birth_id: identity.birth_id,
         epoch: identity.epoch,
+        checks_peer_addresses: identity.checks_peer_addresses,
         origin,
         name: settings.name.clone(),
         peer_urls: settings.peer_urls.clone(),

@@ -15,6 +15,8 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// Tells a cluster's epoch to who is about to join, beside the list of members.
 pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
+/// Sent beside it if [`Config::checks_peer_addresses`] is set.
+pub const ADDRESS_CHECK_HEADER: &str = "X-Corestone-Peer-Address-Check";
 
 /// Automatic compaction, as etcd's two modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +82,8 @@ pub struct Config {
     pub birth_id: u64,
     /// Raised by each forced new cluster; members of different epochs do not talk.
     pub epoch: u64,
+    /// The cluster refuses peers whose certificates do not match their addresses; new members inherit this.
+    pub checks_peer_addresses: bool,
     /// How the member was born.
     pub origin: Origin,
     /// Member name.

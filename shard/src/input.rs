@@ -45,7 +45,7 @@ pub enum DialFailure {
 }
 
 /// What came of a password.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum PasswordOutcome {
     /// This is its hash.
     Hashed(String),
@@ -58,6 +58,18 @@ pub enum PasswordOutcome {
     Different,
     /// No hash is made of so long a one.
     TooLong,
+}
+
+impl std::fmt::Debug for PasswordOutcome {
+    /// Without the hash and the secret.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            PasswordOutcome::Hashed(_) => "Hashed",
+            PasswordOutcome::Same { .. } => "Same",
+            PasswordOutcome::Different => "Different",
+            PasswordOutcome::TooLong => "TooLong",
+        })
+    }
 }
 
 /// What came of a signed token.

@@ -41,6 +41,11 @@ pub enum Message {
         /// The default keyspace's cluster version.
         cluster_version: ClusterVersion,
     },
+    /// From the owner of the default keyspace to those of the others: authentication was turned on or off.
+    DefaultAuth {
+        /// It is on.
+        is_enabled: bool,
+    },
     /// Back to the owner of the default keyspace: the members of another one, by its core.
     KeyspaceMembers(CoreId, Vec<u64>),
     /// The same way: this member is no longer needed by that group either.

@@ -167,7 +167,7 @@ impl<M: PageMap> Shard<M> {
         if let Some(home) = &mut self.home {
             home.peers.flush(fx);
             home.peers.publish(&mut self.front.context.metrics);
-            home.replica.offer_ways(&mut home.wal, fx);
+            home.replica.offer_ways(&home.wal, fx);
             fx.step_again |= home.replica.needs_step_again();
             if home.replica.waits_for_memory() {
                 fx.wake_at(now_us + MEMORY_POLL_US);
@@ -354,6 +354,9 @@ impl<M: PageMap> Shard<M> {
             (Message::Call(origin, call), Some(home)) => home.replica.on_call(origin, call),
             (Message::MembersChanged { is_removed, cluster_version }, Some(home)) => {
                 home.replica.on_default_changed(is_removed, cluster_version);
+            }
+            (Message::DefaultAuth { is_enabled }, Some(home)) => {
+                home.replica.on_default_auth(is_enabled);
             }
             (Message::KeyspaceMembers(core, ids), Some(home)) => {
                 home.replica.on_keyspace_members(core, ids);

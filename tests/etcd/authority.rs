@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
@@ -22,7 +23,13 @@ pub struct Authority {
 
 impl Authority {
     pub fn new() -> Authority {
+        Authority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
+    }
+
+    /// Its own certificate expires then; those that it signs do not.
+    pub fn valid_until(not_after: SystemTime) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.not_after = not_after.into();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -69,7 +76,18 @@ impl Authority {
     }
 
     pub fn sign_all(&self, name: &str, purposes: Vec<ExtendedKeyUsagePurpose>) {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        self.sign_for_hosts(name, purposes, &["127.0.0.1"]);
+    }
+
+    /// With these IP addresses and DNS names.
+    pub fn sign_for_hosts(
+        &self,
+        name: &str,
+        purposes: Vec<ExtendedKeyUsagePurpose>,
+        hosts: &[&str],
+    ) {
+        let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(hosts).unwrap();
         params.extended_key_usages = purposes;
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);

@@ -5,7 +5,11 @@
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/authority.rs"]
+mod authority;
 mod bytes;
+mod certificates;
 mod connections;
 mod damaged_pages;
 mod damaged_wal;
@@ -14,6 +18,8 @@ mod disk;
 mod full_file_system;
 mod kernel;
 mod power_cut;
+mod secrets;
+mod threads;
 mod witness;
 
 use std::io::{Read, Write};
@@ -60,6 +66,7 @@ tests! {
     fn strangers_at_the_peers_port(program) { connections::strangers_at_the_peers_port(program) }
     fn wal_flipped_in_its_middle(program) { damaged_wal::middle(program) }
     fn wal_torn_at_its_end(program) { damaged_wal::tail(program) }
+    fn worker_threads(program) { threads::workers_are_not_pinned(program) }
     fn writes_into_a_damaged_leaf(program) { damaged_pages::writes(program) }
     fn wrong_versions(program) { bytes::wrong_versions(program) }
 }
@@ -114,6 +121,18 @@ fn post(url: &str, path: &str, token: &str, json: &str) -> String {
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
     response
+}
+
+/// Adds the user root with this password at `url` and turns authentication on.
+fn enable_auth(url: &str, password: &str) {
+    for (path, json) in [
+        ("user/add", format!(r#"{{"name":"root","password":"{password}"}}"#)),
+        ("user/grant", r#"{"user":"root","role":"root"}"#.to_owned()),
+        ("enable", "{}".to_owned()),
+    ] {
+        let response = post(url, &format!("/v3/auth/{path}"), "", &json);
+        assert!(response.contains("200 OK"), "{path}: {response}");
+    }
 }
 
 /// For one answer, on a busy machine.

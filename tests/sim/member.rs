@@ -98,6 +98,7 @@ pub fn config() -> Config {
         member_id: 0xab,
         birth_id: 0xb1,
         epoch: 0,
+        checks_peer_addresses: false,
         origin: Origin::Founder {
             members: vec![InitialMember {
                 id: 0xab,

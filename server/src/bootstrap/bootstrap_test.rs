@@ -13,7 +13,11 @@ use crate::config::{Asked, read};
 fn member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let thread = std::thread::spawn(move || {
+    (url, respond(listener, answer, requests))
+}
+
+fn respond(listener: TcpListener, answer: String, requests: usize) -> JoinHandle<()> {
+    std::thread::spawn(move || {
         for _ in 0..requests {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = Vec::new();
@@ -29,8 +33,7 @@ fn member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
             stream.flush().unwrap();
             stream.write_all(tail).unwrap();
         }
-    });
-    (url, thread)
+    })
 }
 
 fn answer(json: &str) -> String {
@@ -91,6 +94,36 @@ fn founders_agree_on_ids_while_nobody_answers() {
     assert_eq!(one.birth, other.birth);
     assert_ne!(one.member_id, other.member_id);
     assert_ne!(one.birth_id, other.birth_id, "a birth is drawn anew");
+}
+
+#[test]
+fn a_new_member_checks_peer_addresses_only_if_its_cluster_does() {
+    assert!(birth(&settings(&[]), 1, &logger()).unwrap().checks_peer_addresses);
+    for state in ["new", "existing"] {
+        for header in ["", "X-Corestone-Peer-Address-Check: true\r\n"] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let a = format!("http://{}", listener.local_addr().unwrap());
+            let mut ids =
+                [&a, B].map(|url| crate::config::member_id(&[url.to_owned()], "etcd-cluster"));
+            let json = format!(
+                r#"[{{"id":{},"peerURLs":["{a}"]}},{{"id":{},"peerURLs":["{B}"]}}]"#,
+                ids[0], ids[1]
+            );
+            ids.sort_unstable();
+            let response = answer(&json)
+                .replace("536f0188ef2075ac\r\n", &format!("{:x}\r\n{header}", cluster_id(&ids)));
+            let thread = respond(listener, response, 1);
+            let flags = [
+                format!("--initial-cluster=a={a},b={B}"),
+                format!("--initial-advertise-peer-urls={B}"),
+                format!("--initial-cluster-state={state}"),
+            ];
+            let settings = settings(&["--name=b", &flags[0], &flags[1], &flags[2]]);
+            let identity = birth(&settings, 1, &logger()).unwrap();
+            assert_eq!(identity.checks_peer_addresses, !header.is_empty(), "{state}");
+            thread.join().unwrap();
+        }
+    }
 }
 
 #[test]

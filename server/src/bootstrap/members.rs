@@ -13,7 +13,7 @@ use std::{
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
-use shard::config::EPOCH_HEADER;
+use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use socket2::{Domain, Socket, Type};
 
 use crate::driver::dialer;
@@ -25,6 +25,8 @@ pub struct RemoteCluster {
     pub id: u64,
     /// How often it was forced to begin anew: only members of one epoch talk to each other.
     pub epoch: u64,
+    /// It refuses peers whose certificates do not match their addresses.
+    pub checks_peer_addresses: bool,
     /// All members, the ones that have not started too.
     pub members: Vec<RemoteMember>,
 }
@@ -202,10 +204,11 @@ fn field<'a>(head: &'a [u8], name: &str) -> Result<Option<&'a str>, FetchError> 
 
 fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluster, FetchError> {
     let wrong = |reason: String| FetchError::Answer(reason);
-    let id = field(&bytes[..body.start - 4], "x-etcd-cluster-id")?
+    let head = &bytes[..body.start - 4];
+    let id = field(head, "x-etcd-cluster-id")?
         .and_then(|text| u64::from_str_radix(text, 16).ok())
         .ok_or_else(|| wrong("the answer names no cluster id".to_owned()))?;
-    let epoch = match field(&bytes[..body.start - 4], EPOCH_HEADER)? {
+    let epoch = match field(head, EPOCH_HEADER)? {
         Some(text) => text.parse().map_err(|_| wrong(format!("the answer's epoch is {text:?}")))?,
         None => 0,
     };
@@ -220,7 +223,8 @@ fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluste
     if ids.len() != members.len() {
         return Err(wrong("the answer names a member twice".to_owned()));
     }
-    Ok(RemoteCluster { id, epoch, members })
+    let checks_peer_addresses = field(head, ADDRESS_CHECK_HEADER)? == Some("true");
+    Ok(RemoteCluster { id, epoch, checks_peer_addresses, members })
 }
 
 /// Far above what any cluster needs: a hundred members with long names.

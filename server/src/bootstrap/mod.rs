@@ -25,7 +25,7 @@ use members::{RemoteCluster, fetch};
 pub fn birth(settings: &Settings, cores: u16, logger: &Logger) -> Result<Identity, StartError> {
     let cluster = settings.initial_cluster()?;
     let born = match settings.cluster_state {
-        ClusterState::New => (0, found(settings, &cluster)?),
+        ClusterState::New => found(settings, &cluster)?,
         ClusterState::Existing => join(settings, &cluster, JOIN_WAIT_MAX, logger)?,
     };
     identity(settings, cores, born)
@@ -35,14 +35,25 @@ pub fn birth(settings: &Settings, cores: u16, logger: &Logger) -> Result<Identit
 /// elsewhere, and who listens at their addresses may be the cluster that is to be replaced.
 pub fn found_member(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
     let (_, born) = founder(settings, &settings.initial_cluster()?)?;
-    identity(settings, cores, (0, born))
+    identity(settings, cores, (Inherited::NEW_CLUSTER, born))
 }
 
-/// Of a member that is born in this epoch of its cluster.
+/// What a new member takes over from its cluster.
+#[derive(Clone, Copy, Debug)]
+struct Inherited {
+    epoch: u64,
+    /// A member that enforced the check in a cluster without it could refuse all its peers.
+    checks_peer_addresses: bool,
+}
+
+impl Inherited {
+    const NEW_CLUSTER: Inherited = Inherited { epoch: 0, checks_peer_addresses: true };
+}
+
 fn identity(
     settings: &Settings,
     cores: u16,
-    (epoch, born): (u64, Born),
+    (inherited, born): (Inherited, Born),
 ) -> Result<Identity, StartError> {
     let (cluster_id, member_id, birth) = born;
     let birth_id =
@@ -55,8 +66,9 @@ fn identity(
         name: settings.name.clone(),
         cores,
         keyspaces: settings.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect(),
-        epoch,
+        epoch: inherited.epoch,
         birth: Some(birth),
+        checks_peer_addresses: inherited.checks_peer_addresses,
     })
 }
 
@@ -82,9 +94,9 @@ fn founder(
     Ok((urls, (cluster_id(&ids), own_id, Birth::Founder(founders))))
 }
 
-fn found(settings: &Settings, cluster: &InitialCluster) -> Result<Born, StartError> {
+fn found(settings: &Settings, cluster: &InitialCluster) -> Result<(Inherited, Born), StartError> {
     let (urls, born) = founder(settings, cluster)?;
-    let (_, own_id, _) = born;
+    let (cluster_id, own_id, _) = born;
     // The first that answers tells; those that are not up yet cannot know of an earlier life.
     let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
     let remote = urls.iter().find_map(|url| fetch(url, FETCH_WAIT_MAX, tls.as_ref()).ok());
@@ -98,7 +110,10 @@ fn found(settings: &Settings, cluster: &InitialCluster) -> Result<Born, StartErr
             settings.data_directory.display()
         )));
     }
-    Ok(born)
+    // A founder that starts late follows the others.
+    let running = remote.filter(|remote| remote.id == cluster_id);
+    let checks_peer_addresses = running.is_none_or(|remote| remote.checks_peer_addresses);
+    Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, born))
 }
 
 fn join(
@@ -106,7 +121,7 @@ fn join(
     cluster: &InitialCluster,
     wait: Duration,
     logger: &Logger,
-) -> Result<(u64, Born), StartError> {
+) -> Result<(Inherited, Born), StartError> {
     cluster.check_joining(&settings.name)?;
     let others = cluster.iter().filter(|(name, _)| *name != settings.name);
     let urls: Vec<&String> = others.flat_map(|(_, urls)| urls).collect();
@@ -123,7 +138,9 @@ fn join(
                     Ok((own_id, others)) => {
                         let cluster_id = [("cluster-id", quoted(&format!("{:x}", remote.id)))];
                         logger.info("joining a cluster", &cluster_id);
-                        return Ok((remote.epoch, (remote.id, own_id, Birth::Joiner(others))));
+                        let RemoteCluster { epoch, checks_peer_addresses, .. } = remote;
+                        let inherited = Inherited { epoch, checks_peer_addresses };
+                        return Ok((inherited, (remote.id, own_id, Birth::Joiner(others))));
                     }
                     // Another one may have heard of more changes.
                     Err(mismatch) => reason = format!("error validating peerURLs: {mismatch}"),

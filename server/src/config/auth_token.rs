@@ -24,8 +24,8 @@ pub struct TokenFiles {
 impl TokenFiles {
     /// Reads the flag; `None` for the tokens that are not signed.
     pub fn check(text: &str) -> Result<Option<TokenFiles>, ConfigError> {
-        let invalid =
-            |reason: &str| Err(ConfigError::Invalid(format!("--auth-token={text}: {reason}")));
+        // The options are not shown: a key may have been written in place of its path.
+        let invalid = |reason: &str| Err(ConfigError::Invalid(format!("--auth-token: {reason}")));
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options = BTreeMap::new();

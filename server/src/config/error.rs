@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::flags;
+use super::{flags, secrets};
 
 /// Why a member is not started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +17,7 @@ impl ConfigError {
     /// A flag that promises safety which is not built.
     pub fn refused(flag: &str, value: &str) -> Self {
         let dashes = if flags::find(flag).is_some() { "--" } else { "" };
+        let value = secrets::shown_value(flag, value);
         ConfigError::Invalid(format!(
             "{dashes}{flag} ({value}) promises TLS, authentication, discovery or a check that \
              corestone does not build yet; it refuses to start without what was asked for"
@@ -35,7 +36,9 @@ impl ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConfigError::Usage(text) | ConfigError::Invalid(text) => f.write_str(text),
+            ConfigError::Usage(text) | ConfigError::Invalid(text) => {
+                f.write_str(&secrets::redact(text))
+            }
         }
     }
 }

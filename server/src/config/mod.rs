@@ -12,6 +12,7 @@ mod identity;
 pub mod initial_cluster;
 pub mod keyspaces;
 mod log_rotation;
+pub mod secrets;
 mod tls;
 pub mod url;
 pub mod values;

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     data_directory::CERTIFICATES_NAME,
-    tls::{Choice, DemandFiles, KeyFiles, SelfMade, TlsFiles},
+    tls::{AddressPolicy, Choice, DemandFiles, KeyFiles, SelfMade, TlsFiles},
 };
 
 /// Whose connections.
@@ -111,6 +111,7 @@ impl TlsFiles {
             demands: demand_files(values, side)?,
             choice: choice.clone(),
             is_naming_users: asks_for_certificates && side == Side::Clients,
+            address_policy: address_policy(values, side)?,
         };
         if files.authorities.is_none() {
             check_openness(&files, asks_for_certificates, prefix, whose, warnings)?;
@@ -136,6 +137,20 @@ fn check_openness(
         warnings.push(text.to_owned());
     }
     Ok(())
+}
+
+fn address_policy(values: &Values, side: Side) -> Result<Option<AddressPolicy>, ConfigError> {
+    const SKIP: &str = "peer-skip-client-san-verification";
+    const ENFORCE: &str = "peer-enforce-client-san-verification";
+    let switch = |flag| parse_switch(flag, values.text(flag));
+    match (side, switch(SKIP)?, switch(ENFORCE)?) {
+        (Side::Clients, ..) | (_, true, false) => Ok(Some(AddressPolicy::Skip)),
+        (_, false, true) => Ok(Some(AddressPolicy::Enforce)),
+        (_, false, false) => Ok(None),
+        (_, true, true) => {
+            Err(ConfigError::Invalid(format!("--{SKIP} and --{ENFORCE} are mutually exclusive")))
+        }
+    }
 }
 
 fn dialing_files(

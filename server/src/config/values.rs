@@ -7,7 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use clap::{Arg, ArgAction, Command, builder::Str};
+use clap::{
+    Arg, ArgAction, Command,
+    builder::Str,
+    error::{ContextKind, ContextValue},
+};
 
 use super::{
     ConfigError,
@@ -98,7 +102,7 @@ pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<As
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
             return Ok(Asked::Help(error.render().to_string()));
         }
-        Err(error) => return Err(ConfigError::Usage(error.render().to_string())),
+        Err(error) => return Err(usage_error(&error, arguments)),
     };
     if matches.get_flag("version") {
         return Ok(Asked::Version);
@@ -126,6 +130,24 @@ pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<As
     }
     read_environment(&mut values, environment)?;
     Ok(Asked::Run(values))
+}
+
+/// A stray word is named by its position: it may be a secret that a space separated from its flag.
+fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
+    let stray = match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(word)) if !word.starts_with('-') => {
+            arguments.iter().position(|argument| argument == word)
+        }
+        _ => None,
+    };
+    ConfigError::Usage(match stray {
+        Some(index) => format!(
+            "error: unexpected argument at position {}: it is neither a flag nor the value of one; \
+             write a switch as --name=true",
+            index + 1
+        ),
+        None => error.render().to_string(),
+    })
 }
 
 fn all_names() -> impl Iterator<Item = &'static str> {
@@ -203,7 +225,7 @@ fn read_environment(
             continue;
         }
         if !all_names().any(|known| known == name) {
-            values.warnings.push(format!("unrecognized environment variable {key}={value}"));
+            values.warnings.push(format!("unrecognized environment variable {key}"));
         } else if values.is_set(&name) {
             values.warnings.push(format!(
                 "recognized environment variable {key} is shadowed by the flag --{name}"
@@ -407,7 +429,7 @@ mod tests {
         assert_eq!(values.text("name"), "flag");
         assert_eq!(values.text("data-dir"), "/env");
         assert_eq!(values.warnings.len(), 2, "{:?}", values.warnings);
-        assert!(values.warnings.iter().any(|line| line.contains("ETCD_NONSENSE=1")));
+        assert!(values.warnings.iter().any(|line| line.ends_with("variable ETCD_NONSENSE")));
     }
 
     #[test]

@@ -109,7 +109,7 @@ fn exit_code_of(kind: ErrorKind) -> u8 {
 
 fn end(failure: &Failure) -> ExitCode {
     // When nobody reads the explanation, the exit code still tells.
-    let _ = writeln!(io::stderr(), "Error: {}", failure.message);
+    let _ = writeln!(io::stderr(), "Error: {}", crate::config::secrets::redact(&failure.message));
     ExitCode::from(failure.code)
 }
 

@@ -25,12 +25,14 @@ use shard::input::{ConnectionId, DialFailure, Door, Input};
 use socket2::Socket;
 
 use super::{
+    address_check::Check,
     dialer::Connected,
     mesh::Arrival,
     rejections::Rejected,
     seats::Seat,
     tls::{Acceptance, Seal, Tls, begins_sealed},
 };
+use crate::tls::{AddressClaim, AddressPolicy};
 
 /// All connections of a core.
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub struct Connections {
     ended: u64,
     /// Those that their TLS ended, until they are asked for.
     rejected: Vec<Rejected>,
+    /// Address checks that are to be begun.
+    unchecked: Vec<(Check, Option<AddressClaim>)>,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +81,8 @@ struct Connection {
     tls: Option<Box<Tls>>,
     /// Whether it is sealed is told by its first byte.
     undecided: Option<Acceptance>,
+    /// While its address check runs: the plain bytes that the shard must not see yet. No more are read.
+    held: Option<Vec<Vec<u8>>>,
     /// As the kernel gets them.
     unsent: VecDeque<Vec<u8>>,
     /// Bytes of the first buffer of `unsent` that are gone.
@@ -146,6 +152,7 @@ impl Connections {
             is_urgent: false,
             ended: 0,
             rejected: Vec::new(),
+            unchecked: Vec::new(),
         }
     }
 
@@ -167,6 +174,31 @@ impl Connections {
     /// The connections that their TLS ended since the last call.
     pub fn take_rejected(&mut self) -> Vec<Rejected> {
         std::mem::take(&mut self.rejected)
+    }
+
+    /// The address checks that became due since the last call.
+    pub fn take_unchecked(&mut self) -> Vec<(Check, Option<AddressClaim>)> {
+        std::mem::take(&mut self.unchecked)
+    }
+
+    /// Delivers what a connection sent during its address check, or ends it. A connection that does
+    /// not wait for its check is left alone.
+    pub fn on_address_checked(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        is_match: bool,
+        inputs: &mut Vec<Input>,
+    ) {
+        let Some(connection) = self.find(id) else { return };
+        let Some(held) = connection.held.take() else { return };
+        if !is_match {
+            return self.end(epoll, id, inputs);
+        }
+        connection.update_interest(epoll, id);
+        if connection.state == State::Open {
+            inputs.extend(held.into_iter().map(|bytes| Input::Received { connection: id, bytes }));
+        }
     }
 
     /// Whether there are inputs which the shard should see without waiting for others.
@@ -250,6 +282,7 @@ impl Connections {
                 door,
                 tls: tls.map(Box::new),
                 undecided: None,
+                held: None,
                 unsent: VecDeque::new(),
                 head_sent_bytes: 0,
                 transmitted_bytes: 0,
@@ -336,6 +369,14 @@ impl Connections {
             let mut buffer = self.pool.pop().unwrap_or_default();
             buffer.reserve_exact(RECEIVE_BUFFER_BYTES);
             let Some(connection) = self.find(id) else { break };
+            if connection.held.is_some() {
+                self.give_back(buffer);
+                // It is not polled for input, so a new event means that the socket has failed.
+                if total == 0 {
+                    self.end(epoll, id, inputs);
+                }
+                break;
+            }
             let is_open = connection.state == State::Open;
             // A paused connection gets here only when the other end is gone.
             let read = read_into(&connection.socket, &mut buffer);
@@ -344,7 +385,7 @@ impl Connections {
                     total += size;
                     connection.decide(&buffer);
                     if connection.tls.is_some() {
-                        if !self.open_sealed(id, buffer, inputs) {
+                        if !self.open_sealed(epoll, id, buffer, inputs) {
                             self.end(epoll, id, inputs);
                             break;
                         }
@@ -378,7 +419,13 @@ impl Connections {
 
     /// Opens what came sealed; false if it ends the connection.
     #[inline(never)]
-    fn open_sealed(&mut self, id: ConnectionId, sealed: Vec<u8>, inputs: &mut Vec<Input>) -> bool {
+    fn open_sealed(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        sealed: Vec<u8>,
+        inputs: &mut Vec<Input>,
+    ) -> bool {
         let slot = slot_of(id) as usize;
         let connection = self.slots[slot].connection.as_mut().expect("the caller found it");
         let tls = connection.tls.as_mut().expect("the caller looked at it");
@@ -388,7 +435,22 @@ impl Connections {
         let user = if opened.is_empty() { None } else { tls.take_user() };
         let own_words = tls.take_sealed();
         connection.unsent.extend(own_words);
-        let is_open = result.is_ok();
+        let mut is_open = result.is_ok();
+        if let Some((policy, certificate)) = tls.take_address_check() {
+            let source = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
+            // A socket without a peer address was reset.
+            is_open &= source.is_some();
+            self.unchecked.extend(source.map(|source| {
+                (
+                    Check { connection: id, source, policy },
+                    AddressClaim::new(source.ip(), certificate),
+                )
+            }));
+            if policy == AddressPolicy::Enforce {
+                connection.held = Some(std::mem::take(&mut opened));
+                connection.update_interest(epoll, id);
+            }
+        }
         if let Err(error) = result {
             // The alert, if there is room for it.
             let _ = connection.send(&mut self.emptied);
@@ -702,7 +764,7 @@ impl Connection {
 
     fn update_interest(&mut self, epoll: &OwnedFd, id: ConnectionId) {
         let mut interest = EventFlags::empty();
-        interest.set(EventFlags::IN, !self.is_paused);
+        interest.set(EventFlags::IN, !self.is_paused && self.held.is_none());
         // Who is not listened to is still to be missed.
         interest.set(EventFlags::RDHUP, self.is_paused && !self.is_awaited);
         interest.set(EventFlags::OUT, !self.unsent.is_empty());

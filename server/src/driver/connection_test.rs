@@ -94,7 +94,11 @@ fn with_weak_keys(records_max: u64) -> (Acceptance, ClientConnection) {
         .with_root_certificates(trusted)
         .with_no_client_auth();
     let name = "localhost".try_into().unwrap();
-    let acceptance = Acceptance { config: Arc::new(config), is_naming_users: false };
+    let acceptance = Acceptance {
+        config: Arc::new(config),
+        is_naming_users: false,
+        address_policy: crate::tls::AddressPolicy::Skip,
+    };
     (acceptance, ClientConnection::new(Arc::new(client), name).unwrap())
 }
 

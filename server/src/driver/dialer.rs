@@ -25,7 +25,7 @@ use shard::{
 };
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{listener::miss_silent_peer, tls::Seal, waker::Waker};
+use super::{affinity::spawn_worker, listener::miss_silent_peer, tls::Seal, waker::Waker};
 
 /// The dials of one core.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ impl Dialer {
             return false;
         }
         let (answer, waker, asked) = (self.answer.clone(), self.waker.clone(), name.clone());
-        let started = std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
+        let started = spawn_worker("lookup", move || {
             let addresses = addresses_of(&asked.0, asked.1);
             // Room for each lookup under way; without the core nobody wants the answer.
             if answer.try_send(Lookup { name: asked, addresses }).is_ok() {

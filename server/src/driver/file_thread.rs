@@ -19,7 +19,7 @@ use std::{
 
 use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 
-use super::waker::Waker;
+use super::{affinity::spawn_worker, waker::Waker};
 use crate::error::Fault;
 
 /// Work for a thread: what an order does, and what is reported.
@@ -101,7 +101,7 @@ impl<W: Worker> FileThread<W> {
         let done = Arc::clone(&pending);
         let is_end_awaited = Arc::new(AtomicBool::new(false));
         let is_asked = Arc::clone(&is_end_awaited);
-        let thread = std::thread::Builder::new().name(W::NAME.to_owned()).spawn(move || {
+        let thread = spawn_worker(W::NAME, move || {
             while let Some(order) = next_order(&queue, &mut worker) {
                 let outcome = worker.work(order);
                 let failed = outcome.is_err();

@@ -7,6 +7,8 @@
 //! come last; after a fault nothing more is done.
 //! Source: runtime.md.
 
+pub mod address_check;
+pub mod affinity;
 pub mod clock;
 pub mod connection;
 pub mod dialer;
@@ -47,6 +49,7 @@ use shard::{
 };
 
 use crate::{error::Fault, log::Logger};
+use address_check::{AddressChecks, Verdict};
 use clock::Clock;
 use connection::Connections;
 use dialer::Dialer;
@@ -162,6 +165,7 @@ pub struct Core<P, W> {
     connections: Connections,
     turns: Turns,
     rejections: Rejections,
+    address_checks: AddressChecks,
     dialer: Dialer,
     segments: Option<FileThread<SegmentWorker>>,
     pages: Option<FileThread<PageWorker>>,
@@ -225,6 +229,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         Ok(Core {
             program,
             wal,
+            address_checks: AddressChecks::new(waker.clone()),
             waker,
             epoll,
             events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
@@ -305,6 +310,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.gather_ready();
         }
         let now_us = self.parts.clock.now_us();
+        for (check, claim) in self.connections.take_unchecked() {
+            if let Some(verdict) = self.address_checks.begin(check, claim, now_us) {
+                self.on_address_checked(verdict, now_us);
+            }
+        }
         for rejected in self.connections.take_rejected() {
             self.rejections.tell(&rejected, now_us, &self.parts.logger);
         }
@@ -359,6 +369,10 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.inputs.push(Input::TokenDone { number, outcome });
             }
         }
+        let now_us = self.parts.clock.now_us();
+        for verdict in self.address_checks.finished(now_us) {
+            self.on_address_checked(verdict, now_us);
+        }
         self.parts.mesh.receive(core, &mut self.inputs);
         while let Some(arrival) = self.parts.mesh.arrival(core) {
             self.admit(arrival);
@@ -369,6 +383,15 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             }
         }
         Ok(())
+    }
+
+    #[cold]
+    fn on_address_checked(&mut self, (check, outcome): Verdict, now_us: u64) {
+        let (id, inputs) = (check.connection, &mut self.inputs);
+        self.connections.on_address_checked(&self.epoll, id, outcome.is_ok(), inputs);
+        if let Err(reason) = outcome {
+            self.rejections.log_mismatch(&check, &reason, now_us, &self.parts.logger);
+        }
     }
 
     fn admit(&mut self, arrival: mesh::Arrival) {

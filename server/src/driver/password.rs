@@ -12,20 +12,17 @@ use crate::error::Fault;
 
 /// bcrypt knows no more of a password; etcd's refuses to hash a longer one.
 const PASSWORD_SIZE_BYTES_MAX: usize = 72;
-/// The thread shares the core's processor: it takes what is left over.
-const NICENESS: i32 = 19;
 
 /// Hashes and compares.
 #[derive(Debug)]
 pub struct PasswordWorker {
     cost: u32,
-    is_nice: bool,
 }
 
 impl PasswordWorker {
     /// `cost` is bcrypt's: one more takes twice as long.
     pub fn new(cost: u32) -> PasswordWorker {
-        PasswordWorker { cost, is_nice: false }
+        PasswordWorker { cost }
     }
 }
 
@@ -38,11 +35,6 @@ impl Worker for PasswordWorker {
         &mut self,
         (number, order): (u64, PasswordOrder),
     ) -> Result<Option<(u64, PasswordOutcome)>, Fault> {
-        if !self.is_nice {
-            self.is_nice = true;
-            // Of this thread. Where it may not be nice it is not.
-            let _ = rustix::process::setpriority_process(None, NICENESS);
-        }
         let outcome = match order {
             PasswordOrder::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
                 PasswordOutcome::TooLong

@@ -5,7 +5,11 @@ use std::net::SocketAddr;
 use rustls::{AlertDescription, CertificateError, Error};
 use shard::{input::Door, line_budget::LineBudget};
 
-use crate::log::{Logger, quoted};
+use super::address_check::Check;
+use crate::{
+    log::{Logger, quoted},
+    tls::AddressPolicy,
+};
 
 /// A connection that its TLS ended.
 #[derive(Debug)]
@@ -41,6 +45,33 @@ impl Rejections {
         }
         logger.warn(message, &fields);
     }
+
+    /// Logs that a peer's certificate does not match its address, if there is room for the line.
+    pub fn log_mismatch(&mut self, check: &Check, reason: &str, now_us: u64, logger: &Logger) {
+        let Some(left_out) = self.budget.take(now_us) else { return };
+        let (message, remedy) = if check.policy == AddressPolicy::Enforce {
+            (
+                "rejected connection on peer endpoint",
+                "add the peer's address to its certificate, or set --peer-skip-client-san-verification",
+            )
+        } else {
+            (
+                "a peer's certificate does not match its address; it is accepted because this \
+                 cluster was founded without that check",
+                "add the peer's address to its certificate and set \
+                 --peer-enforce-client-san-verification, or set --peer-skip-client-san-verification",
+            )
+        };
+        let mut fields = vec![
+            ("remote-addr", quoted(&check.source.to_string())),
+            ("error", quoted(reason)),
+            ("remedy", quoted(remedy)),
+        ];
+        if 0 < left_out {
+            fields.push(("left-out", left_out.to_string()));
+        }
+        logger.warn(message, &fields);
+    }
 }
 
 /// Told as etcd tells it where it does: that is what is searched for.
@@ -49,6 +80,7 @@ fn text_of(rejected: &Rejected) -> String {
         Error::InvalidCertificate(CertificateError::NotValidForName) if rejected.door.is_some() => {
             return "client certificate authentication failed".to_owned();
         }
+        Error::InvalidCertificate(CertificateError::Other(error)) => return error.to_string(),
         Error::AlertReceived(alert) => alert,
         error => return error.to_string(),
     };

@@ -9,10 +9,14 @@ use std::{collections::VecDeque, io::Read, io::Write, sync::Arc};
 
 use rustls::{
     ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
-    pki_types::ServerName,
+    pki_types::{CertificateDer, ServerName},
 };
 
-use crate::tls::common_name_of;
+use crate::{
+    config::ConfigError,
+    identity::Identity,
+    tls::{AddressPolicy, TlsFiles, common_name_of},
+};
 
 /// What a connection is sealed with, and which end of it this is.
 #[derive(Clone, Debug)]
@@ -32,9 +36,29 @@ pub struct Acceptance {
     pub config: Arc<ServerConfig>,
     /// Whether a certificate stands for the user that it names.
     pub is_naming_users: bool,
+    /// Whether a certificate must match the address that its connection comes from.
+    pub address_policy: AddressPolicy,
 }
 
 impl Acceptance {
+    /// Reads the files. Unless a flag decides, a cluster that was founded without the address check
+    /// only warns, because its certificates may never have matched.
+    ///
+    /// # Errors
+    /// With the file and what is wrong with it.
+    pub fn load(files: &TlsFiles, identity: &Identity) -> Result<Acceptance, ConfigError> {
+        let of_cluster = if identity.checks_peer_addresses {
+            AddressPolicy::Enforce
+        } else {
+            AddressPolicy::Warn
+        };
+        Ok(Acceptance {
+            config: files.load()?,
+            is_naming_users: files.is_naming_users,
+            address_policy: files.address_policy.unwrap_or(of_cluster),
+        })
+    }
+
     /// The same for a door where HTTP/2 is not spoken.
     pub fn without_http2(&self) -> Acceptance {
         let mut config = ServerConfig::clone(&self.config);
@@ -54,6 +78,8 @@ pub struct Tls {
     session: Connection,
     /// The other end's certificate is still to be asked for a user.
     is_user_awaited: bool,
+    /// `Skip` once the certificate was handed out for its check.
+    address_policy: AddressPolicy,
     /// Plain bytes in each sealed buffer that is not sent yet.
     plain_sizes: VecDeque<usize>,
     /// Plain bytes that wait for the end of the handshake.
@@ -67,6 +93,10 @@ impl Tls {
     /// The configuration does not fit.
     pub fn new(seal: Seal) -> Result<Tls, rustls::Error> {
         let is_user_awaited = matches!(&seal, Seal::Accepted(it) if it.is_naming_users);
+        let address_policy = match &seal {
+            Seal::Accepted(acceptance) => acceptance.address_policy,
+            Seal::Either(_) | Seal::Dialed(..) => AddressPolicy::Skip,
+        };
         let mut session = match seal {
             Seal::Accepted(Acceptance { config, .. }) => {
                 Connection::Server(ServerConnection::new(config)?)
@@ -77,7 +107,7 @@ impl Tls {
         // The shard bounds what is unsent.
         session.set_buffer_limit(None);
         let plain_sizes = VecDeque::new();
-        Ok(Tls { session, is_user_awaited, plain_sizes, early_size_bytes: 0 })
+        Ok(Tls { session, is_user_awaited, address_policy, plain_sizes, early_size_bytes: 0 })
     }
 
     /// Whom the other end's certificate names, once, before its first plain bytes.
@@ -87,6 +117,15 @@ impl Tls {
         }
         self.is_user_awaited = false;
         common_name_of(self.session.peer_certificates()?.first()?)
+    }
+
+    /// The other end's certificate if its address is to be checked: once, when the handshake is complete.
+    pub fn take_address_check(&mut self) -> Option<(AddressPolicy, &CertificateDer<'static>)> {
+        if self.address_policy == AddressPolicy::Skip || self.session.is_handshaking() {
+            return None;
+        }
+        let policy = std::mem::replace(&mut self.address_policy, AddressPolicy::Skip);
+        Some((policy, self.session.peer_certificates()?.first()?))
     }
 
     /// Opens bytes of the socket into buffers of `take_buffer`, none of them empty.

@@ -108,14 +108,14 @@ impl std::fmt::Debug for TokenKeys {
 }
 
 fn signing_key(path: &Path, method: Algorithm) -> Result<EncodingKey, ConfigError> {
-    let bytes = read(path)?;
+    let bytes = read("priv-key", path)?;
     let key = match method.family() {
         AlgorithmFamily::Hmac => EncodingKey::from_secret(&bytes),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(&bytes),
         AlgorithmFamily::Ec => EncodingKey::from_ec_pem(&bytes),
         AlgorithmFamily::Ed => EncodingKey::from_ed_pem(&bytes),
     };
-    key.map_err(|error| unusable(path, &error))
+    key.map_err(|error| unusable("priv-key", &error))
 }
 
 /// The key of the public file, or what belongs to the private one.
@@ -125,30 +125,33 @@ fn verifying_key(
 ) -> Result<DecodingKey, ConfigError> {
     let family = files.method.family();
     if let Some(path) = files.public.as_ref().filter(|_| family != AlgorithmFamily::Hmac) {
-        let bytes = read(path)?;
+        let bytes = read("pub-key", path)?;
         let key = match family {
             AlgorithmFamily::Ec => DecodingKey::from_ec_pem(&bytes),
             AlgorithmFamily::Ed => DecodingKey::from_ed_pem(&bytes),
             _ => DecodingKey::from_rsa_pem(&bytes),
         };
-        return key.map_err(|error| unusable(path, &error));
+        return key.map_err(|error| unusable("pub-key", &error));
     }
     let key = signing.expect("one of the two keys is there");
     let public = Jwk::from_encoding_key(key, files.method);
     let public = public.and_then(|public| DecodingKey::from_jwk(&public));
-    public.map_err(|error| unusable(files.private.as_ref().expect("it was read"), &error))
+    public.map_err(|error| unusable("priv-key", &error))
 }
 
 fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    std::fs::read(path).map_err(|error| unusable(path, &error))
+fn read(option: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
+    std::fs::read(path).map_err(|error| unusable(option, &error))
 }
 
-fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> ConfigError {
-    ConfigError::Invalid(format!("{} cannot be used for tokens: {reason}", path.display()))
+/// Names the option and not its value: a key may have been written in place of its path.
+fn unusable(option: &str, reason: &dyn std::fmt::Display) -> ConfigError {
+    ConfigError::Invalid(format!(
+        "--auth-token: the {option} file cannot be used for tokens: {reason}"
+    ))
 }
 
 /// Signs and reads.

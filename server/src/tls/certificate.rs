@@ -21,7 +21,7 @@ use x509_cert::{
     ext::pkix::name::DirectoryString,
 };
 
-use super::{KeyFiles, unusable, watched::Watched};
+use super::{KeyFiles, unusable, unusable_pem, watched::Watched};
 use crate::config::ConfigError;
 
 /// A certificate and its key, in files.
@@ -41,7 +41,7 @@ impl Certificate {
 fn read(paths: &[PathBuf]) -> Result<CertifiedKey, ConfigError> {
     let [certificates, key] = paths else { unreachable!("it is made of two files") };
     let der = PrivateKeyDer::from_pem_file(key);
-    let der = der.map_err(|error| unusable(key, &error.to_string()))?;
+    let der = der.map_err(|error| unusable_pem(key, &error))?;
     let provider = aws_lc_rs::default_provider();
     let certified = CertifiedKey::from_der(certificates_of(certificates)?, der, &provider);
     certified.map_err(|error| unusable(certificates, &error.to_string()))
@@ -69,7 +69,7 @@ impl ResolvesClientCert for Certificate {
 /// With the file and what is wrong with it.
 pub(super) fn certificates_of(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<_, _>>);
-    let found: Vec<_> = found.map_err(|error| unusable(path, &error.to_string()))?;
+    let found: Vec<_> = found.map_err(|error| unusable_pem(path, &error))?;
     if found.is_empty() {
         return Err(unusable(path, "there is no certificate in it"));
     }

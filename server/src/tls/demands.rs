@@ -1,13 +1,14 @@
 //! What the other end's certificate has to fulfil beyond being signed by somebody trusted: not revoked,
 //! and of a name that is allowed.
 //!
-//! Invariant: these are asked after the signatures, never in their place.
+//! Invariant: these are asked after the signatures, never in their place; while the CRL cannot be read,
+//! every certificate is refused.
 //! Source: fact sheet of etcd's command line, section 1; RFC 5280, section 5.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use rustls::{
-    CertificateError, Error,
+    CertificateError, Error, OtherError,
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName},
     server::ParsedCertificate,
@@ -59,7 +60,10 @@ fn read_revocations(paths: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, ConfigError>
     let [path] = paths else { unreachable!("it is one file") };
     let bytes = std::fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
     let list = CertificateList::<Rfc5280>::from_der(&bytes);
-    let list = list.map_err(|error| unusable(path, &format!("no list of revocations: {error}")))?;
+    let list = list.map_err(|error| {
+        let remedy = "convert a PEM file with `openssl crl -outform DER`";
+        unusable(path, &format!("no list of revocations in DER ({error}); {remedy}"))
+    })?;
     let revoked = list.tbs_cert_list.revoked_certificates.unwrap_or_default();
     Ok(revoked.iter().map(|revoked| revoked.serial_number.as_bytes().to_vec()).collect())
 }
@@ -75,7 +79,11 @@ impl Demands {
         between: &[CertificateDer<'_>],
     ) -> Result<(), Error> {
         if let Some(revocations) = &self.revocations {
-            let revoked = revocations.newest();
+            let revoked = revocations.current().map_err(|error| {
+                let text =
+                    format!("all certificates are refused until the CRL is readable: {error}");
+                CertificateError::Other(OtherError(Arc::new(ConfigError::Invalid(text))))
+            })?;
             for der in [end].into_iter().chain(between) {
                 if revoked.contains(parsed(der)?.tbs_certificate().serial_number().as_bytes()) {
                     return Err(CertificateError::Revoked.into());

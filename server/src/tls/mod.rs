@@ -8,6 +8,7 @@ mod authorities;
 mod certificate;
 mod choice;
 mod demands;
+mod peer_address;
 mod self_made;
 mod verifier;
 mod watched;
@@ -21,17 +22,21 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::CryptoProvider,
+    pki_types::pem,
     server::NoServerSessionStorage,
 };
 
-use crate::config::ConfigError;
+use crate::config::{ConfigError, secrets::shown_path};
 use authorities::Authorities;
 use certificate::Certificate;
 pub use certificate::common_name_of;
 pub use choice::Choice;
 pub use demands::DemandFiles;
+use demands::Demands;
+pub use peer_address::{AddressClaim, AddressPolicy};
 use self_made::Anybody;
 pub use self_made::SelfMade;
+use verifier::Verifier;
 
 /// What connections of one side, clients or peers, are sealed with: files of PEM, and what the flags say
 /// besides.
@@ -51,6 +56,9 @@ pub struct TlsFiles {
     pub choice: Choice,
     /// Who brings a certificate is the user that it names.
     pub is_naming_users: bool,
+    /// Whether a peer's certificate must match the address it connects from; `None` leaves that to
+    /// the member's identity.
+    pub address_policy: Option<AddressPolicy>,
 }
 
 /// A certificate and its key.
@@ -97,8 +105,9 @@ impl TlsFiles {
         let config = match &self.authorities {
             None => config.with_no_client_auth(),
             Some(path) => {
-                let verifier = Authorities::load(path)?.client_verifier(provider)?;
-                config.with_client_cert_verifier(Arc::new(verifier.with(self.demands.load()?)))
+                let verifier =
+                    Verifier::new(Authorities::load(path)?, self.demands.load()?, &provider);
+                config.with_client_cert_verifier(Arc::new(verifier))
             }
         };
         let mut config = config.with_cert_resolver(Arc::new(certificate));
@@ -118,8 +127,7 @@ impl TlsFiles {
             _ if self.self_made.is_some() => Arc::new(Anybody(Arc::clone(&provider))),
             authorities => {
                 let authorities = Authorities::load_or_system(authorities.as_deref())?;
-                let verifier = authorities.server_verifier(Arc::clone(&provider))?;
-                Arc::new(verifier.with(self.demands.load()?))
+                Arc::new(Verifier::new(authorities, self.demands.load()?, &provider))
             }
         };
         let shown = self.shown_dialing.as_ref().unwrap_or(&self.shown);
@@ -144,7 +152,7 @@ pub fn client_config(
         Arc::new(Anybody(Arc::clone(&provider)))
     } else {
         let authorities = Authorities::load_or_system(authorities)?;
-        Arc::new(authorities.server_verifier(Arc::clone(&provider))?)
+        Arc::new(Verifier::new(authorities, Demands::default(), &provider))
     };
     dialing((&choice, provider), verifier, shown)
 }
@@ -169,5 +177,14 @@ fn dialing(
 }
 
 fn unusable(path: &Path, reason: &str) -> ConfigError {
-    ConfigError::Invalid(format!("{} cannot be used for TLS: {reason}", path.display()))
+    ConfigError::Invalid(format!("{} cannot be used for TLS: {reason}", shown_path(path)))
+}
+
+/// The PEM parser's own messages quote the file, which may hold a private key.
+fn unusable_pem(path: &Path, error: &pem::Error) -> ConfigError {
+    match error {
+        pem::Error::Io(error) => unusable(path, &error.to_string()),
+        pem::Error::NoItemsFound => unusable(path, "it has no PEM section of the expected kind"),
+        _ => unusable(path, "it is not valid PEM"),
+    }
 }

@@ -1,12 +1,12 @@
 //! What files say now: who renews them restarts nothing.
 //!
-//! Invariant: files that are being written, or are wrong, change nothing until they are right again.
+//! Invariant: files that cannot be read are tried again at the next handshake.
 //! Source: fact sheet of etcd's command line, section 1: etcd reads them at each handshake.
 
 use std::{
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
-    time::SystemTime,
 };
 
 use crate::config::ConfigError;
@@ -26,8 +26,9 @@ struct Known<T> {
     value: Arc<T>,
 }
 
-/// What changes when a file is written or replaced; `None` while it is not there.
-type Stamp = Option<(SystemTime, u64)>;
+/// Inode, size and change time, which differ after a write, a rename or a chmod; `None` while the file
+/// is not there.
+type Stamp = Option<(u64, u64, i64, i64)>;
 
 impl<T> Watched<T> {
     /// Reads the files.
@@ -45,24 +46,31 @@ impl<T> Watched<T> {
         Ok(Watched { paths, read, known })
     }
 
-    /// What they say, or said when they were right last.
-    pub fn newest(&self) -> Arc<T> {
+    /// What the files hold now.
+    ///
+    /// # Errors
+    /// With the file and what is wrong with it.
+    pub fn current(&self) -> Result<Arc<T>, ConfigError> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps_of(&self.paths);
         if stamps != known.stamps {
-            // What cannot be read yet is tried again by the next handshake.
-            if let Ok(value) = (self.read)(&self.paths) {
-                *known = Known { stamps, value: Arc::new(value) };
-            }
+            *known = Known { stamps, value: Arc::new((self.read)(&self.paths)?) };
         }
-        Arc::clone(&known.value)
+        Ok(Arc::clone(&known.value))
+    }
+
+    /// What the files hold now or, while they cannot be read, what they held last.
+    pub fn newest(&self) -> Arc<T> {
+        self.current().unwrap_or_else(|_| {
+            Arc::clone(&self.known.lock().unwrap_or_else(PoisonError::into_inner).value)
+        })
     }
 }
 
 fn stamps_of(paths: &[PathBuf]) -> Vec<Stamp> {
     let stamp_of = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len()))
+        Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
     };
     paths.iter().map(stamp_of).collect()
 }

@@ -160,7 +160,14 @@ fn certified() -> (Acceptance, Arc<ClientConfig>) {
         .unwrap()
         .with_root_certificates(trusted)
         .with_no_client_auth();
-    (Acceptance { config: Arc::new(config), is_naming_users: false }, Arc::new(client))
+    (
+        Acceptance {
+            config: Arc::new(config),
+            is_naming_users: false,
+            address_policy: server::tls::AddressPolicy::Skip,
+        },
+        Arc::new(client),
+    )
 }
 
 /// The last words of a client's handshake, and its first byte behind them, ready to be sent.

@@ -1,6 +1,6 @@
 //! What fronts and replicas say to each other about callers, users and roles.
 //!
-//! Invariant: a password is never printed.
+//! Invariant: a password or a token is never printed.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use engine::api::Access;
 use engine::auth::KeyRange;
 
 /// Who somebody says it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Claim {
     /// It did not say.
     Nobody,
@@ -20,6 +20,19 @@ pub enum Claim {
     LoggedIn(Arc<Login>),
     /// Another member, by the peers' port.
     Member,
+}
+
+impl std::fmt::Debug for Claim {
+    /// Without the token.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Claim::Nobody => f.write_str("Nobody"),
+            Claim::Token(_) => f.write_str("Token"),
+            Claim::Certified(user) => f.debug_tuple("Certified").field(user).finish(),
+            Claim::LoggedIn(login) => login.fmt(f),
+            Claim::Member => f.write_str("Member"),
+        }
+    }
 }
 
 impl Claim {

@@ -79,7 +79,7 @@ impl Gathering {
 
 impl<M: PageMap> Replica<M> {
     /// Tells the driver what it may do, if the log is being written.
-    pub fn offer_ways(&self, wal: &mut ShardWal, fx: &mut Effects) {
+    pub fn offer_ways(&self, wal: &ShardWal, fx: &mut Effects) {
         if wal.is_in_flight() {
             fx.gather_until_us = self.gather_until_us(wal);
             fx.write_way = self.write_way(wal, fx.coalesce_until_us);

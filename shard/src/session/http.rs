@@ -11,7 +11,7 @@ use super::Context;
 use super::gateway::{self, GatewayCall, GatewayRequest, Reply};
 use super::grpc::DEADLINE_EXCEEDED;
 use super::probe::{self, HttpReply, Probe};
-use crate::config::EPOCH_HEADER;
+use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use crate::input::{ConnectionId, Door};
 use crate::message::{Answer, WatchBatch, WatchDelivery, WatchNotice};
 
@@ -245,6 +245,9 @@ impl HttpSession {
             self.http.set_header("X-Etcd-Cluster-Id", cluster_id);
             // Who joins has to live in the same one.
             self.http.set_header(EPOCH_HEADER, context.config.epoch.to_string());
+            if context.config.checks_peer_addresses {
+                self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
+            }
         }
         self.asked = None;
         self.respond(&reply);

@@ -261,6 +261,7 @@ impl Front {
             Message::Budget(memory) => self.context.memory = memory.clone(),
             Message::Call(..)
             | Message::MembersChanged { .. }
+            | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)
             | Message::Parted(_)
             | Message::Stopped => {

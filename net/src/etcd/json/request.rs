@@ -259,8 +259,9 @@ fn kind_name(kind: Kind) -> &'static str {
 }
 
 fn invalid_value(reader: &Reader<'_>, field: &Field, start: usize) -> Status {
-    let raw = reader.raw_since(start);
     let (kind, name) = (kind_name(field.kind), field.json_name);
+    let is_secret = matches!(name, "password" | "hashedPassword");
+    let raw = if is_secret { "[redacted]".into() } else { reader.raw_since(start) };
     reader.error_at(start, &format!("invalid value for {kind} field {name}: {raw}"))
 }
 

@@ -1,6 +1,6 @@
 //! The uring driver: one glommio executor a core, the WAL written through a ring of its own.
 //!
-//! The executor owns the thread, its name and its CPU, and is the home of the ring, which must be
+//! The executor owns the thread and is the home of the ring, which must be
 //! made and used on one thread. The loop is the executor's only task and waits for readiness
 //! itself: sockets, wake-ups and the ring's eventfd are in one epoll set, so that a sleep costs one
 //! system call. What waiting through the executor would cost instead was measured:
@@ -32,8 +32,10 @@ impl Rings {
     /// # Errors
     /// The kernel refuses: a member's later cores may meet a limit that its first ones did not.
     pub fn new(cpu: Option<usize>) -> io::Result<Rings> {
-        let executor = executor(cpu)?;
+        let executor = executor()?;
         let wal = RingWalWriter::new()?;
+        // Only now, so that the executor's own helper thread is not pinned too.
+        cpu.map_or(Ok(()), crate::machine::pin_thread)?;
         Ok(Rings { executor, wal })
     }
 
@@ -45,8 +47,8 @@ impl Rings {
 }
 
 /// An executor that pins as little memory as glommio allows: it needs none of it.
-fn executor(cpu: Option<usize>) -> io::Result<LocalExecutor> {
-    LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
+fn executor() -> io::Result<LocalExecutor> {
+    LocalExecutorBuilder::new(Placement::Unbound)
         .name("core")
         .io_memory(EXECUTOR_IO_MEMORY_BYTES)
         .ring_depth(EXECUTOR_RING_DEPTH)

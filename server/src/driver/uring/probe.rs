@@ -86,7 +86,7 @@ fn refused(what: &'static str) -> impl FnOnce(io::Error) -> Refusal {
 
 fn probe_here(open: OpenSegment) -> Result<(), Refusal> {
     probe_bare_ring().map_err(refused("io_uring"))?;
-    let executor = executor(None).map_err(refused("an executor on io_uring"))?;
+    let executor = executor().map_err(refused("an executor on io_uring"))?;
     executor.run(async {
         let mut writer = RingWalWriter::new().map_err(refused("a ring for the WAL"))?;
         let segment = SegmentId(1);

@@ -9,6 +9,7 @@
 //! Source: fact sheet of semantics, section 10; of the API, section 1.
 
 mod early;
+mod open_keyspace;
 mod passwords;
 mod signed;
 mod tokens;
@@ -30,6 +31,7 @@ use crate::message::{
     AuthAnswer, AuthCall, Call, Claim, Origin, Outcome, ProposalClass, Unavailable, WatchNoticeKind,
 };
 use early::{Awaited, Early};
+use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
 use signed::{Signed, SignedTokens};
 use tokens::{Known, Tokens};
@@ -65,6 +67,7 @@ pub(super) struct Gate {
     signed: SignedTokens,
     passwords: Passwords,
     early: Early,
+    open_keyspace: OpenKeyspace,
     /// The rules as they were applied before the store went back to a checkpoint.
     kept: Option<Box<Auth>>,
 }
@@ -180,6 +183,7 @@ impl<M: PageMap> Replica<M> {
         if !self.gate.is_idle() {
             self.open_gate(fx);
         }
+        self.check_open_keyspace(fx);
     }
 
     #[inline(never)]

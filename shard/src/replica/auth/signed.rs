@@ -44,7 +44,6 @@ enum State {
     Wrong { until_us: u64 },
 }
 
-#[derive(Debug)]
 enum Waiting {
     /// Who logs in.
     Signature {
@@ -53,6 +52,16 @@ enum Waiting {
         revision: i64,
     },
     Reading(Box<[u8]>),
+}
+
+impl std::fmt::Debug for Waiting {
+    /// Without the token.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Waiting::Signature { .. } => "Signature",
+            Waiting::Reading(_) => "Reading",
+        })
+    }
 }
 
 /// What is known of a signed token.
