@@ -155,8 +155,6 @@ impl PageMap for HeapPages {
         }
         Ok(bytes)
     }
-
-    fn forget(&self, _first: PageNumber, _count: u32) {}
 }
 
 /// A file that is looked at and not written.

@@ -1,7 +1,7 @@
 //! The only seam between the trees and memory: where a page's durable bytes come from.
 //!
-//! Invariants: what is returned was verified against `expected` before its first use (or `Err`);
-//! no reference outlives a step; a run is contiguous.
+//! Invariants: what is returned was verified against `expected` by that very call (or `Err`), because
+//! a page may go bad at any time; no reference outlives a step; a run is contiguous.
 
 use std::fmt;
 
@@ -37,7 +37,11 @@ impl fmt::Display for Corruption {
                 "page {} is corrupt: its checksum is {:016x}, its parent says {:016x}",
                 self.page.0, found.0, self.expected.0
             ),
-            None => write!(f, "page {} cannot be read", self.page.0),
+            None => write!(
+                f,
+                "page {} cannot be read: the disk reports a read error, or the page file is truncated",
+                self.page.0
+            ),
         }
     }
 }
@@ -49,14 +53,13 @@ pub fn checksum(bytes: &[u8]) -> Checksum {
 
 /// Durable pages, read-only. Production maps the page file; tests keep it on the heap.
 pub trait PageMap {
-    /// The bytes of `count` pages from `first`, contiguous. The first use of a run verifies it
-    /// against `expected`.
+    /// The bytes of `count` pages from `first`, contiguous. Every call verifies them against
+    /// `expected`.
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum)
     -> Result<&[u8], Corruption>;
 
-    /// A copy of `count` pages from `first`, if they are what a tree says that need not be the own one:
-    /// another member's. They are compared each time, and do not count as verified for the own tree,
-    /// which may name another content. The default is that of a map that compares at every read.
+    /// A verified copy of `count` pages from `first`, for a reader that will not need them again: a
+    /// transfer to another member, or a scrub.
     fn copy_for_other(
         &self,
         first: PageNumber,
@@ -66,11 +69,10 @@ pub trait PageMap {
         self.pages(first, count, expected).map(<[u8]>::to_vec)
     }
 
-    /// The pages are about to be written again: what was verified of them no longer counts.
-    fn forget(&self, first: PageNumber, count: u32);
+    /// The pages are about to be written again. Only maps that observe a store act on this.
+    fn forget(&self, _first: PageNumber, _count: u32) {}
 
-    /// The pages were written and synced by this process with the content that their parents name:
-    /// they count as verified. A map that verifies every read has nothing to do.
+    /// The pages were written and synced. Only maps that observe a store act on this.
     fn wrote(&self, _first: PageNumber, _count: u32) {}
 
     /// The pages are free for every checkpoint: the memory that shows them may go.

@@ -21,3 +21,4 @@ pub mod node;
 mod seal;
 pub mod store;
 mod table;
+mod verified;

@@ -1,7 +1,8 @@
 //! The pages of one group's file: copy-on-write once an interval, allocation, checkpoints.
 //!
-//! A durable page is read through the [`PageMap`]; a page made in this interval, or in the last one
-//! while its checkpoint is not durable, is read from its image in the arena. A page of an earlier
+//! A durable page is read through the [`PageMap`], which verifies it on every read, or from a verified
+//! copy. A page made in this interval, or in the last one while its
+//! checkpoint is not durable, is read from its image in the arena. A page of an earlier
 //! interval is never changed: it is touched (copied to a new number) first.
 //! Invariants: the pages of this interval hang together, a page of this interval has a parent of
 //! this interval; one checkpoint at most is on its way to the disk; what is allocated is a function
@@ -17,11 +18,13 @@ use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
 use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
 use super::seal::{self, Sealing};
+use super::verified::VerifiedPages;
 
 /// The page file of one group, with the changes of the current interval in its arena.
 #[derive(Debug)]
 pub struct Store<M> {
     map: M,
+    verified: VerifiedPages,
     pub(super) group: u64,
     pub(super) interval: u64,
     /// The last interval whose checkpoint is durable; the current one or the one before is next.
@@ -66,6 +69,7 @@ impl<M: PageMap> Store<M> {
     pub fn create(map: M, group: u64) -> Store<M> {
         Store {
             map,
+            verified: VerifiedPages::new(),
             group,
             interval: 1,
             durable: 0,
@@ -104,7 +108,14 @@ impl<M: PageMap> Store<M> {
 
     /// Durable pages, to write a plan into a map that lives on the heap.
     pub fn map_mut(&mut self) -> &mut M {
+        self.verified.clear();
         &mut self.map
+    }
+
+    /// Lets the cache of verified pages follow the load. Call it between steps; only speed depends on it.
+    #[inline]
+    pub fn evict_cold_pages(&mut self) {
+        self.verified.evict();
     }
 
     /// The current interval, from 1.
@@ -126,6 +137,7 @@ impl<M: PageMap> Store<M> {
         assert!(meta.group == self.group);
         assert!(self.durable <= meta.interval, "what is durable is not given up");
         self.map.refresh();
+        self.verified.clear();
         let freelist = check_checkpoint(&self.map, meta)?;
         self.freelist = freelist;
         self.interval = meta.interval + 1;
@@ -141,13 +153,33 @@ impl<M: PageMap> Store<M> {
         Ok(())
     }
 
-    /// The bytes of one page: its image in the arena, else from the map, verified there.
+    /// The bytes of one page: its image in the arena, else its durable bytes, verified.
     #[inline]
     pub fn page(&self, page: PageNumber, checksum: Checksum) -> Result<&[u8], Corruption> {
         match self.arena.image(page) {
             Some(image) => Ok(image),
+            None => self.verified.read(&self.map, page, checksum),
+        }
+    }
+
+    /// As [`Store::page`], but verifies the page file even if a verified copy exists.
+    pub(crate) fn scrub_page(
+        &self,
+        page: PageNumber,
+        checksum: Checksum,
+    ) -> Result<&[u8], Corruption> {
+        match self.arena.image(page) {
+            Some(image) => Ok(image),
             None => self.map.pages(page, 1, checksum),
         }
+    }
+
+    /// Verifies a run in the page file without mapping it into memory.
+    pub(crate) fn scrub_run(&self, run: &RunRef) -> Result<(), Corruption> {
+        if self.arena.image(run.first()).is_none() {
+            self.map.copy_for_other(run.first(), run.pages(), run.checksum())?;
+        }
+        Ok(())
     }
 
     /// Asks for the memory in which [`Store::page`] will look this page up.
@@ -179,6 +211,14 @@ impl<M: PageMap> Store<M> {
             }
             None => Box::from(self.page(page, checksum)?),
         };
+        if self.arena.image(page).is_none() {
+            // The copy will get a fresh checksum, so a mapped page that changed while it was being
+            // copied would pass for intact from then on.
+            let found = super::map::checksum(&image);
+            if found != checksum {
+                return Err(Corruption { page, count: 1, expected: checksum, found: Some(found) });
+            }
+        }
         let copy = self.freelist.take_one();
         self.insert(copy, image, None);
         self.dirty_tree_pages += 1;
@@ -309,6 +349,9 @@ impl<M: PageMap> Store<M> {
     pub fn read_run(&self, run: &RunRef) -> Result<&[u8], Corruption> {
         let pages = match self.arena.image(run.first()) {
             Some(image) => image,
+            None if run.pages() == 1 => {
+                self.verified.read(&self.map, run.first(), run.checksum())?
+            }
             None => self.map.pages(run.first(), run.pages(), run.checksum())?,
         };
         assert!(pages.len() == run.pages() as usize * PAGE_SIZE_BYTES);
@@ -360,6 +403,8 @@ impl<M: PageMap> Store<M> {
     pub fn checkpoint_durable(&mut self, interval: u64) {
         assert!(interval + 1 == self.interval && self.durable + 1 == interval);
         self.durable = interval;
+        // Many of the copies are of pages that were replaced.
+        self.verified.clear();
         assert!(self.leaving.is_empty(), "the end of the interval let all of the last one go");
         std::mem::swap(&mut self.leaving, &mut self.in_flight);
         self.arena.keep_spare(self.leaving.len());
@@ -436,6 +481,11 @@ impl<M: PageMap> Store<M> {
     }
 }
 
+/// Verifies the pages that [`Store::open`] reads.
+pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), Corruption> {
+    check_checkpoint(map, meta).map(drop)
+}
+
 /// Reads the freelist of a checkpoint, and its roots.
 fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corruption> {
     let freelist = seal::read_freelist(map, meta)?;
@@ -466,6 +516,31 @@ fn zeros(size_bytes: usize) -> Box<[u8]> {
 mod tests {
     use super::*;
     use crate::page::heap::HeapPages;
+
+    /// A map whose pages change between its verification and the caller's use.
+    struct ChangingPages(HeapPages);
+
+    impl PageMap for ChangingPages {
+        fn pages(&self, first: PageNumber, count: u32, _: Checksum) -> Result<&[u8], Corruption> {
+            let bytes = &self.0.bytes()[first.0 as usize * PAGE_SIZE_BYTES..];
+            Ok(&bytes[..count as usize * PAGE_SIZE_BYTES])
+        }
+    }
+
+    #[test]
+    fn a_page_that_changes_while_it_is_copied_gets_no_fresh_checksum() {
+        let mut store = Store::create(ChangingPages(HeapPages::new()), 1);
+        let mut trees = [Tree::EMPTY; 3];
+        trees[0].insert(&mut store, b"key", b"value", Default::default()).unwrap();
+        let plan = store.end_interval(&mut trees, 1, &[]);
+        store.map_mut().0.write_plan(&plan);
+        store.checkpoint_durable(plan.interval);
+        let Tree { root, checksum, .. } = trees[0];
+        store.map_mut().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
+        assert_eq!(store.touch(root, checksum).unwrap_err().page, root);
+        store.map_mut().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
+        store.touch(root, checksum).unwrap();
+    }
 
     #[test]
     fn sealing_ahead_is_given_up_for_many_hot_leaves_but_not_for_few() {

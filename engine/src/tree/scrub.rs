@@ -40,7 +40,7 @@ impl Tree {
         let mut end = None;
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (1..self.height).rev() {
-            let branch = Node::new(store.page(page, checksum)?);
+            let branch = Node::new(store.scrub_page(page, checksum)?);
             assert!(branch.level() == level);
             scrub_separators(store, branch)?;
             let slot = search_branch(store, branch, from)?;
@@ -55,7 +55,7 @@ impl Tree {
             }
             (page, checksum) = branch.child(slot);
         }
-        scrub_leaf(store, Node::new(store.page(page, checksum)?), from, piece)
+        scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, piece)
     }
 
     /// Has the leaves fetched that [`Tree::scrub`] will read next, so that it does not wait for the disk. A
@@ -77,7 +77,9 @@ impl Tree {
 /// Reads the long separators of a branch.
 fn scrub_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), Corruption> {
     for slot in 1..branch.count() {
-        whole_key(store, branch.branch_key(slot))?;
+        if let Some(run) = branch.branch_key(slot).run {
+            store.scrub_run(&run)?;
+        }
     }
     Ok(())
 }
@@ -97,7 +99,7 @@ fn scrub_leaves<M: PageMap>(
             return Ok(Some(whole_key(store, branch.branch_key(slot))?.to_vec()));
         }
         let (page, checksum) = branch.child(slot);
-        let leaf = Node::new(store.page(page, checksum)?);
+        let leaf = Node::new(store.scrub_page(page, checksum)?);
         piece.are_runs_foreseen &= slot == first;
         if let Some(next) = scrub_leaf(store, leaf, from, piece)? {
             return Ok(Some(next));
@@ -123,7 +125,7 @@ fn scrub_leaf<M: PageMap>(
                 foresee_runs(store, leaf, slot, piece);
                 return Ok(Some(whole_key(store, leaf.leaf_key(slot))?.to_vec()));
             }
-            store.read_run(&run)?;
+            store.scrub_run(&run)?;
             piece.pages += u64::from(run.pages());
         }
     }

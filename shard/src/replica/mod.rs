@@ -239,6 +239,7 @@ impl<M: PageMap> Replica<M> {
         self.now_us = now_us;
         self.gathering.begin_step();
         self.overlap.begin_step();
+        self.engine.store_mut().evict_cold_pages();
     }
 
     /// A step's work, within its budget.

@@ -1,0 +1,173 @@
+//! Verified copies of frequently read pages, so that a hot page is not checksummed on every read.
+//!
+//! The kernel may drop a mapped page and read it from the disk again at any time, so a verification
+//! of mapped bytes holds for one use only. A private copy stays valid. Copies are keyed by page
+//! number and checksum and therefore never need invalidation.
+//! Invariants: a copy was verified after it was made; there are at most `SLOTS` copies (16 MiB).
+
+use std::cell::{Cell, OnceCell, RefCell};
+
+use super::map::{Checksum, Corruption, PageMap, PageNumber, checksum};
+
+const SLOTS: usize = 4_096;
+/// Consecutive reads of a slot that must miss on the same page before that page is copied. Scans and
+/// uniformly random reads stay below this and do not churn the cache.
+const ADMISSION_MISSES: u8 = 4;
+
+/// A direct-mapped cache of single pages.
+#[derive(Debug)]
+pub(super) struct VerifiedPages {
+    slots: Box<[Slot]>,
+    /// Slots that hold a copy.
+    filled: RefCell<Vec<usize>>,
+    /// Slots whose copy is in the way of a hotter page. Readers may still borrow it, so it stays until
+    /// [`VerifiedPages::evict`].
+    displaced: RefCell<Vec<usize>>,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    copy: OnceCell<PageCopy>,
+    /// The page that missed last, and how many times in a row.
+    candidate: Cell<(PageNumber, u8)>,
+    is_filled_listed: Cell<bool>,
+    is_displaced: Cell<bool>,
+}
+
+#[derive(Debug)]
+struct PageCopy {
+    page: PageNumber,
+    checksum: Checksum,
+    bytes: Box<[u8]>,
+}
+
+impl VerifiedPages {
+    pub fn new() -> VerifiedPages {
+        let slots = (0..SLOTS).map(|_| Slot::default()).collect();
+        VerifiedPages { slots, filled: RefCell::default(), displaced: RefCell::default() }
+    }
+
+    /// The page's copy if there is one, otherwise the page as `map` verifies it now.
+    #[inline]
+    pub fn read<'a, M: PageMap>(
+        &'a self,
+        map: &'a M,
+        page: PageNumber,
+        expected: Checksum,
+    ) -> Result<&'a [u8], Corruption> {
+        let number = page.0 as usize % SLOTS;
+        let slot = &self.slots[number];
+        if let Some(copy) = slot.copy.get()
+            && (copy.page, copy.checksum) == (page, expected)
+        {
+            slot.candidate.take();
+            return Ok(&copy.bytes);
+        }
+        let bytes = map.pages(page, 1, expected)?;
+        let (candidate, misses) = slot.candidate.get();
+        let misses = if candidate == page { misses.saturating_add(1) } else { 1 };
+        slot.candidate.set((page, misses));
+        if ADMISSION_MISSES <= misses {
+            self.admit(number, page, expected, bytes);
+        }
+        Ok(bytes)
+    }
+
+    #[inline(never)]
+    fn admit(&self, number: usize, page: PageNumber, expected: Checksum, bytes: &[u8]) {
+        let slot = &self.slots[number];
+        if slot.copy.get().is_some() {
+            if !slot.is_displaced.replace(true) {
+                self.displaced.borrow_mut().push(number);
+            }
+            return;
+        }
+        let bytes = Box::<[u8]>::from(bytes);
+        // The mapped bytes may have changed since the map verified them.
+        if checksum(&bytes) == expected {
+            slot.copy.get_or_init(|| PageCopy { page, checksum: expected, bytes });
+            if !slot.is_filled_listed.replace(true) {
+                self.filled.borrow_mut().push(number);
+            }
+        }
+    }
+
+    /// Drops the copies that hotter pages are waiting to replace.
+    #[inline]
+    pub fn evict(&mut self) {
+        while let Some(number) = self.displaced.get_mut().pop() {
+            let slot = &mut self.slots[number];
+            slot.copy.take();
+            slot.is_displaced.set(false);
+        }
+    }
+
+    /// Drops all copies.
+    pub fn clear(&mut self) {
+        self.displaced.get_mut().clear();
+        for number in self.filled.get_mut().drain(..) {
+            self.slots[number] = Slot::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page::checkpoint::PageWrite;
+    use crate::page::heap::HeapPages;
+    use crate::page::map::PAGE_SIZE_BYTES;
+
+    fn write(map: &mut HeapPages, page: PageNumber, fill: u8) -> Checksum {
+        let bytes = vec![fill; PAGE_SIZE_BYTES];
+        let sum = checksum(&bytes);
+        map.write(&PageWrite { first: page, bytes: bytes.into() });
+        sum
+    }
+
+    fn heat(cache: &VerifiedPages, map: &HeapPages, page: PageNumber, sum: Checksum) {
+        for _ in 0..ADMISSION_MISSES {
+            cache.read(map, page, sum).expect("the page is intact");
+        }
+    }
+
+    #[test]
+    fn a_page_that_rots_is_served_from_its_copy_or_refused() {
+        let (mut map, mut cache) = (HeapPages::new(), VerifiedPages::new());
+        let (hot, cold) = (PageNumber(2), PageNumber(3));
+        let (hot_sum, cold_sum) = (write(&mut map, hot, 1), write(&mut map, cold, 2));
+        heat(&cache, &map, hot, hot_sum);
+        cache.read(&map, cold, cold_sum).expect("the page is intact");
+        map.page_mut(hot)[9] ^= 1;
+        map.page_mut(cold)[9] ^= 1;
+        assert_eq!(cache.read(&map, hot, hot_sum).map(checksum), Ok(hot_sum));
+        assert!(cache.read(&map, cold, cold_sum).is_err());
+        cache.clear();
+        assert!(cache.read(&map, hot, hot_sum).is_err());
+    }
+
+    #[test]
+    fn a_copy_does_not_stand_in_for_new_content_of_its_page() {
+        let (mut map, cache) = (HeapPages::new(), VerifiedPages::new());
+        let page = PageNumber(2);
+        let old = write(&mut map, page, 1);
+        heat(&cache, &map, page, old);
+        let new = write(&mut map, page, 2);
+        assert_eq!(cache.read(&map, page, new).map(checksum), Ok(new));
+    }
+
+    #[test]
+    fn a_hotter_page_takes_over_the_slot() {
+        let (mut map, mut cache) = (HeapPages::new(), VerifiedPages::new());
+        let (old, new) = (PageNumber(2), PageNumber(2 + SLOTS as u64));
+        let (old_sum, new_sum) = (write(&mut map, old, 1), write(&mut map, new, 2));
+        heat(&cache, &map, old, old_sum);
+        heat(&cache, &map, new, new_sum);
+        cache.evict();
+        cache.read(&map, new, new_sum).expect("the page is intact");
+        map.break_page(old);
+        map.break_page(new);
+        assert!(cache.read(&map, old, old_sum).is_err());
+        assert!(cache.read(&map, new, new_sum).is_ok());
+    }
+}
