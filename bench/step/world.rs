@@ -12,7 +12,6 @@ use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard};
-use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 /// The shard and what it waits for.
@@ -166,22 +165,10 @@ fn config() -> Config {
     }
 }
 
-/// Heap pages that remember which of them were verified, as the server's map does.
+/// Heap pages that are verified on every read, as the server's are.
 #[derive(Default)]
 struct Pages {
     heap: HeapPages,
-    verified: RefCell<Vec<bool>>,
-}
-
-impl Pages {
-    fn mark(&self, first: PageNumber, count: u32, is_verified: bool) {
-        let mut verified = self.verified.borrow_mut();
-        let pages = first.0 as usize..first.0 as usize + count as usize;
-        if verified.len() < pages.end {
-            verified.resize(pages.end, false);
-        }
-        verified[pages].fill(is_verified);
-    }
 }
 
 impl PageMap for Pages {
@@ -191,21 +178,10 @@ impl PageMap for Pages {
         count: u32,
         expected: Checksum,
     ) -> Result<&[u8], Corruption> {
-        if self.verified.borrow().get(first.0 as usize) == Some(&true) {
-            let start = first.0 as usize * PAGE_SIZE_BYTES;
-            return Ok(&self.heap.bytes()[start..start + count as usize * PAGE_SIZE_BYTES]);
-        }
-        let found = self.heap.pages(first, count, expected)?;
-        self.mark(first, count, true);
-        Ok(found)
-    }
-
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.mark(first, count, false);
-    }
-
-    fn wrote(&self, first: PageNumber, count: u32) {
-        self.mark(first, count, true);
+        let start = first.0 as usize * PAGE_SIZE_BYTES;
+        let bytes = &self.heap.bytes()[start..start + count as usize * PAGE_SIZE_BYTES];
+        assert!(engine::page::map::checksum(bytes) == expected);
+        Ok(bytes)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Ends the process with the page's number when a mapped page cannot be read: there is nobody to whom the
-//! kernel could tell it otherwise.
+//! Ends the process with the page's number when a mapped page cannot be read, unless the read was part
+//! of a checksum: `checked_read` turns that into an error.
 //!
 //! Invariant: the handler does nothing that a signal handler may not (signal-safety(7)).
 //! Source: storage.md, The map.
@@ -26,9 +26,9 @@ pub fn watch(base: *const u8, size_bytes: usize) {
     // SAFETY: an all-zero sigaction is a valid one.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = on_fault as *const () as usize;
-    action.sa_flags = libc::SA_SIGINFO | libc::SA_RESETHAND;
-    // SAFETY: the handler only reads atomics, writes to a file descriptor and ends the process,
-    // all of which is allowed in a signal handler (signal-safety(7)).
+    action.sa_flags = libc::SA_SIGINFO;
+    // SAFETY: the handler only reads atomics, maps memory, writes to a file descriptor and ends the
+    // process, all of which is allowed in a signal handler (signal-safety(7)).
     unsafe { libc::sigaction(libc::SIGBUS, &action, std::ptr::null_mut()) };
 }
 
@@ -45,6 +45,9 @@ pub fn forget(base: *const u8) {
 extern "C" fn on_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     // SAFETY: with SA_SIGINFO the kernel passes a valid siginfo; SIGBUS has an address.
     let address = unsafe { (*info).si_addr() }.addr();
+    if super::checked_read::recover_from_fault(address) {
+        return;
+    }
     let page = MAPS.iter().find_map(|[begin, size]| {
         let offset = address.checked_sub(begin.load(Ordering::SeqCst))?;
         (offset < size.load(Ordering::SeqCst)).then_some(offset / PAGE_SIZE_BYTES)

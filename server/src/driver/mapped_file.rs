@@ -4,11 +4,7 @@
 //! waits until the store takes it, and the one before it until the worker ends it: neither is lost
 //! on its way. Source: page_file.rs, the argument for the map, 3.
 
-use std::{
-    fs::File,
-    io,
-    sync::{Mutex, atomic::AtomicU64},
-};
+use std::{fs::File, io, sync::Mutex};
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};
@@ -16,8 +12,6 @@ use memmap2::{MmapOptions, MmapRaw};
 /// What the worker tells the map of pages that a transfer brought.
 #[derive(Debug, Default)]
 pub struct Installs {
-    /// How often a transferred state was put into its place.
-    pub count: AtomicU64,
     /// The file that a transfer exchanges.
     pub exchange: Mutex<Exchange>,
 }

@@ -9,6 +9,7 @@
 
 pub mod address_check;
 pub mod affinity;
+mod checked_read;
 pub mod clock;
 pub mod connection;
 pub mod dialer;

@@ -14,14 +14,13 @@
 //! 5. The file is written with pwrite through the page cache, never directly and never by the map,
 //!    so the map shows what was written.
 //!
-//! Invariant: what is returned was read with pread and compared with its parent's checksum before
-//! its first use. A page that cannot be read is an error with its number, not a signal; a signal
-//! can still come when the kernel has dropped a page and the disk fails to give it back: it then
-//! ends the process with the page's number.
+//! Invariant: what is returned was compared with its parent's checksum by the same call, since the
+//! kernel may have read it from the disk again at any time. A page that cannot be read is an error
+//! with its number. A signal ends the process only if the kernel drops a page between that check and
+//! its use in the same step, and the disk then fails to give it back.
 //! Source: style rules, section on mapped memory; mmap(2), open(2).
 
 use std::{
-    cell::RefCell,
     fs::{File, OpenOptions},
     io::{self, IoSlice},
     num::NonZeroU64,
@@ -41,6 +40,7 @@ use memmap2::UncheckedAdvice;
 use rustix::fs::{Advice, fadvise};
 
 use super::{
+    checked_read::checksum_mapped,
     fault_signal,
     file_thread::Worker,
     mapped_file::{Exchange, Installs, MappedFile},
@@ -50,8 +50,8 @@ use super::{
 };
 use crate::error::Fault;
 
-/// A page file's map, its worker, and its two meta pages; one that is not there or cannot be read
-/// is `None`.
+/// A page file's map, its worker, and its two meta pages; one beyond the end of the file is
+/// empty, and one that the disk cannot read is `None`.
 pub type Opened = (PageFileMap, PageWorker, [Option<Vec<u8>>; 2]);
 
 /// Whether an earlier process left a side file behind.
@@ -85,7 +85,10 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
     let length_pages = Arc::new(AtomicU64::new(pages));
     let meta = [0, 1].map(|slot: u64| {
         let mut bytes = vec![0; PAGE_SIZE_BYTES];
-        file.read_exact_at(&mut bytes, slot * PAGE_SIZE_BYTES as u64).ok().map(|()| bytes)
+        match file.read_exact_at(&mut bytes, slot * PAGE_SIZE_BYTES as u64) {
+            Ok(()) => Some(bytes),
+            Err(error) => (error.kind() == io::ErrorKind::UnexpectedEof).then(Vec::new),
+        }
     });
     // After a sync that failed, what is read here may lie in the page cache alone; and the next checkpoint
     // writes over pages that only the one before this needs.
@@ -118,51 +121,6 @@ pub struct PageFileMap {
     length_pages: Arc<AtomicU64>,
     /// What the worker put into its place.
     installs: Arc<Installs>,
-    state: RefCell<Verified>,
-}
-
-/// Which pages were verified, one bit a page, and room to read into.
-#[derive(Debug, Default)]
-struct Verified {
-    bits: Vec<u64>,
-    scratch: Vec<u8>,
-    /// Installs that are taken into account.
-    installs: u64,
-}
-
-impl Verified {
-    fn has_all(&self, first: u64, count: u32) -> bool {
-        (first..first + u64::from(count)).all(|page| {
-            let (word, bit) = bit_of(page);
-            self.bits.get(word).is_some_and(|bits| bits & bit != 0)
-        })
-    }
-
-    fn set_all(&mut self, first: u64, count: u32) {
-        let end = first + u64::from(count);
-        let (last_word, _) = bit_of(end - 1);
-        if self.bits.len() <= last_word {
-            self.bits.resize(last_word + 1, 0);
-        }
-        for page in first..end {
-            let (word, bit) = bit_of(page);
-            self.bits[word] |= bit;
-        }
-    }
-
-    fn clear_all(&mut self, first: u64, count: u32) {
-        for page in first..first + u64::from(count) {
-            let (word, bit) = bit_of(page);
-            if let Some(bits) = self.bits.get_mut(word) {
-                *bits &= !bit;
-            }
-        }
-    }
-}
-
-fn bit_of(page: u64) -> (usize, u64) {
-    let word = usize::try_from(page / 64).expect("a page number within the map fits");
-    (word, 1 << (page % 64))
 }
 
 impl PageFileMap {
@@ -173,20 +131,7 @@ impl PageFileMap {
     ) -> io::Result<PageFileMap> {
         let mapped = MappedFile::new(file)?;
         fault_signal::watch(mapped.map.as_ptr(), mapped.map.len());
-        let state = RefCell::new(Verified::default());
-        Ok(PageFileMap { mapped, length_pages, installs, state })
-    }
-
-    /// Whether the pages were verified. Those of a transferred state were not: after one, nothing
-    /// counts that was verified before it.
-    fn is_verified(&self, first: u64, count: u32) -> bool {
-        let installs = self.installs.count.load(Ordering::Acquire);
-        let mut state = self.state.borrow_mut();
-        if state.installs != installs {
-            state.installs = installs;
-            state.bits.clear();
-        }
-        state.has_all(first, count)
+        Ok(PageFileMap { mapped, length_pages, installs })
     }
 
     /// Whether the pages lie within the file and the map.
@@ -194,20 +139,6 @@ impl PageFileMap {
         let Some(end) = first.checked_add(u64::from(count)) else { return false };
         let reserved_pages = (self.mapped.map.len() / PAGE_SIZE_BYTES) as u64;
         end <= self.length_pages.load(Ordering::Acquire) && end <= reserved_pages
-    }
-
-    fn verify(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<(), Corruption> {
-        let mut state = self.state.borrow_mut();
-        let size_bytes = count as usize * PAGE_SIZE_BYTES;
-        let mut scratch = std::mem::take(&mut state.scratch);
-        scratch.resize(size_bytes, 0);
-        let read = self.read(first, &mut scratch, expected);
-        scratch.truncate(SCRATCH_KEPT_BYTES_MAX);
-        scratch.shrink_to(SCRATCH_KEPT_BYTES_MAX);
-        state.scratch = scratch;
-        read?;
-        state.set_all(first.0, count);
-        Ok(())
     }
 
     /// Reads whole pages from the file and compares them.
@@ -238,18 +169,21 @@ impl PageMap for PageFileMap {
         if !self.is_within(first.0, count) {
             return Err(Corruption { page: first, count, expected, found: None });
         }
-        if !self.is_verified(first.0, count) {
-            self.verify(first, count, expected)?;
-        }
         let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
         let size_bytes = count as usize * PAGE_SIZE_BYTES;
         let map = &self.mapped.map;
         assert!(offset + size_bytes <= map.len());
         // SAFETY: the range lies within the map (asserted) and within the file (`is_within`; the
         // file never gets shorter, point 3), the map lives as long as `self`, and nothing writes
-        // these pages while the reference lives (point 2). Breaches of 2 are caught by the engine's
-        // `forget` assertions, of 3 by `what_lies_beyond_the_file_is_an_error_not_a_signal`.
-        Ok(unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) })
+        // these pages while the reference lives (point 2). Breaches of 3 are caught by
+        // `what_lies_beyond_the_file_is_an_error_not_a_signal`.
+        let bytes = unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) };
+        // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core that
+        // owns the store uses.
+        match unsafe { checksum_mapped(bytes, &self.mapped.file, offset) } {
+            found if found == Some(expected) => Ok(bytes),
+            found => Err(Corruption { page: first, count, expected, found }),
+        }
     }
 
     fn copy_for_other(
@@ -264,14 +198,6 @@ impl PageMap for PageFileMap {
         let mut bytes = vec![0; count as usize * PAGE_SIZE_BYTES];
         self.read(first, &mut bytes, expected)?;
         Ok(bytes)
-    }
-
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.state.borrow_mut().clear_all(first.0, count);
-    }
-
-    fn wrote(&self, first: PageNumber, count: u32) {
-        self.state.borrow_mut().set_all(first.0, count);
     }
 
     fn release(&self, first: PageNumber, count: u64) {
@@ -304,7 +230,6 @@ impl PageMap for PageFileMap {
                 self.length_pages.store(mapped.length_pages, Ordering::Release);
                 fault_signal::forget(self.mapped.map.as_ptr());
                 fault_signal::watch(mapped.map.as_ptr(), mapped.map.len());
-                self.state.get_mut().bits.clear();
                 // No reference into the old map lives: `self` is borrowed for this alone.
                 Exchange::Going(std::mem::replace(&mut self.mapped, mapped))
             }
@@ -491,7 +416,6 @@ impl PageWorker {
     }
 
     fn install(&mut self, received: Received<'_>) -> Result<(), Fault> {
-        let is_whole_state = received.whole_pages.is_some();
         match self.side.install(&self.file, received)? {
             Placed::Copied { end } if received.runs.is_empty() => assert!(end == 2),
             Placed::Copied { end } => {
@@ -508,8 +432,6 @@ impl PageWorker {
                 *self.exchange() = Exchange::Coming(mapped);
             }
         }
-        // A page that is repaired was never verified, and nothing was done to the others.
-        self.installs.count.fetch_add(u64::from(is_whole_state), Ordering::Release);
         Ok(())
     }
 
@@ -622,8 +544,6 @@ impl Worker for PageWorker {
 
 /// Pages and runs written in one call: within what the kernel takes.
 const NEIGHBOURS_MAX: usize = 256;
-/// A run longer than this is read into memory that is given back.
-const SCRATCH_KEPT_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 #[path = "page_file_test.rs"]

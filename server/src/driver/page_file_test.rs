@@ -22,7 +22,7 @@ fn page(fill: u8, count: usize) -> PageBytes {
 #[test]
 fn what_is_written_is_read_through_the_map_after_it_was_verified() {
     let mut file = opened();
-    assert_eq!(file.meta, [None, None]);
+    assert_eq!(file.meta, [Some(Vec::new()), Some(Vec::new())]);
     let bytes = page(7, 3);
     let order = PageOrder::Write { pages: vec![(10, bytes.clone())] };
     assert_eq!(file.worker.work(order).unwrap(), None);
@@ -30,9 +30,6 @@ fn what_is_written_is_read_through_the_map_after_it_was_verified() {
     assert_eq!(synced, Some(PageReport::Synced { interval: 4 }));
     let read = file.map.pages(PageNumber(10), 3, checksum(&bytes)).unwrap();
     assert_eq!(read, &bytes[..]);
-    let wrong = file.map.pages(PageNumber(12), 1, Checksum(1));
-    assert!(wrong.is_ok(), "a page that was verified is not read again");
-    file.map.forget(PageNumber(10), 3);
     let corrupt = file.map.pages(PageNumber(10), 3, Checksum(1)).unwrap_err();
     assert_eq!(corrupt.found, Some(checksum(&bytes)));
 }
@@ -47,6 +44,36 @@ fn a_page_altered_on_disk_is_an_error_before_its_first_use() {
     let error = file.map.pages(PageNumber(2), 1, checksum(&bytes)).unwrap_err();
     assert_eq!(error.page, PageNumber(2));
     assert!(error.found.is_some());
+}
+
+#[test]
+fn a_page_or_run_that_changes_after_it_was_read_is_an_error() {
+    let mut file = opened();
+    let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
+    for (first, count) in [(2, 1), (3, 40)] {
+        let bytes = page(1, count as usize);
+        file.worker.work(PageOrder::Write { pages: vec![(first, bytes.clone())] }).unwrap();
+        file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap();
+        raw.write_all_at(&[9], (first + u64::from(count)) * PAGE_SIZE_BYTES as u64 - 1).unwrap();
+        let error = file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap_err();
+        assert!(error.found.is_some());
+    }
+}
+
+#[test]
+fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
+    let mut file = opened();
+    let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
+    // Zeros would match the checksum if the failed read went unnoticed.
+    for (fill, readable_pages) in [(1, 0), (2, 17), (0, 0)] {
+        let bytes = page(fill, 40);
+        file.worker.work(PageOrder::Write { pages: vec![(32, bytes.clone())] }).unwrap();
+        assert_eq!(file.map.pages(PageNumber(32), 40, checksum(&bytes)).unwrap(), &bytes[..]);
+        // Truncation raises the same signal as a read error of the disk.
+        raw.set_len((32 + readable_pages) * PAGE_SIZE_BYTES as u64).unwrap();
+        let error = file.map.pages(PageNumber(32), 40, checksum(&bytes)).unwrap_err();
+        assert_eq!(error.found, None);
+    }
 }
 
 #[test]
@@ -144,23 +171,20 @@ fn installed_pages_are_shown_and_verified_anew() {
 }
 
 #[test]
-fn a_repaired_page_is_verified_and_the_others_need_not_be_again() {
+fn a_repaired_page_is_read_again() {
     let mut file = opened();
     let (whole, lost) = (page(1, 4), page(2, 1));
     let pages = vec![(2, whole.clone()), (9, page(3, 1))];
     file.worker.work(PageOrder::Write { pages }).unwrap();
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &whole[..]);
     file.map.pages(PageNumber(9), 1, checksum(&lost)).unwrap_err();
-    // Had it to be verified again, this would show.
-    let other = page(7, 4);
-    file.worker.work(PageOrder::Write { pages: vec![(2, other.clone())] }).unwrap();
     file.worker
         .work(PageOrder::SideWrite { first: 9, bytes: lost.clone(), is_urgent: false })
         .unwrap();
     let order = PageOrder::Install { runs: vec![(9, 1)], whole_pages: None };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
     assert_eq!(file.map.pages(PageNumber(9), 1, checksum(&lost)).unwrap(), &lost[..]);
-    assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &other[..]);
+    assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &whole[..]);
 }
 
 #[test]
