@@ -102,6 +102,8 @@ scalars! {
     ApplyWaits, Counter, "corestone_apply_waits_total", "Steps that waited for a checkpoint.";
     PagesBroken, Counter, "corestone_pages_broken_total", "Broken pages found.";
     PagesRepaired, Counter, "corestone_pages_repaired_total", "Pages repaired from other members.";
+    StoreCorrupt, Gauge, "corestone_store_corrupt", "Keyspaces whose store on this member is corrupt.";
+    Reseeds, Counter, "corestone_store_reseeds_total", "Times the store was given up and fetched again.";
 }
 
 /// The histograms, in microseconds, shown in seconds.

@@ -7,13 +7,11 @@
 use std::collections::BTreeSet;
 
 use engine::page::map::PageMap;
-use engine::wal::buffer::WalBuffer;
-use engine::wal::limits::BLOCK_SIZE_BYTES;
-use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId};
+use engine::wal::position::GroupId;
 use engine::wal::record::Install;
 use engine::wal::recovery::recover;
 use engine::wal::source::SegmentSource;
-use engine::wal::writer::{SegmentFile, Start, Writer};
+use engine::wal::writer::Writer;
 use net::etcd::method::Method;
 use net::peer::{self, AskFailure, PeerMessage, SendError};
 
@@ -27,10 +25,10 @@ use crate::method_metrics::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::peers::{Peers, Roll};
 use crate::replica::{
-    CheckpointChoice, RecoveredGroup, Replica, StartError, choose_checkpoint, reply_of,
+    CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, reply_of,
 };
 use crate::session::{Context, Front};
-use crate::wal::{ShardWal, replaced};
+use crate::wal::ShardWal;
 
 /// A stop is over after this long, whatever still runs.
 const STOP_US_MAX: u64 = 4_000_000;
@@ -85,7 +83,10 @@ impl<M: PageMap> Shard<M> {
         assert!(config.is_owner());
         let chosen = choose_checkpoint(meta_pages);
         let has_checkpoint = !matches!(chosen, CheckpointChoice::NoneYet);
-        let (start, group, are_notes_lost) = recover_wal(&config, source, has_checkpoint)?;
+        let files = WalFiles::new(source);
+        let explain = |error| files.explain(error, meta_pages);
+        let (start, group, are_notes_lost) =
+            files.recover(&config, has_checkpoint).map_err(explain)?;
         let incarnation = start.run.0;
         let mut wal =
             ShardWal::new(Writer::new(start), &config, group.last_index, group.hard_state);
@@ -94,7 +95,7 @@ impl<M: PageMap> Shard<M> {
             wal.append_installed();
         }
         let replica =
-            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us)?;
+            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us).map_err(explain)?;
         let peers = Peers::new(&config, incarnation, &wal, are_notes_lost);
         Ok(Shard::new(config, Some(Home { replica, wal, peers })))
     }
@@ -555,69 +556,9 @@ pub fn pending_install(
     source: &impl SegmentSource,
     group: u64,
 ) -> Result<Option<Install>, StartError> {
-    let recovered = recover(source).map_err(StartError::Wal)?;
+    let recovered = recover(&WalFiles::new(source)).map_err(StartError::Wal)?;
     Ok(recovered.groups.get(&GroupId(group)).and_then(|group| group.state.install))
 }
-
-/// What the WAL holds, or the beginning of one, and whether notes of it are lost.
-fn recover_wal(
-    config: &Config,
-    source: &impl SegmentSource,
-    has_checkpoint: bool,
-) -> Result<(Start, RecoveredGroup, bool), StartError> {
-    let mut segments = source.segments();
-    if let Some(file) = segments.iter().find(|file| !has_whole_size(config, file)) {
-        return Err(StartError::WalSegmentCut { segment: file.id.0, size_bytes: file.size_bytes });
-    }
-    if !has_checkpoint && segments.iter().all(|file| is_blank(source, file)) {
-        // The first start, or one that was killed before its first frame.
-        segments.sort_unstable_by_key(|file| file.id);
-        let last = segments.last().map_or(SegmentId(0), |file| file.id);
-        let fresh = Start::fresh(LogId(config.seed), RunNumber(1));
-        let sizes = config.wal_segment_sizes;
-        let start = Start { next_segment: last.next(), unbegun: segments, sizes, ..fresh };
-        return Ok((start, RecoveredGroup::from_wal(None)?, false));
-    }
-    let mut recovered = recover(source).map_err(StartError::Wal)?;
-    if let Some((first, last)) = replaced(&recovered.notes)
-        && let Some(group) = recovered.groups.get_mut(&GroupId(config.group))
-    {
-        group.miss_replaced(first, last);
-    }
-    let start = Start {
-        sizes: config.wal_segment_sizes,
-        ..recovered.start(RunNumber(recovered.run.0 + 1))
-    };
-    let group = recovered.groups.get_mut(&GroupId(config.group));
-    Ok((start, RecoveredGroup::from_wal(group)?, recovered.has_lost_notes))
-}
-
-/// A segment gets its name when it has its full length, so a crash leaves no shorter one.
-fn has_whole_size(config: &Config, file: &SegmentFile) -> bool {
-    let sizes = config.wal_segment_sizes;
-    [sizes.first_bytes, sizes.other_bytes].contains(&file.size_bytes)
-}
-
-/// Whether nothing was ever written into a segment. All of it is looked at: a lost first block
-/// must not make an old log look like none.
-fn is_blank(source: &impl SegmentSource, file: &SegmentFile) -> bool {
-    let mut piece = WalBuffer::zeroed(BLANK_PIECE_SIZE_BYTES);
-    let mut offset_bytes = 0;
-    while offset_bytes < file.size_bytes {
-        let left = usize::try_from(file.size_bytes - offset_bytes).unwrap_or(usize::MAX);
-        let bytes = &mut piece.as_mut_bytes()[..left.min(BLANK_PIECE_SIZE_BYTES)];
-        if source.read(file.id, offset_bytes, bytes).is_err() || bytes.iter().any(|byte| *byte != 0)
-        {
-            return false;
-        }
-        offset_bytes += bytes.len() as u64;
-    }
-    true
-}
-
-/// A blank segment is looked at in pieces of this size.
-const BLANK_PIECE_SIZE_BYTES: usize = 1 << 20;
-const _: () = assert!(BLANK_PIECE_SIZE_BYTES.is_multiple_of(BLOCK_SIZE_BYTES));
 
 /// The gRPC methods in the order of their metrics.
 pub fn method_labels() -> Vec<MethodLabels> {

@@ -1,10 +1,11 @@
-//! A page file that was altered while no process had it open: what needs the page is refused, what
+//! A page file that was altered, while its member ran or while it did not: what needs the page is refused, what
 //! does not is served, and no answer is ever wrong.
 //! Source: docs/format/page.md.
 
+use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ::tests::process::wal_frames::flip;
 use ::tests::process::{Member, Program, StartError};
@@ -176,3 +177,69 @@ fn wait_for_checkpoint(member: &Member) {
 }
 
 const PAGE_BYTES: u64 = 4096;
+
+/// A member with all its keys in the page file, and the offsets of a value in a leaf and of one in a run.
+fn running_with_pages() -> (Member, Witness, [Vec<u64>; 2]) {
+    let member = Member::start(&crate::portable(), &[]);
+    let mut witness = Witness::start(&member);
+    witness.write(&member, 2, 20_000);
+    let deadline = Instant::now() + PATIENCE;
+    // After the second checkpoint at rest no page of the first is served from memory.
+    while !http_get(&member, "/metrics").contains("\ncorestone_checkpoints_total 3\n") {
+        assert!(Instant::now() < deadline, "the store does not come to rest");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+    let whole = std::fs::read(member.data_directory().join("default.pages")).unwrap();
+    let offsets = [b"value-of-000003-", b"value-of-000051-"].map(|mark| {
+        let pages = places(&whole, |page| holds(page, mark));
+        pages.into_iter().map(|page| page * PAGE_BYTES + 3_000).collect()
+    });
+    (member, witness, offsets)
+}
+
+fn http_get(member: &Member, path: &str) -> String {
+    let mut socket = crate::dial(&crate::client_endpoint(member));
+    write!(socket, "GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn assert_alarmed(member: &mut Member, cause: &str) {
+    assert!(member.is_running(), "{}", member.log().tail(5));
+    assert!(http_get(member, "/health").contains("ALARM CORRUPT"));
+    let line = member.log().wait_for("corestone snapshot salvage", PATIENCE).unwrap();
+    assert!(line.contains(cause), "{line}");
+}
+
+#[test]
+fn pages_that_rot_under_a_running_member_are_neither_served_nor_rewritten() {
+    let (mut member, witness, offsets) = running_with_pages();
+    let path = member.data_directory().join("default.pages");
+    // Few enough reads that no page gets a copy in memory, which would still be right.
+    block_on(async { connect(&member).await.get("witness/000003").await.unwrap() });
+    offsets.iter().flatten().for_each(|offset| flip(&path, *offset));
+    let written = block_on(async { connect(&member).await.put("witness/000002", "new").await });
+    assert!(matches!(written, Err(Error::Status { .. })), "{written:?}");
+    assert_alarmed(&mut member, "is corrupt");
+    member.kill();
+    // The put is in the log, which cannot be applied.
+    member.restart();
+    assert_alarmed(&mut member, "is corrupt");
+    assert_eq!(witness.refused_reads(&member).len(), witness.count());
+}
+
+#[test]
+fn a_run_that_rots_and_a_page_file_that_cannot_be_read_end_no_process() {
+    let (mut member, witness, [_, run]) = running_with_pages();
+    let path = member.data_directory().join("default.pages");
+    witness.check_reads(&member);
+    flip(&path, run[0]);
+    assert_eq!(witness.refused_reads(&member).len(), 1);
+    assert_alarmed(&mut member, "is corrupt");
+    // Reading a truncated file through its map raises the same signal as a read error.
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.set_len(2 * PAGE_BYTES).unwrap();
+    assert!(1 < witness.refused_reads(&member).len());
+    assert!(member.log().wait_for("read error", PATIENCE).is_some() && member.is_running());
+}

@@ -10,6 +10,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
 use net::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
+use shard::input::Door;
 use tests::sim::client::{SimClient, WatchSaid};
 
 use super::group::Group;
@@ -215,6 +216,7 @@ fn storage_map_4_what_no_other_member_has_is_refused_and_the_rest_is_served() {
     assert!(failure.message.contains("corrupt cluster"), "{failure:?}");
     let complaints = &group.member(leader).complaints;
     assert!(complaints.iter().any(|line| line.contains("on no other member")), "{complaints:?}");
+    assert!(group.http_get(leader, Door::Client, "/health").contains("ALARM CORRUPT"));
     let one = RangeRequest { key: b"key-0000", ..RangeRequest::default() };
     group.call(leader, &mut client, &Request::Range(one)).expect("that is on another page");
     // One member has it again: the others get it from there, when they ask again.
@@ -224,6 +226,9 @@ fn storage_map_4_what_no_other_member_has_is_refused_and_the_rest_is_served() {
         assert_reads(&mut group, slot, &model);
         assert!(pages(&mut group, slot).bytes() == whole.bytes());
     }
+    group.run_until("the alarm clears", |group| {
+        group.http_get(leader, Door::Client, "/health").contains("\"health\":\"true\"")
+    });
 }
 
 #[test]

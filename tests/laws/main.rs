@@ -7,6 +7,7 @@
 mod callers;
 mod clients;
 mod comparison;
+mod corruption;
 mod damage;
 mod disaster;
 mod elections;

@@ -116,7 +116,7 @@ fn starts_over_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
         let member = group.member(follower);
         match crash {
             Crash::Copying | Crash::Copied => member.deeds.contains(&Deed::PagesInstall),
-            Crash::PagesLost => member.is_over,
+            Crash::PagesLost => member.complaints.iter().any(|line| line.contains("repairing it")),
         }
     });
     group.kill(follower);
@@ -124,8 +124,9 @@ fn starts_over_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     puts(&mut group, leader, &mut client, 3);
     group.start(follower);
     let slots = [leader, follower];
-    group.run_until("it is where the others are", |group| has_caught_up(group, slots));
-    assert!(group.member(follower).is_serving);
+    group.run_until("it serves what the others do", |group| {
+        has_caught_up(group, slots) && group.member(follower).is_serving
+    });
     puts(&mut group, leader, &mut client, 1);
     group.advance(6_000_000);
     group.run_until("it follows", |group| has_caught_up(group, slots));

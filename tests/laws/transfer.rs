@@ -130,28 +130,38 @@ fn storage_transfer_1_what_was_copied_and_is_not_there_is_copied_once_more() {
     assert!(member.complaints[0].contains("copying it again"), "{:?}", member.complaints);
 }
 
+/// A second copy does not help where it is lost too, or where the first one landed on a page that the
+/// member kept from its own store.
 #[test]
-fn storage_transfer_1_a_copy_that_fails_twice_ends_the_process_and_the_next_start_asks_the_others()
-{
-    let mut group = Group::serving(3);
-    let (leader, follower) = (group.leader().unwrap(), group.follower());
-    let mut client = group.connect(leader);
-    puts(&mut group, leader, &mut client, 20);
-    group.kill(follower);
-    puts(&mut group, leader, &mut client, 70);
-    group.start(follower);
-    group.member(follower).lose_installs(2);
-    group.run_until("it ends", |group| group.member(follower).is_over);
-    let complaints = group.member(follower).complaints.join("\n");
-    assert!(complaints.contains("the installed state cannot be opened"), "{complaints}");
-    group.kill(follower);
-    group.start(follower);
-    let caught_up = |group: &mut Group| {
-        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
-    };
-    group.run_until("it has caught up", caught_up);
-    puts(&mut group, leader, &mut client, 1);
-    group.run_until("it follows", caught_up);
+fn storage_transfer_1_a_state_that_a_second_copy_leaves_corrupt_is_repaired_from_the_others() {
+    for is_misdirected in [true, false] {
+        let mut group = Group::serving(3);
+        let (leader, follower) = (group.leader().unwrap(), group.follower());
+        let mut client = group.connect(leader);
+        puts(&mut group, leader, &mut client, 20);
+        group.kill(follower);
+        let [first, second] = group.stored(follower).pages.meta_slots();
+        // Puts without leases leave the system tree as it is.
+        let kept = choose_meta(&first, &second).unwrap().unwrap().trees[2].root.0;
+        puts(&mut group, leader, &mut client, 70);
+        group.start(follower);
+        match is_misdirected {
+            true => group.member(follower).misdirect_install(kept),
+            false => group.member(follower).lose_installs(2),
+        }
+        let caught_up = |group: &mut Group| {
+            assert!(!group.member(follower).is_over, "{:?}", group.member(follower).complaints);
+            let applied = [follower, leader].map(|slot| group.member(slot).raft_status().applied);
+            group.member(follower).is_serving && applied[0] == applied[1]
+        };
+        group.run_until("it has caught up", caught_up);
+        puts(&mut group, leader, &mut client, 1);
+        group.run_until("it follows", caught_up);
+        let complaints = group.member(follower).complaints.join("\n");
+        assert!(complaints.contains("repairing it from other members"), "{complaints}");
+        let mut client = group.connect(follower);
+        puts(&mut group, follower, &mut client, 1);
+    }
 }
 
 /// What is free in the store that goes may be in use in the one that comes.

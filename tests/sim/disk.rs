@@ -3,9 +3,9 @@
 //! Fault model: a crash of the power keeps every synced sector and any subset of the others; a
 //! crash of the process keeps everything that was written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use engine::wal::position::SegmentId;
+use engine::wal::position::{SegmentId, WalPosition};
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, WalWrite};
 
@@ -17,6 +17,8 @@ pub const SECTOR_SIZE_BYTES: usize = 512;
 pub struct WalDisk {
     files: BTreeMap<SegmentId, Vec<u8>>,
     durable: BTreeMap<SegmentId, Vec<u8>>,
+    /// Blocks that cannot be read.
+    unreadable: BTreeSet<WalPosition>,
 }
 
 impl WalDisk {
@@ -64,6 +66,23 @@ impl WalDisk {
         }
     }
 
+    /// The bytes of a segment as a start reads them, to alter them.
+    pub fn file_mut(&mut self, segment: SegmentId) -> &mut Vec<u8> {
+        self.files.get_mut(&segment).expect("the segment is there")
+    }
+
+    /// Cuts a segment's file short.
+    pub fn truncate(&mut self, segment: SegmentId, size_bytes: usize) {
+        for files in [&mut self.files, &mut self.durable] {
+            files.get_mut(&segment).expect("the segment is there").truncate(size_bytes);
+        }
+    }
+
+    /// From now on the block at `position` cannot be read.
+    pub fn break_block(&mut self, position: WalPosition) {
+        self.unreadable.insert(position);
+    }
+
     /// The power goes: each sector that was written and not synced survives if `keeps` says so.
     pub fn lose_power(&mut self, mut keeps: impl FnMut() -> bool) {
         for (segment, file) in &mut self.files {
@@ -98,6 +117,11 @@ impl SegmentSource for WalDisk {
         let file = self.files.get(&segment).ok_or(ReadFailed)?;
         let start = usize::try_from(offset_bytes).map_err(|_| ReadFailed)?;
         let range = file.get(start..start + bytes.len()).ok_or(ReadFailed)?;
+        let at = |offset_bytes| WalPosition::new(segment, offset_bytes);
+        let blocks = at(offset_bytes)..at(offset_bytes + bytes.len() as u64);
+        if self.unreadable.range(blocks).next().is_some() {
+            return Err(ReadFailed);
+        }
         bytes.copy_from_slice(range);
         Ok(())
     }

@@ -9,7 +9,6 @@
 //! Source: issue 5, item 1; storage.md, "Reading through the map" 1.
 
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::wal::recovered::RecoverError;
 use shard::StartError;
 
 use super::coverage::Sight;
@@ -74,8 +73,7 @@ impl World {
     /// Whether a start is refused because of what cannot be read: a frame was lost at both its ends,
     /// and nothing behind it says whom the member voted for.
     pub(super) fn is_loss_told(&self, slot: usize, refusal: &StartError) -> bool {
-        let is_lost =
-            matches!(refusal, StartError::HardStateLost | StartError::Wal(RecoverError::NoFrames));
+        let is_lost = matches!(refusal, StartError::WalUnreadable(_));
         is_lost && self.plan.may_rot(slot) && self.plan.has(FaultKind::LatentError)
     }
 

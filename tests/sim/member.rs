@@ -16,6 +16,7 @@ use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin, Wri
 use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
 use shard::keyspace::Keyspace;
 use shard::message::Message;
+use shard::metrics::Scalar;
 use shard::{DEFAULT_GROUP, Shard, StartError};
 
 use super::disk::WalDisk;
@@ -46,6 +47,8 @@ pub struct SimMember {
     is_disk_held: bool,
     /// So many installs are told done without having been.
     installs_lost: usize,
+    /// The first page of the next install is also written over this page.
+    install_target: Option<u64>,
     /// Installs are begun and never done.
     are_installs_stuck: bool,
     /// The side file finds no room on the disk.
@@ -210,6 +213,7 @@ impl SimMember {
             unsynced: Vec::new(),
             is_disk_held,
             installs_lost: 0,
+            install_target: None,
             are_installs_stuck: false,
             is_side_short: false,
             stalled: BTreeSet::new(),
@@ -312,6 +316,11 @@ impl SimMember {
         self.shard.raft_status().expect("the member has a group")
     }
 
+    /// The value of a counter or gauge.
+    pub fn metric(&self, scalar: Scalar) -> u64 {
+        self.shard.metrics().value(scalar)
+    }
+
     /// What is on the disk.
     pub fn storage(&self) -> &Storage {
         &self.storage
@@ -328,6 +337,11 @@ impl SimMember {
     /// The disk says that the next `count` installs are done, and does nothing.
     pub fn lose_installs(&mut self, count: usize) {
         self.installs_lost = count;
+    }
+
+    /// The first page of the next install is also written over `page`.
+    pub fn misdirect_install(&mut self, page: u64) {
+        self.install_target = Some(page);
     }
 
     /// From now on installs are begun and never done.
@@ -501,6 +515,10 @@ impl SimMember {
                         bytes: PageBytes::copy_from_slice(bytes),
                     };
                     self.write_pages(&write);
+                    if let Some(page) = self.install_target.take() {
+                        let bytes = write.bytes.slice(..PAGE_SIZE_BYTES);
+                        self.write_pages(&PageWrite { first: PageNumber(page), bytes });
+                    }
                 }
                 self.inputs.push(Input::PagesInstalled);
             }

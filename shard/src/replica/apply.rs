@@ -8,7 +8,7 @@ use engine::command;
 use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::PageMap;
+use engine::page::map::{Corruption, PageMap};
 use raft::{Entry, EntryKind, Index};
 
 use super::pending::Waiter;
@@ -123,6 +123,7 @@ impl<M: PageMap> Replica<M> {
             // Decided once an entry: a list that lacks the first slices would be a gap.
             self.are_events_listed = !self.watches.is_empty();
         }
+        let last_applied = self.engine.applied_index();
         let wanted = self.are_events_listed.then_some(&mut self.events);
         let applied = match entry {
             Some(entry) => {
@@ -131,6 +132,11 @@ impl<M: PageMap> Replica<M> {
             }
             None => self.engine.apply_more(budget, wanted),
         };
+        if let Ok(Applied::Done(EntryOutcome { members_changed: true, .. })) = &applied
+            && let Err(corruption) = self.verify_member_records()
+        {
+            return self.begin_rewind(last_applied, &corruption);
+        }
         match applied {
             Ok(Applied::Done(outcome)) => {
                 let is_accepted = is_done(&outcome.response);
@@ -147,11 +153,25 @@ impl<M: PageMap> Replica<M> {
             Ok(Applied::More) => {
                 metrics.add(Scalar::SlowApply, u64::from(entry.is_some()));
             }
-            Err(ApplyError::Corruption(corruption)) if self.begin_rewind(&corruption) => {
+            Err(ApplyError::Corruption(corruption)) => {
                 self.events.clear();
+                self.begin_rewind(last_applied, &corruption);
             }
-            Err(failure) => stop_for(failure, self.engine.applied_index() + 1),
+            // Going on would be another state than the one the log says.
+            Err(ApplyError::Malformed(malformed)) => panic!(
+                "entry {} is not one this version can read, newer members wrote it: {malformed}",
+                last_applied + 1
+            ),
+            Err(ApplyError::Genesis) => {
+                panic!("entry {}: the group's genesis is not one of ours", last_applied + 1)
+            }
         }
+    }
+
+    /// After a change of members all their records are read, also those on pages that the entry did not need.
+    pub(super) fn verify_member_records(&self) -> Result<(), Corruption> {
+        self.engine.members()?;
+        self.engine.removed_ids().map(drop)
     }
 
     fn on_applied(&mut self, index: u64) {
@@ -302,21 +322,5 @@ fn count(response: &Response, metrics: &mut Metrics) {
         Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
         Response::Txn(_) => metrics.add(Scalar::Txns, 1),
         _ => {}
-    }
-}
-
-/// A committed entry that cannot be applied, and no other member can help, ends this replica: going
-/// on would be another state than the one the log says.
-fn stop_for(failure: ApplyError, index: u64) -> ! {
-    match failure {
-        ApplyError::Corruption(corruption) => {
-            panic!("entry {index} cannot be applied: {corruption}")
-        }
-        ApplyError::Malformed(malformed) => {
-            panic!(
-                "entry {index} is not one this version can read, newer members wrote it: {malformed}"
-            )
-        }
-        ApplyError::Genesis => panic!("entry {index}: the group's genesis is not one of ours"),
     }
 }

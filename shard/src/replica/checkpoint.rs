@@ -10,6 +10,7 @@
 use engine::page::checkpoint::{CheckpointPlan, PageBytes, PageWrite};
 use engine::page::limits::PUNCH_PAGES_MIN;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::meta::{Meta, check_meta};
 use engine::wal::record::EntryId;
 
 use raft::{Configuration, Index, Snapshot, Term};
@@ -122,6 +123,13 @@ impl CheckpointState {
     pub fn newest(&self) -> Option<(EntryId, &Configuration, &[u8])> {
         let newest = self.newest.as_ref()?;
         Some((self.durable, &newest.configuration, &newest.meta))
+    }
+
+    /// The meta page of the newest durable checkpoint, decoded.
+    pub fn newest_meta(&self) -> Option<Meta> {
+        let page = &self.newest.as_ref()?.meta;
+        let meta = (0..2).find_map(|slot| check_meta(page, slot));
+        Some(meta.expect("the meta page of an own checkpoint is whole"))
     }
 
     /// Pages that are being written, by ascending number.

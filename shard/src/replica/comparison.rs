@@ -3,18 +3,19 @@
 //! A checkpoint ends where the log says, and its pages are a function of the log; its meta page names
 //! their checksums. So two members have equal stores at an entry if their meta pages are equal there:
 //! each tells the others the checksum of every checkpoint, and nothing is read for it. Where they
-//! differ, a program or a machine calculated wrongly: the CORRUPT alarm is raised, as by etcd's hash
-//! checks.
-//! Invariants: checkpoints of the same entry are compared, no others; one difference is told once.
+//! differ, a program or a machine calculated wrongly. A member that differs from a majority of the
+//! voters re-seeds itself. Without such a majority the leader raises the CORRUPT alarm.
+//! Invariants: checkpoints of the same entry are compared, no others; a majority is one of all voters,
+//! not of those that were heard.
 //! Source: fact sheet of semantics, section 12.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::api::{AlarmAction, AlarmType, Command};
+use engine::api::{AlarmAction, AlarmType, ClusterVersion, Command};
 use engine::page::map::{Checksum, PageMap, checksum};
 use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;
-use raft::{EntryId, Index, Term};
+use raft::{EntryId, Index, ReplicaId, Term};
 
 use super::{Replica, Stage};
 use crate::effect::{Effect, Effects, LogLevel};
@@ -24,6 +25,8 @@ use crate::peers::Peers;
 const KEPT_MAX: usize = 8;
 /// A start that is to be compared first waits so long for those who are connected.
 const FIRST_COMPARISON_US_MAX: u64 = 5_000_000;
+/// Members that differ wait this long for the voters that could decide between them.
+const DISPUTE_US_MAX: u64 = 10_000_000;
 
 /// A checkpoint of a member. That of no entry stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,14 +42,40 @@ pub(super) struct Comparison {
     sums: BTreeMap<u64, VecDeque<Sum>>,
     /// The newest own one that the others were told of.
     told: Sum,
-    /// Members that stand alone with their store, for which the leader is to raise the alarm.
+    /// Members for which the leader is to raise the alarm; 0 is no member in particular.
     differing: Vec<u64>,
+    /// The newest entry at which a majority agreed.
+    settled: Index,
+    dispute: Option<Dispute>,
+    /// This member differs from these, and has not begun to re-seed yet.
+    outvoted_by: Option<Vec<u64>>,
+}
+
+/// A difference that no majority has decided.
+#[derive(Clone, Copy, Debug)]
+struct Dispute {
+    index: Index,
+    deadline_us: u64,
+    /// This member's checkpoint is among those that differ.
+    is_own: bool,
+}
+
+/// What the checkpoints of one entry show.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// No difference, and no majority yet.
+    Incomplete,
+    /// A majority of the voters is among `agreeing`.
+    Majority { agreeing: Vec<u64>, differing: Vec<u64> },
+    /// They differ, and voters that were not heard could still make a majority.
+    Undecided,
+    /// They differ, and no store can get a majority.
+    NoMajority,
 }
 
 impl Comparison {
-    /// Takes note of a checkpoint; says who differs, if that shows now. 0 is nobody in particular: no
-    /// store has a majority.
-    fn add(&mut self, member: u64, sum: Sum) -> Vec<u64> {
+    /// Takes note of a checkpoint.
+    fn add(&mut self, member: u64, sum: Sum) {
         let sums = self.sums.entry(member).or_default();
         // One that was sent a state may say another thing of the same entry: the newer word counts.
         sums.retain(|known| known.last.index < sum.last.index);
@@ -54,26 +83,44 @@ impl Comparison {
         if KEPT_MAX < sums.len() {
             sums.pop_front();
         }
-        if sum.last.index == Index(0) { Vec::new() } else { self.differing_at(sum.last) }
     }
 
-    fn differing_at(&self, last: EntryId) -> Vec<u64> {
-        let found = self.sums.iter().filter_map(|(member, sums)| {
-            let sum = sums.iter().rev().find(|sum| sum.last == last)?;
-            Some((*member, sum.checksum))
-        });
-        let found: Vec<_> = found.collect();
-        let agreeing = |wanted: Checksum| found.iter().filter(|(_, sum)| *sum == wanted).count();
-        let Some((_, most)) = found.iter().max_by_key(|(_, sum)| agreeing(*sum)) else {
-            return Vec::new();
+    fn checksum_at(&self, member: u64, last: EntryId) -> Option<Checksum> {
+        self.sums.get(&member)?.iter().find(|sum| sum.last == last).map(|sum| sum.checksum)
+    }
+
+    fn verdict_at(&self, last: EntryId, voters: &[ReplicaId]) -> Verdict {
+        let of_member = |member: &u64| Some((*member, self.checksum_at(*member, last)?));
+        let found: Vec<_> = self.sums.keys().filter_map(of_member).collect();
+        let count = |wanted: Option<Checksum>| {
+            voters.iter().filter(|voter| self.checksum_at(voter.0, last) == wanted).count()
         };
-        if agreeing(*most) == found.len() {
-            return Vec::new();
+        let best = found.iter().map(|(_, sum)| *sum).max_by_key(|sum| count(Some(*sum)));
+        let Some(best) = best.filter(|_| last.index != Index(0)) else {
+            return Verdict::Incomplete;
+        };
+        let members = found.iter().map(|(member, _)| *member);
+        let (agreeing, differing): (Vec<_>, Vec<_>) =
+            members.partition(|member| self.checksum_at(*member, last) == Some(best));
+        if voters.len() < 2 * count(Some(best)) {
+            Verdict::Majority { agreeing, differing }
+        } else if differing.is_empty() {
+            Verdict::Incomplete
+        } else if voters.len() < 2 * (count(Some(best)) + count(None)) {
+            Verdict::Undecided
+        } else {
+            Verdict::NoMajority
         }
-        if agreeing(*most) * 2 <= found.len() {
-            return vec![0];
-        }
-        found.iter().filter(|(_, sum)| sum != most).map(|(member, _)| *member).collect()
+    }
+
+    /// Another member's store replaced this one's: the old checksums say nothing about it.
+    pub fn on_store_replaced(&mut self, own: u64) {
+        self.sums.remove(&own);
+        self.outvoted_by = None;
+    }
+
+    fn has_work(&self) -> bool {
+        !self.differing.is_empty() || self.dispute.is_some() || self.outvoted_by.is_some()
     }
 
     /// Whether a member said which checkpoints it has.
@@ -120,7 +167,7 @@ impl<M: PageMap> Replica<M> {
         let told = self.comparison.told.last;
         let is_told = |id: WalEntryId| (id.index, id.term) == (told.index.0, told.term.0);
         if self.checkpoint.newest().is_some_and(|(id, ..)| !is_told(id))
-            || !self.comparison.differing.is_empty()
+            || self.comparison.has_work()
         {
             self.compare_newest(peers, fx);
         }
@@ -129,9 +176,10 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     fn compare_newest(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let Some((id, _, meta)) = self.checkpoint.newest() else { return };
-        let last = EntryId { index: Index(id.index), term: Term(id.term) };
-        if last != self.comparison.told.last {
+        if let Some((id, _, meta)) = self.checkpoint.newest()
+            && let last = (EntryId { index: Index(id.index), term: Term(id.term) })
+            && last != self.comparison.told.last
+        {
             let sum = Sum { last, checksum: checksum(meta) };
             self.comparison.told = sum;
             let members = &self.members;
@@ -141,9 +189,22 @@ impl<M: PageMap> Replica<M> {
             let others: Vec<_> = self.connected_since_us.keys().copied().collect();
             others.into_iter().for_each(|member| self.tell_checkpoint(member, sum, peers));
         }
+        if !self.is_mending()
+            && !self.is_installing()
+            && let Some(majority) = self.comparison.outvoted_by.take()
+        {
+            self.abandon_diverged_store(majority);
+        }
+        let now_us = self.now_us;
+        if let Some(dispute) = self.comparison.dispute.take_if(|it| it.deadline_us <= now_us) {
+            self.on_no_majority(dispute, fx);
+        }
         while let Some(member_id) = self.comparison.differing.last().copied() {
             let (action, alarm) = (AlarmAction::Activate, AlarmType::Corrupt);
-            if self.is_leader() && !self.engine.alarms().contains(&(member_id, alarm)) {
+            if self.is_leader()
+                && self.outage.is_none()
+                && !self.engine.alarms().contains(&(member_id, alarm))
+            {
                 if !self.background.is_alarm_proposed {
                     let command = Command::Alarm { action, member_id, alarm };
                     let is_proposed = self.propose_as_root(command);
@@ -156,35 +217,83 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn compare(&mut self, member: u64, sum: Sum, fx: &mut Effects) {
-        let differing = self.comparison.add(member, sum);
+        let (own, index) = (self.config.member_id, sum.last.index);
+        let comparison = &mut self.comparison;
+        comparison.add(member, sum);
+        let wait_us = match comparison.verdict_at(sum.last, &self.raft.configuration().voters) {
+            Verdict::Incomplete => return,
+            Verdict::Majority { agreeing, differing } => {
+                return self.on_majority(index, agreeing, differing, fx);
+            }
+            Verdict::Undecided => DISPUTE_US_MAX,
+            Verdict::NoMajority => 0,
+        };
+        if comparison.settled < index {
+            let new = Dispute { index, deadline_us: u64::MAX, is_own: false };
+            let is_own = comparison.checksum_at(own, sum.last).is_some();
+            let dispute = comparison.dispute.get_or_insert(new);
+            dispute.deadline_us = dispute.deadline_us.min(self.now_us + wait_us);
+            dispute.is_own |= is_own;
+        }
+    }
+
+    fn on_majority(
+        &mut self,
+        index: Index,
+        agreeing: Vec<u64>,
+        differing: Vec<u64>,
+        fx: &mut Effects,
+    ) {
+        let comparison = &mut self.comparison;
+        comparison.settled = comparison.settled.max(index);
+        comparison.dispute.take_if(|dispute| dispute.index <= index);
         if differing.is_empty() {
             return;
         }
-        let ids: Vec<_> = differing.iter().map(|id| format!("\"{id:x}\"")).collect();
-        let fields = vec![
-            ("index", sum.last.index.0.to_string()),
-            ("member-ids", format!("[{}]", ids.join(","))),
-        ];
-        let message = "found data inconsistency with peers".to_string();
-        fx.log(LogLevel::Error, message, fields);
-        let is_own = differing.contains(&self.config.member_id) || differing == [0];
-        if self.config.is_compared_first && self.stage == Stage::Starting && is_own {
-            let reason = "its store is not that of its peers".to_string();
+        log_difference(index, &differing, "these members re-seed themselves", fx);
+        if differing.contains(&self.config.member_id) {
+            let is_known = self.outage.as_ref().is_some_and(|outage| outage.is_diverged());
+            comparison.outvoted_by = (!is_known).then_some(agreeing);
+        } else if self.engine.cluster_version() == ClusterVersion::V1 {
+            // A member of the first release does not re-seed itself, and would go on serving.
+            comparison.differing = differing;
+        }
+    }
+
+    fn on_no_majority(&mut self, dispute: Dispute, fx: &mut Effects) {
+        let remedy = "no store has a majority: start the voters that are down, or replace the members \
+                      whose data is wrong; then run `etcdctl alarm disarm`";
+        log_difference(dispute.index, &[0], remedy, fx);
+        if self.config.is_compared_first && self.stage == Stage::Starting && dispute.is_own {
+            let reason = format!("its store is not that of its peers, and {remedy}");
             fx.push(Effect::Fail { reason });
         }
-        self.comparison.differing = differing;
+        self.comparison.differing = vec![0];
     }
 
     /// Whether a member that is to be compared before it serves waits for another's word.
     pub(super) fn is_comparison_awaited(&self) -> bool {
-        let mut others = self.members.iter().map(|member| member.id);
+        let comparison = &self.comparison;
+        let is_in_doubt =
+            comparison.outvoted_by.is_some() || comparison.dispute.is_some_and(|it| it.is_own);
+        let is_unheard =
+            |id: u64| self.connected_since_us.contains_key(&id) && !comparison.has_heard_of(id);
+        let is_early = self.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
         self.config.is_compared_first
             && self.checkpoint.newest().is_some()
-            && self.now_us < self.started_us + FIRST_COMPARISON_US_MAX
-            && others.any(|id| {
-                self.connected_since_us.contains_key(&id) && !self.comparison.has_heard_of(id)
-            })
+            && (is_in_doubt
+                || (is_early && self.members.iter().any(|member| is_unheard(member.id))))
     }
+}
+
+fn log_difference(index: Index, members: &[u64], remedy: &str, fx: &mut Effects) {
+    let ids: Vec<_> = members.iter().map(|id| format!("\"{id:x}\"")).collect();
+    let fields = vec![
+        ("index", index.0.to_string()),
+        ("member-ids", format!("[{}]", ids.join(","))),
+        ("remedy", format!("\"{remedy}\"")),
+    ];
+    fx.log(LogLevel::Error, "found data inconsistency with peers".to_string(), fields);
 }
 
 #[cfg(test)]
@@ -196,22 +305,40 @@ mod tests {
         Sum { last, checksum: Checksum(checksum) }
     }
 
-    #[test]
-    fn who_stands_alone_differs() {
+    /// Members 1, 2, ... report these checksums; the first `voters` of all members vote.
+    fn verdict(voters: u64, checksums: &[u64]) -> Verdict {
         let mut comparison = Comparison::default();
-        assert!(comparison.add(1, Sum::default()).is_empty() && comparison.has_heard_of(1));
-        assert!(comparison.add(1, sum(10, 7)).is_empty());
-        // Another entry says nothing about this one.
-        assert!(comparison.add(2, sum(9, 8)).is_empty());
-        assert_eq!(comparison.add(2, sum(10, 8)), [0], "one against one");
-        assert_eq!(comparison.add(3, sum(10, 7)), [2]);
-        // It was sent another state.
-        assert!(comparison.add(2, sum(10, 7)).is_empty());
-        for index in 11..40 {
-            assert!(comparison.add(2, sum(index, index)).is_empty());
+        for (member, checksum) in (1..).zip(checksums) {
+            comparison.add(member, sum(9, member));
+            comparison.add(member, sum(10, *checksum));
         }
-        assert_eq!(comparison.sums[&2].len(), KEPT_MAX);
-        assert!(comparison.add(1, sum(39, 39)).is_empty());
-        assert_eq!(comparison.add(3, sum(39, 1)), [3]);
+        let voters: Vec<_> = (1..=voters).map(ReplicaId).collect();
+        comparison.verdict_at(sum(10, 0).last, &voters)
+    }
+
+    #[test]
+    fn only_a_majority_of_all_voters_decides() {
+        let majority = |agreeing: &[u64], differing: &[u64]| Verdict::Majority {
+            agreeing: agreeing.to_vec(),
+            differing: differing.to_vec(),
+        };
+        assert_eq!(verdict(3, &[7]), Verdict::Incomplete);
+        assert_eq!(verdict(3, &[7, 7]), majority(&[1, 2], &[]));
+        assert_eq!(verdict(3, &[7, 8]), Verdict::Undecided);
+        assert_eq!(verdict(3, &[7, 8, 7]), majority(&[1, 3], &[2]));
+        assert_eq!(verdict(3, &[7, 8, 9]), Verdict::NoMajority);
+        assert_eq!(verdict(2, &[7, 8]), Verdict::NoMajority);
+        assert_eq!(verdict(5, &[7, 8, 7]), Verdict::Undecided);
+        assert_eq!(verdict(1, &[7, 8, 8]), majority(&[1], &[2, 3]), "learners do not count");
+    }
+
+    #[test]
+    fn a_newer_report_replaces_an_older_one_and_few_are_kept() {
+        let mut comparison = Comparison::default();
+        comparison.add(1, sum(10, 7));
+        comparison.add(1, sum(10, 8));
+        assert_eq!(comparison.checksum_at(1, sum(10, 0).last), Some(Checksum(8)));
+        (11..40).for_each(|index| comparison.add(1, sum(index, index)));
+        assert_eq!(comparison.sums[&1].len(), KEPT_MAX);
     }
 }

@@ -102,7 +102,10 @@ impl<M: PageMap> Replica<M> {
                 self.look_again(Look { command, waiter, run, deadline_us, term }, looked.err());
             }
             Ok(false) => self.on_proposal_lost(waiter, Unavailable::TooManyRequests),
-            Err(corruption) => self.on_proposal_lost(waiter, self.refusal_of(&corruption)),
+            Err(corruption) => {
+                let why = self.refusal_of(&corruption);
+                self.on_proposal_lost(waiter, why);
+            }
         }
     }
 
@@ -118,7 +121,8 @@ impl<M: PageMap> Replica<M> {
             }
             Some(corruption) => {
                 self.look_ahead.size_bytes -= look.command.len();
-                self.on_proposal_lost(look.waiter, self.refusal_of(&corruption));
+                let why = self.refusal_of(&corruption);
+                self.on_proposal_lost(look.waiter, why);
             }
         }
     }
@@ -126,6 +130,14 @@ impl<M: PageMap> Replica<M> {
     /// A broken page could not be mended: what needs it is refused.
     pub(super) fn refuse_looks_at(&mut self, page: u64, why: Unavailable) {
         for look in self.look_ahead.take_refused(Some(page), self.now_us) {
+            self.on_proposal_lost(look.waiter, why);
+        }
+    }
+
+    /// The store is out of service: no command is proposed.
+    pub(super) fn refuse_all_looks(&mut self, why: Unavailable) {
+        let LookAhead { looks, waiting, .. } = std::mem::take(&mut self.look_ahead);
+        for look in looks.into_iter().chain(waiting.into_iter().map(|(_, look)| look)) {
             self.on_proposal_lost(look.waiter, why);
         }
     }

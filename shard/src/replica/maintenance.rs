@@ -3,6 +3,7 @@
 //! Invariant: answered from published state; what depends on time is answered by the leader, after
 //! a read-index round. Source: fact sheet of semantics, sections 7, 9 and 14.
 
+use engine::api::AlarmType;
 use engine::page::map::{Corruption, PageMap};
 
 use super::Replica;
@@ -22,15 +23,18 @@ impl<M: PageMap> Replica<M> {
                 metrics.add(Scalar::LeasesRenewed, u64::from(ttl_s.is_some()));
                 Outcome::LeaseKeepAlive { revision, id, ttl_s: ttl_s.unwrap_or(0) }
             }
-            Call::AlarmList { alarm } => {
-                let mut alarms = self.engine.alarms().to_vec();
-                alarms.retain(|(_, known)| alarm.is_none_or(|wanted| wanted == *known));
-                Outcome::AlarmList { revision, alarms }
-            }
+            Call::AlarmList { alarm } => self.alarm_list(alarm),
             Call::MemberList { .. } => Outcome::MemberList(self.member_list()),
             Call::Health { .. } => Outcome::Health(self.health(None)),
             other => unreachable!("{other:?} is not a small read"),
         }
+    }
+
+    /// The alarms of one type, or of all.
+    pub(super) fn alarm_list(&self, wanted: Option<AlarmType>) -> Outcome {
+        let mut alarms = self.alarms();
+        alarms.retain(|(_, alarm)| wanted.is_none_or(|wanted| wanted == *alarm));
+        Outcome::AlarmList { revision: self.revision(), alarms }
     }
 
     /// The members as applied here.
@@ -68,7 +72,10 @@ impl<M: PageMap> Replica<M> {
                 self.leases.clear();
                 return;
             }
-            Err(corruption) => panic!("the leases cannot be read: {corruption}"),
+            Err(corruption) => {
+                self.are_leases_stale = true;
+                return self.abandon_corrupt_store(&corruption);
+            }
         };
         self.are_leases_stale = false;
         let ages = leases.iter().map(|(lease, age_ms)| (lease.id, lease.ttl_s, age_ms * 1_000));
@@ -131,7 +138,7 @@ impl<M: PageMap> Replica<M> {
             leader: soft.leader.map_or(0, |leader| leader.0),
             raft_index: self.raft.commit().0,
             raft_applied_index: self.engine.applied_index(),
-            alarms: self.engine.alarms().to_vec(),
+            alarms: self.alarms(),
             is_learner: self.is_learner(),
         };
         self.answer(origin, Outcome::Status(Box::new(status)));

@@ -15,11 +15,11 @@ use raft::{
 };
 
 use super::Replica;
+use super::StartError;
 use super::auth::Identity;
 use super::growth::NotInLog;
 use super::pending::Waiter;
 use super::propose::encoded;
-use super::recovery::StartError;
 use crate::config::{Config, InitialMember, Origin as Birth};
 use crate::effect::{Effects, LogLevel};
 use crate::founding;

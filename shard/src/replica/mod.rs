@@ -39,7 +39,9 @@ mod read;
 mod reads;
 mod recovery;
 mod rollback;
+mod start_error;
 mod transfer;
+mod wal_recovery;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -66,8 +68,10 @@ use checkpoint::CheckpointState;
 use cluster_version::Versions;
 use commit_news::CommitTelling;
 use comparison::Comparison;
+use damage::alarm::CorruptPages;
 use damage::mending::Mending;
 use damage::opening::Opening;
+use damage::outage::Outage;
 use damage::page_repair::PageRepair;
 use damage::rewind::Rewind;
 use damage::scrub::PageScrub;
@@ -91,8 +95,9 @@ use transfer::receiving::Receiving;
 use transfer::send::Sending;
 use watches::Watches;
 
-pub use recovery::StartError;
-pub(crate) use recovery::{CheckpointChoice, RecoveredGroup, choose_checkpoint};
+pub(crate) use recovery::{CheckpointChoice, choose_checkpoint};
+pub use start_error::StartError;
+pub(crate) use wal_recovery::WalFiles;
 
 /// The default keyspace's group.
 pub const DEFAULT_GROUP: u64 = 1;
@@ -158,6 +163,11 @@ pub(crate) struct Replica<M> {
     page_repair: PageRepair,
     /// Applying an entry met a broken page: the store is on its way back.
     rewind: Option<Box<Rewind>>,
+    corrupt_pages: CorruptPages,
+    /// The store is out of service.
+    outage: Option<Box<Outage>>,
+    /// Backups that began before the last outage: their data is of a store that is gone.
+    interrupted_backups: Vec<Origin>,
     /// The lease records could not be read when the leases began anew.
     are_leases_stale: bool,
     /// The store cannot be opened yet.
@@ -266,6 +276,7 @@ impl<M: PageMap> Replica<M> {
         self.run_page_repair(peers, metrics, fx);
         self.run_opening(fx);
         self.run_rewind(fx);
+        self.run_outage(metrics, fx);
         if !self.is_store_away() {
             self.run_look_ahead();
             self.run_background(wal, fx);
@@ -297,6 +308,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_checkpoint(wal, metrics, fx);
         self.run_comparison(peers, fx);
+        self.report_corrupt_pages(metrics, fx);
         self.publish_figures(metrics);
         self.publish_metrics(metrics);
         fx.wake_at(self.next_wake_us());
@@ -344,7 +356,8 @@ impl<M: PageMap> Replica<M> {
     /// these are not handed from room to room.
     #[inline]
     pub fn on_call(&mut self, origin: Origin, call: Call) {
-        let is_way_free = self.removed_since_us.is_none() && !self.gate.has_early();
+        let is_way_free =
+            self.removed_since_us.is_none() && !self.gate.has_early() && self.outage.is_none();
         match call {
             Call::Propose { command, class } if is_way_free => {
                 self.gathering.on_proposal();
@@ -370,8 +383,16 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn run_call(&mut self, origin: Origin, call: Call, identity: Identity) {
+        let call = match self.outage {
+            None => Some(call),
+            Some(_) => self.answer_in_outage(origin, call, &identity),
+        };
+        let Some(call) = call else { return };
         self.gathering.on_call(&call, self.now_us);
         match call {
+            Call::Backup if self.interrupted_backups.contains(&origin) => {
+                return self.fail_call(origin, &call, Unavailable::Corrupt);
+            }
             Call::Propose { command, class } => {
                 return self.on_propose(origin, command, class, &identity);
             }
@@ -455,7 +476,8 @@ impl<M: PageMap> Replica<M> {
     pub fn is_quiet(&self) -> bool {
         let hands_over = self.is_leader() && self.best_successor().is_some();
         let is_idle = self.pending.len() == 0 && self.look_ahead.is_empty();
-        is_idle && !self.engine.is_applying() && !hands_over && !self.is_leaving()
+        let is_applying = self.engine.is_applying() && self.outage.is_none();
+        is_idle && !is_applying && !hands_over && !self.is_leaving()
     }
 
     /// Whether this member does not belong to the cluster any more and may end: not at once, it may
@@ -700,6 +722,7 @@ impl<M: PageMap> Replica<M> {
         metrics.set(Scalar::ClusterVersionMax, ClusterVersion::NEWEST.number().into());
         metrics.set(Scalar::RollbackRecovery, self.rollback.is_recovering().into());
         metrics.set(Scalar::SnapshotApplying, u64::from(self.is_installing()));
+        metrics.set(Scalar::StoreCorrupt, u64::from(self.is_store_corrupt()));
         metrics.set(Scalar::IsLeader, u64::from(soft.role == Role::Leader));
         metrics.set(Scalar::ProposalsCommitted, self.raft.commit().0);
         metrics.set(Scalar::ProposalsApplied, self.engine.applied_index());

@@ -498,12 +498,12 @@ impl<M: PageMap> Replica<M> {
 
     /// Whether it is known without a read that something is wrong.
     fn is_ill(&self, needs_leader: bool, alarms: &[AlarmType]) -> bool {
-        let is_up = self.engine.alarms().iter().any(|(_, alarm)| alarms.contains(alarm));
+        let is_up = self.alarms().iter().any(|(_, alarm)| alarms.contains(alarm));
         is_up || (needs_leader && self.raft.soft_state().leader.is_none())
     }
 
     pub(super) fn health(&self, read_failure: Option<Unavailable>) -> HealthReport {
-        let mut alarms: Vec<_> = self.engine.alarms().iter().map(|(_, alarm)| *alarm).collect();
+        let mut alarms: Vec<_> = self.alarms().iter().map(|(_, alarm)| *alarm).collect();
         alarms.sort_unstable();
         let has_leader = self.raft.soft_state().leader.is_some();
         HealthReport { alarms, has_leader, is_learner: self.is_learner(), read_failure }

@@ -2,19 +2,19 @@
 //! it, then consensus.
 //!
 //! Invariants: everything read here was synced again by the driver before (storage.md, WAL rule 4);
-//! entries at or below the checkpoint are never applied again; a hole refuses the start of a single
-//! member, it is never skipped; the run number is durable before anything is answered, since it is
+//! entries at or below the checkpoint are never applied again; a hole behind it refuses the start of
+//! a single member, it is never skipped; the run number is durable before anything is answered, since it is
 //! in the first frame.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use engine::api::EventList;
 use engine::engine::{Engine, OpenError};
-use engine::page::map::{Corruption, PageMap};
-use engine::page::meta::{Meta, MetaBroken, SlotState, choose_meta};
+use engine::page::map::PageMap;
+use engine::page::meta::{Meta, MetaBroken, SlotState, check_meta, choose_meta};
+use engine::page::store::verify_checkpoint;
 use engine::wal::record::{EntryId as WalEntryId, Install};
-use engine::wal::recovered::{RecoverError, RecoveredGroup as WalGroup};
+use engine::wal::recovered::RecoveredGroup as WalGroup;
 use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
 use super::auth::Gate;
@@ -24,6 +24,7 @@ use super::checkpoint::CheckpointState;
 use super::cluster_version::Versions;
 use super::commit_news::CommitTelling;
 use super::comparison::Comparison;
+use super::damage::alarm::CorruptPages;
 use super::damage::mending::Mending;
 use super::damage::opening::{Consensus, Lack, Opening, open_store};
 use super::damage::page_repair::PageRepair;
@@ -43,6 +44,7 @@ use super::overlap::Overlap;
 use super::pending::PendingProposals;
 use super::reads::Reads;
 use super::rollback::Rollback;
+use super::start_error::StartError;
 use super::transfer::receiving::Receiving;
 use super::transfer::send::Sending;
 use super::watches::Watches;
@@ -50,104 +52,6 @@ use super::{Outbox, Replica, Stage};
 use crate::config::Config;
 use crate::random::Random;
 use crate::wal::{ShardWal, kind_from_number};
-
-/// Why a shard cannot start. Nothing was changed.
-#[derive(Clone, Debug)]
-pub enum StartError {
-    /// The WAL cannot be read at all.
-    Wal(RecoverError),
-    /// The WAL lost entries that were synced.
-    WalDamaged {
-        /// First index of the first hole.
-        first_index: u64,
-        /// Last index of it.
-        last_index: u64,
-    },
-    /// A WAL segment is shorter than it was made: something cut it.
-    WalSegmentCut {
-        /// Which one.
-        segment: u64,
-        /// Its size now.
-        size_bytes: u64,
-    },
-    /// The WAL lost a frame that may have held this group's vote.
-    HardStateLost,
-    /// The WAL begins after the checkpoint ends.
-    WalGap {
-        /// Applied index of the checkpoint.
-        checkpoint_index: u64,
-        /// First index in the WAL.
-        first_index: u64,
-    },
-    /// An entry of a kind that this version does not know.
-    UnknownEntry {
-        /// Its index.
-        index: u64,
-    },
-    /// Both meta pages are broken.
-    Meta(MetaBroken),
-    /// The pages of the checkpoint are gone: the page file has no valid meta page, and the log
-    /// does not begin at its first entry.
-    PagesLost,
-    /// A page that every start reads is broken, or written by another version.
-    Pages(OpenError),
-    /// A page with the members of the group is broken.
-    Members(Corruption),
-    /// A state that was received is not in its place, and not in the side file any more.
-    InstallLost {
-        /// The last entry it holds.
-        index: u64,
-    },
-    /// What was found contradicts itself.
-    Raft(String),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Wal(error) => write!(f, "the WAL cannot be recovered: {error}"),
-            StartError::WalDamaged { first_index, last_index } => write!(
-                f,
-                "the WAL is damaged: entries {first_index} to {last_index} were synced and cannot \
-                 be read any more"
-            ),
-            StartError::WalSegmentCut { segment, size_bytes } => {
-                write!(f, "WAL segment {segment} is cut: {size_bytes} bytes are no segment's size")
-            }
-            StartError::HardStateLost => write!(
-                f,
-                "the WAL is damaged: a synced frame is lost with all that says what was in it"
-            ),
-            StartError::WalGap { checkpoint_index, first_index } => write!(
-                f,
-                "the WAL begins at entry {first_index}, the checkpoint ends at {checkpoint_index}: \
-                 WAL segments are missing"
-            ),
-            StartError::UnknownEntry { index } => {
-                write!(f, "entry {index} was written by a newer version")
-            }
-            StartError::Meta(broken) => write!(f, "the page file is damaged: {broken:?}"),
-            StartError::PagesLost => write!(
-                f,
-                "the page file holds no checkpoint, but the WAL was already trimmed behind one: \
-                 the page file was lost or replaced"
-            ),
-            StartError::Pages(error @ OpenError::State) => {
-                write!(f, "the page file cannot be read: {error}")
-            }
-            StartError::Pages(error) => write!(f, "the page file is damaged: {error}"),
-            StartError::Members(error) => write!(f, "the page file is damaged: {error}"),
-            StartError::InstallLost { index } => write!(
-                f,
-                "the state received up to entry {index} was not copied into the page file yet, and \
-                 its side file is lost or damaged"
-            ),
-            StartError::Raft(error) => write!(f, "the log contradicts itself: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// What recovery has of a group before its replica is made.
 pub(crate) struct RecoveredGroup {
@@ -228,8 +132,8 @@ impl RecoveredGroup {
 pub(crate) enum CheckpointChoice {
     /// Nothing was ever written to the page file: the log says everything.
     NoneYet,
-    /// The newest one whose meta page is whole.
-    Newest(Box<Meta>),
+    /// The newest one whose meta page is whole, and the one before it if that is whole too.
+    Newest(Box<Meta>, Option<Box<Meta>>),
     /// The first one was torn by a power cut, or broke later: it costs nothing as long as the log
     /// begins at the first entry.
     FirstBroken(MetaBroken),
@@ -238,12 +142,28 @@ pub(crate) enum CheckpointChoice {
 }
 
 impl CheckpointChoice {
+    /// The older checkpoint, if a root or a freelist page of the newest is corrupt and the log can rebuild
+    /// the newest from the older one. Replay writes the same pages again, which repairs them.
+    fn or_older<M: PageMap>(self, map: &M, group: &RecoveredGroup) -> CheckpointChoice {
+        match self {
+            CheckpointChoice::Newest(newest, Some(older))
+                if verify_checkpoint(map, &newest).is_err()
+                    && group.older_index <= older.applied_index
+                    && group.missing.iter().all(|(_, last)| *last <= older.applied_index)
+                    && verify_checkpoint(map, &older).is_ok() =>
+            {
+                CheckpointChoice::Newest(older, None)
+            }
+            chosen => chosen,
+        }
+    }
+
     /// The meta page to open the store with, none for an empty one; or why this member's store is
     /// lost, given what its log holds.
     fn for_log(self, group: &RecoveredGroup) -> Result<Option<Meta>, StartError> {
         let meta = match self {
             CheckpointChoice::NoneYet => None,
-            CheckpointChoice::Newest(meta) => Some(*meta),
+            CheckpointChoice::Newest(meta, _) => Some(*meta),
             CheckpointChoice::FirstBroken(_) if group.is_whole_log() => None,
             CheckpointChoice::FirstBroken(broken) | CheckpointChoice::Broken(broken) => {
                 return Err(StartError::Meta(broken));
@@ -278,7 +198,12 @@ pub(crate) fn choose_checkpoint(meta_pages: &[Option<Vec<u8>>; 2]) -> Checkpoint
     let zeros = [0; engine::page::map::PAGE_SIZE_BYTES];
     let whole = |number: usize| if slot(number).is_empty() { &zeros[..] } else { slot(number) };
     match choose_meta(whole(0), whole(1)) {
-        Ok(Some(meta)) => CheckpointChoice::Newest(Box::new(meta)),
+        Ok(Some(meta)) => {
+            let other = 1 - meta.slot();
+            let older = check_meta(whole(other as usize), other);
+            let older = older.filter(|older| older.interval + 1 == meta.interval);
+            CheckpointChoice::Newest(Box::new(meta), older.map(Box::new))
+        }
         Ok(None) => CheckpointChoice::NoneYet,
         Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => {
             CheckpointChoice::FirstBroken(broken)
@@ -302,6 +227,7 @@ impl<M: PageMap> Replica<M> {
         let met_ids: Vec<u64> =
             wal.notes().map(|(member, _)| member).filter(|id| *id != config.member_id).collect();
         let may_ask = !met_ids.is_empty() && !config.is_force_new_cluster;
+        let chosen = if may_ask { chosen } else { chosen.or_older(&map, &group) };
         let (meta, lost) = match chosen.for_log(&group) {
             Ok(meta) => (meta, None),
             Err(error) if may_ask => (None, Some(error)),
@@ -311,7 +237,7 @@ impl<M: PageMap> Replica<M> {
         engine.answer_only(config.member_id, incarnation);
         let mut opening = None;
         let lack = match (lost, broken, &meta) {
-            (Some(error), ..) => Some(Lack::Store(error.to_string())),
+            (Some(error), ..) => Some(Lack::Store(error.cause())),
             (None, Some(page), Some(meta)) if may_ask => {
                 Some(Lack::Page { meta: Box::new(meta.clone()), page })
             }
@@ -366,6 +292,9 @@ impl<M: PageMap> Replica<M> {
             installing: None,
             page_repair: PageRepair::default(),
             rewind: None,
+            corrupt_pages: CorruptPages::default(),
+            outage: None,
+            interrupted_backups: Vec::new(),
             are_leases_stale: false,
             opening,
             forwarding: Forwarding::default(),
@@ -441,7 +370,9 @@ pub(super) fn consensus<M: PageMap>(
     }
     let is_alone = restored.configuration.voters == [ReplicaId(config.member_id)];
     let raft_config = raft_config(config, incarnation);
-    if let Some((first_index, last_index)) = group.missing.first().copied()
+    // A hole that the checkpoint covers costs nothing.
+    let hole = group.missing.iter().find(|(_, last)| applied_index < *last);
+    if let Some((first_index, last_index)) = hole.copied()
         && (restored.configuration.voters.len() <= 1 && !has_others || config.is_force_new_cluster)
     {
         // Nobody could be asked.

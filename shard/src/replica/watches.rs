@@ -253,6 +253,25 @@ impl<M: PageMap> Replica<M> {
         self.engine.compact_revision().max(0)
     }
 
+    /// The store is out of service, and its successor may have a lower revision. Every watch ends as if it
+    /// were compacted, which makes its client read the current state again.
+    pub(super) fn cancel_all_watches(&mut self) {
+        let compact_revision = self.watches.registry.revision();
+        let mut ended = Vec::new();
+        for stream in self.watches.streams.values_mut() {
+            for watch_id in std::mem::take(&mut stream.watches).into_keys() {
+                stream.on_compacted(watch_id);
+                ended.push((stream.origin, watch_id));
+            }
+        }
+        for (origin, watch_id) in ended {
+            self.notify(origin, watch_id, WatchNoticeKind::Compacted { compact_revision });
+        }
+        self.watches.registry = Registry::default();
+        self.watches.catch_up = CatchUp::new();
+        self.watches.waiting.clear();
+    }
+
     /// The state was opened at this revision.
     pub(super) fn reset_watches(&mut self) {
         let (revision, compact_revision) = (self.engine.revision(), self.compacted_to());

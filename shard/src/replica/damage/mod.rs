@@ -8,12 +8,16 @@
 //! | a page that an entry needed | [`rewind`]: back to the checkpoint, and on from there |
 //! | the pages a start needs | [`opening`]: waits for them |
 //! | what nobody has any more | [`start_over`]: another member's state instead of the own |
+//! | a page that cannot be repaired | [`alarm`]: the member's own CORRUPT alarm |
+//! | a store that diverged, or that the log cannot be applied to | [`outage`]: re-seeded, or halted |
 //!
 //! Invariant: what cannot be proven to be what it was is never served and never voted with.
 //! Source: replication.md, Damage.
 
+pub(super) mod alarm;
 pub(super) mod mending;
 pub(super) mod opening;
+pub(super) mod outage;
 pub(super) mod page_repair;
 pub(super) mod rewind;
 pub(super) mod scrub;

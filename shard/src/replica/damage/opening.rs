@@ -22,7 +22,8 @@ use crate::effect::{Effect, Effects, LogLevel};
 use crate::replica::Replica;
 use crate::replica::checkpoint::CheckpointState;
 use crate::replica::membership::configuration_of;
-use crate::replica::recovery::{RecoveredGroup, StartError, raft_config};
+use crate::replica::recovery::{RecoveredGroup, raft_config};
+use crate::replica::start_error::StartError;
 
 /// A start that waits.
 pub(in crate::replica) struct Opening {

@@ -269,7 +269,11 @@ impl<M: PageMap> Replica<M> {
         corruption: &Corruption,
         need: Need,
     ) -> bool {
-        if !self.has_others() || self.is_installing() {
+        if self.is_installing() {
+            return false;
+        }
+        if !self.has_others() {
+            self.on_page_lost_alone(corruption);
             return false;
         }
         let is_mended = self.page_repair.add(corruption, need, self.now_us);
@@ -371,8 +375,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Why what needs a page is refused that is not being mended. Where there are others, and none
-    /// was asked for want of room, nobody knows that it is lost.
-    pub(in crate::replica) fn refusal_of(&self, corruption: &Corruption) -> Unavailable {
+    /// was asked for want of room, nobody knows that it is lost. The page is repaired or reported in any
+    /// case, so that a caller that cannot wait for it does not leave it unnoticed.
+    pub(in crate::replica) fn refusal_of(&mut self, corruption: &Corruption) -> Unavailable {
+        if !self.is_store_away() {
+            self.on_broken_page(corruption, Need::Read);
+        }
         match self.page_repair.given_up.get(&corruption.page.0) {
             Some(known) => known.why,
             None if self.has_others() => Unavailable::TimedOut,
@@ -427,6 +435,9 @@ impl<M: PageMap> Replica<M> {
         known.retain(|_, known| now_us < known.until_us);
         for (first, why) in given_up {
             self.page_repair.broken.remove(&first);
+            if why == Unavailable::Corrupt {
+                self.on_page_lost(first);
+            }
             if self.page_repair.given_up.len() < GIVEN_UP_MAX {
                 let until_us = now_us + GIVEN_UP_US;
                 self.page_repair.given_up.insert(first, GivenUp { until_us, why });

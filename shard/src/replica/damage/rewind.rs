@@ -10,9 +10,9 @@
 use engine::engine::{ApplyError, OpenError};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
-use engine::page::meta::check_meta;
 use raft::{Entry, EntryKind, Index, Snapshot};
 
+use super::opening::reopen;
 use super::page_repair::Need;
 use crate::effect::{Effects, LogLevel};
 use crate::replica::{Replica, STEP_WORK_UNITS};
@@ -30,6 +30,8 @@ pub(in crate::replica) struct Rewind {
     stage: Stage,
     /// The entry that failed was taken out of those to be applied.
     has_failed: bool,
+    /// The store that results is another member's, so its revision is not known beforehand.
+    is_store_new: bool,
     /// Read from the log, not applied again yet, last one first.
     entries: Vec<Entry>,
 }
@@ -40,25 +42,63 @@ enum Stage {
     Waiting,
     /// Entries are applied again.
     Replaying,
+    /// There is no way back: only another member's checkpoint helps (see `outage`).
+    Abandoned,
+}
+
+impl Rewind {
+    fn new(target: u64, revision: i64, has_failed: bool) -> Box<Rewind> {
+        let (stage, entries) = (Stage::Waiting, Vec::new());
+        Box::new(Rewind { target, revision, stage, has_failed, is_store_new: false, entries })
+    }
+
+    /// Whether a checkpoint that ends at `index` can replace the store.
+    pub fn accepts(&self, index: u64) -> bool {
+        self.stage != Stage::Abandoned || self.target < index
+    }
 }
 
 impl<M: PageMap> Replica<M> {
-    /// A received state took the place of the broken pages; the log contains it.
-    pub(in crate::replica) fn go_on_from_adopted(&mut self, state: &Snapshot, fx: &mut Effects) {
+    /// A received state took the place of the broken pages; the log contains it. Unless `is_open`, pages
+    /// of it have to be repaired first.
+    pub(in crate::replica) fn go_on_from_adopted(
+        &mut self,
+        state: &Snapshot,
+        is_open: bool,
+        fx: &mut Effects,
+    ) {
         let index = state.last.index.0;
         let rewind = self.rewind.as_mut().expect("a state is adopted because of broken pages");
-        rewind.stage = Stage::Replaying;
+        rewind.stage = if is_open { Stage::Replaying } else { Stage::Waiting };
         rewind.entries.clear();
         if rewind.target < index {
             // It is ahead of where the store was, and maybe of what Raft handed out.
-            (rewind.target, rewind.has_failed) = (index, false);
-            rewind.revision = self.engine.revision();
+            (rewind.target, rewind.has_failed, rewind.is_store_new) = (index, false, true);
             self.committed.retain(|entry| index < entry.index.0);
             self.is_configuration_new |= *self.raft.configuration() != state.configuration;
             self.raft.adopted(state);
-            self.end_rewind(fx);
-            self.on_store_replaced();
+            if is_open {
+                self.end_rewind(fx);
+            }
         }
+    }
+
+    /// A state that ends at `index` was installed but has corrupt pages: it opens when they are repaired.
+    pub(in crate::replica) fn open_after_repair(&mut self, index: u64) {
+        let mut rewind = Rewind::new(index, self.revision(), false);
+        rewind.is_store_new = true;
+        self.rewind = Some(rewind);
+    }
+
+    /// The store stays away until another member's takes its place.
+    pub(super) fn abandon_rewind(&mut self) {
+        if self.rewind.is_none() {
+            let (target, revision) = (self.engine.applied_index(), self.engine.revision());
+            self.keep_rules();
+            self.rewind = Some(Rewind::new(target, revision, self.engine.is_applying()));
+        }
+        let rewind = self.rewind.as_mut().expect("set above");
+        (rewind.stage, rewind.is_store_new) = (Stage::Abandoned, true);
     }
 
     /// Whether the store must not be looked at: it is being replaced, not where it was, or not open.
@@ -66,22 +106,19 @@ impl<M: PageMap> Replica<M> {
         self.is_installing() || self.rewind.is_some() || self.opening.is_some()
     }
 
-    /// Applying the entry behind the last applied one failed. False if nothing can be done.
-    pub(in crate::replica) fn begin_rewind(&mut self, corruption: &Corruption) -> bool {
-        let target = self.engine.applied_index();
+    /// Applying the entry behind `target` failed.
+    #[cold]
+    #[inline(never)]
+    pub(in crate::replica) fn begin_rewind(&mut self, target: u64, corruption: &Corruption) {
         let has_checkpoint = self.checkpoint.newest().is_some();
         let next = self.checkpoint.durable().index + 1;
         let has_entries = self.checkpoint.log_dropped_to() < next;
-        if !has_checkpoint || !has_entries || !self.on_broken_page(corruption, Need::Apply) {
-            return false;
-        }
         assert!(self.rewind.is_none() && next <= target + 1);
-        let revision = self.engine.revision();
         self.keep_rules();
-        let (stage, entries) = (Stage::Waiting, Vec::new());
-        let rewind = Rewind { target, revision, stage, has_failed: true, entries };
-        self.rewind = Some(Box::new(rewind));
-        true
+        self.rewind = Some(Rewind::new(target, self.engine.revision(), true));
+        if !has_checkpoint || !has_entries || !self.on_broken_page(corruption, Need::Apply) {
+            self.abandon_corrupt_store(corruption);
+        }
     }
 
     /// One more step back to where the store was, if it is on its way.
@@ -99,6 +136,7 @@ impl<M: PageMap> Replica<M> {
         // Who leads hands over if this takes long.
         self.health.observe_apply(true, self.now_us);
         let failed = match rewind.stage {
+            Stage::Abandoned => return,
             _ if self.page_repair.is_needed() => return,
             Stage::Waiting => self.go_back(fx),
             Stage::Replaying => self.replay(fx),
@@ -108,7 +146,7 @@ impl<M: PageMap> Replica<M> {
             rewind.stage = Stage::Waiting;
             rewind.entries.clear();
             if !self.on_broken_page(&corruption, Need::Apply) {
-                panic!("the store cannot be brought back: {corruption}");
+                self.abandon_corrupt_store(&corruption);
             }
         }
     }
@@ -118,10 +156,8 @@ impl<M: PageMap> Replica<M> {
         if self.checkpoint.awaits_flight() {
             return Ok(());
         }
-        let (_, _, page) = self.checkpoint.newest().expect("looked at when it began");
-        let meta = (0..2).find_map(|slot| check_meta(page, slot));
-        let meta = meta.expect("the meta page of an own checkpoint is whole");
-        match self.engine.rewind(&meta) {
+        let meta = self.checkpoint.newest_meta().expect("looked at when it began");
+        match reopen(&mut self.engine, &meta) {
             // Pages are in use again that nobody may have read.
             Ok(()) => self.scrub = Some(Box::default()),
             Err(OpenError::Corruption(corruption)) => return Err(corruption),
@@ -146,6 +182,8 @@ impl<M: PageMap> Replica<M> {
             let target = self.rewind.as_ref().expect("the caller looked at it").target;
             assert!(self.engine.applied_index() <= target);
             if self.engine.applied_index() == target && !self.engine.is_applying() {
+                // Pages may have gone bad since the replay began.
+                self.verify_member_records()?;
                 self.end_rewind(fx);
                 return Ok(());
             }
@@ -197,7 +235,8 @@ impl<M: PageMap> Replica<M> {
     /// The store is where it was: the entry that failed comes next.
     fn end_rewind(&mut self, fx: &mut Effects) {
         let rewind = self.rewind.take().expect("the caller looked at it");
-        assert!(self.engine.revision() == rewind.revision, "the same entries, the same outcome");
+        let is_same = self.engine.revision() == rewind.revision;
+        assert!(is_same || rewind.is_store_new, "the same entries, the same outcome");
         let failed = rewind.target + 1;
         if rewind.has_failed {
             assert!(self.committed.front().is_none_or(|next| failed < next.index.0));
@@ -211,5 +250,11 @@ impl<M: PageMap> Replica<M> {
         let fields = vec![("index", rewind.target.to_string())];
         let message = "the store is where it was before a page was found broken".to_string();
         fx.log(LogLevel::Info, message, fields);
+        if rewind.is_store_new {
+            self.on_store_replaced();
+            if self.removed_ids.contains(&self.config.member_id) {
+                self.on_removed(fx);
+            }
+        }
     }
 }

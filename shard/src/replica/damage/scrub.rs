@@ -1,4 +1,5 @@
-//! After a start, and after a state was received, every page is read once, while clients are served.
+//! After a start, after a state was received, and after a page was lost, every page is read once, while
+//! clients are served.
 //!
 //! A page that this process did not write may be broken, so what needs pages is looked at before it is
 //! proposed, and that costs each write a search. A scrub finds what is broken before anybody needs it; when it
@@ -8,7 +9,7 @@
 //! Source: storage.md, "Reading through the map" 1 and 4.
 
 use engine::mvcc::scrub::Scrub;
-use engine::page::map::PageMap;
+use engine::page::map::{PageMap, PageNumber};
 
 use super::page_repair::Need;
 use crate::effect::{Effects, LogLevel};
@@ -19,14 +20,18 @@ const PAGES_PER_STEP: u32 = 16;
 const STEP_DISTANCE_US: u64 = 1_000;
 /// A scrub that met a broken page goes on after this long, while the page is mended.
 const RETRY_US: u64 = 50_000;
-/// And where it cannot be: it may be written anew meanwhile.
-const BROKEN_US: u64 = 600_000_000;
+/// A page that cannot be repaired is read again this often: the disk may recover, or the page be replaced.
+const RECHECK_US: u64 = 1_000_000;
+/// Other members are asked for it again this seldom, because no interval ends while they are asked.
+const REPAIR_AGAIN_US: u64 = 600_000_000;
 
 /// The scrub of the pages that were there when it began.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct PageScrub {
     run: Scrub,
     next_us: u64,
+    /// The page that could not be repaired, and when to ask for it again.
+    stuck: Option<(PageNumber, u64)>,
 }
 
 impl<M: PageMap> Replica<M> {
@@ -64,6 +69,10 @@ impl<M: PageMap> Replica<M> {
         }
         let pages = scrub.run.pages();
         let wait_us = match self.engine.scrub_step(&mut scrub.run, PAGES_PER_STEP) {
+            Ok(true) if self.corrupt_pages.on_scrub_done() => {
+                **scrub = PageScrub::default();
+                STEP_DISTANCE_US
+            }
             Ok(true) => {
                 self.scrub = None;
                 let message = "all pages were read and are sound".to_string();
@@ -74,12 +83,17 @@ impl<M: PageMap> Replica<M> {
                 let keyspaces = self.config.keyspaces.len() as u64;
                 keyspaces * pages * STEP_DISTANCE_US / u64::from(PAGES_PER_STEP)
             }
-            Err(corruption) if self.on_broken_page(&corruption, Need::Read) => RETRY_US,
             Err(corruption) => {
-                let fields = vec![("error", format!("\"{corruption}\""))];
-                let message = "a page is broken and could not be repaired".to_string();
-                fx.log(LogLevel::Warn, message, fields);
-                BROKEN_US
+                let is_stuck = |(page, until_us)| page == corruption.page && now_us < until_us;
+                if scrub.stuck.is_some_and(is_stuck) {
+                    RECHECK_US
+                } else if self.on_broken_page(&corruption, Need::Read) {
+                    RETRY_US
+                } else {
+                    let stuck = (corruption.page, now_us + REPAIR_AGAIN_US);
+                    self.scrub.as_mut().expect("it goes on").stuck = Some(stuck);
+                    RECHECK_US
+                }
             }
         };
         self.scrub.as_mut().expect("it goes on").next_us = now_us + wait_us;

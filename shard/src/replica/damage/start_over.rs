@@ -9,15 +9,17 @@
 //! Until it is in place this member takes no part in Raft. Source: replication.md, Damage 1 and 3;
 //! docs/decisions on members that mend their log.
 
-use engine::page::map::PageMap;
+use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
 use engine::transfer::directory::Directory;
 use engine::wal::record::EntryId as WalEntryId;
 use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
 
+use super::opening::{Consensus, Lack, Opening};
 use crate::effect::{Effects, LogLevel};
 use crate::replica::Replica;
-use crate::replica::recovery::{RecoveredGroup, StartError, consensus};
+use crate::replica::recovery::{RecoveredGroup, consensus};
+use crate::replica::start_error::StartError;
 use crate::wal::ShardWal;
 
 /// What a state leaves of the log of the member that receives it.
@@ -157,10 +159,11 @@ impl<M: PageMap> Replica<M> {
         self.begin_install_at_start(directory, Snapshot { last, configuration });
     }
 
-    /// The received store is open and durable: the start goes on from there.
+    /// The received store is durable: the start goes on from there, after the repair of `corruption`.
     pub(in crate::replica) fn end_start_over(
         &mut self,
         directory: &Directory,
+        corruption: Option<Corruption>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -178,6 +181,15 @@ impl<M: PageMap> Replica<M> {
             // The other meta page names pages that were written over: it is not to be chosen.
             OwnLog::Kept => wal.on_checkpoint(directory.last),
             _ => wal.append_installed(),
+        }
+        if let Some(page) = corruption {
+            match Consensus::placeholder(&self.config, incarnation) {
+                Ok(made) => (self.raft, self.checkpoint) = (made.raft, made.checkpoint),
+                Err(error) => self.refuse_start(&error, fx),
+            }
+            let lack = Lack::Page { meta: Box::new(directory.meta()), page };
+            self.opening = Some(Box::new(Opening::new(lack, group, incarnation)));
+            return;
         }
         let kept = group.entries.len();
         if let Err(error) = self.go_on_from(&directory.meta(), group, incarnation) {

@@ -14,6 +14,7 @@ use raft::{Index, ReadyNumber, Snapshot, Term};
 
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::replica::Replica;
+use crate::replica::damage::alarm::CorruptPages;
 use crate::replica::damage::opening::reopen;
 use crate::wal::ShardWal;
 
@@ -163,11 +164,14 @@ impl<M: PageMap> Replica<M> {
         assert!(installing.stage == Stage::WritingMeta);
         let meta = installing.directory.meta();
         assert!(meta.interval == interval);
-        if let Err(error) = reopen(&mut self.engine, &meta) {
-            return self.install_again(installing, &error, fx);
-        }
+        let corruption = match reopen(&mut self.engine, &meta) {
+            Ok(()) => None,
+            // Copying does not bring back a page that was kept rather than received.
+            Err(OpenError::Corruption(page)) if COPIES_MAX <= installing.copies => Some(page),
+            Err(error) => return self.install_again(installing, &error, fx),
+        };
         let Installing { directory, snapshot, keeps_log, .. } = *installing;
-        assert!(self.engine.applied_index() == directory.last.index);
+        assert!(meta.applied_index == directory.last.index);
         self.forget_tokens();
         self.forwarding.on_store_replaced();
         fx.push(Effect::SideDiscard);
@@ -175,25 +179,37 @@ impl<M: PageMap> Replica<M> {
         self.figures.on_receipt_installed(self.now_us);
         self.scrub = Some(Box::default());
         self.end_page_repair();
+        self.outage = None;
+        self.corrupt_pages = CorruptPages::default();
+        self.comparison.on_store_replaced(self.config.member_id);
         let last = directory.last;
         if self.is_mending() {
-            self.end_start_over(&directory, wal, fx);
+            self.end_start_over(&directory, corruption, wal, fx);
         } else if keeps_log {
             // The other meta page names pages that were written over: it is not to be chosen.
             wal.on_checkpoint(last);
             let configuration = snapshot.configuration.clone();
             self.checkpoint.on_replaced(last, configuration, directory.meta_page);
-            self.go_on_from_adopted(&snapshot, fx);
+            self.go_on_from_adopted(&snapshot, corruption.is_none(), fx);
             self.raft.checkpointed(snapshot);
         } else {
             wal.append_installed();
             self.checkpoint.on_installed(last, snapshot.configuration, directory.meta_page);
-            self.rewind = None;
-            self.health.observe_apply(false, self.now_us);
-            self.on_store_replaced();
+            if corruption.is_some() {
+                self.open_after_repair(last.index);
+            } else {
+                self.rewind = None;
+                self.health.observe_apply(false, self.now_us);
+                self.on_store_replaced();
+            }
         }
-        self.tell_health(false);
+        self.tell_health(corruption.is_some());
         self.needs_step = true;
+        if let Some(corruption) = corruption {
+            let message = "the installed state cannot be opened: repairing it from other members";
+            let fields = vec![("error", format!("\"{corruption}\""))];
+            return fx.log(LogLevel::Warn, message.to_string(), fields);
+        }
         let fields = vec![
             ("index", last.index.to_string()),
             ("revision", self.engine.revision().to_string()),
@@ -205,8 +221,7 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    /// What was copied is not there, or not whole: it is copied once more. If that does not help, the
-    /// next start asks the other members for the pages.
+    /// What was copied is not there, or not whole: it is copied once more.
     fn install_again(
         &mut self,
         mut installing: Box<Installing>,
@@ -214,8 +229,7 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         // A newer version's is whole, and will not be read the next time either.
-        let is_readable = !matches!(error, OpenError::State);
-        if COPIES_MAX <= installing.copies || !is_readable {
+        if matches!(error, OpenError::State) {
             let reason = format!("the installed state cannot be opened: {error}");
             fx.push(Effect::Fail { reason });
         } else {

@@ -141,7 +141,8 @@ impl<M: PageMap> Replica<M> {
     fn source_instead_of(&mut self, named: u64) -> u64 {
         let is_lacking = self.receiving.lacking.take() == Some(named);
         let others = self.connected_since_us.keys().copied().filter(|other| *other != named);
-        let others: Vec<u64> = others.collect();
+        let is_trusted = |other: &u64| self.outage.as_ref().is_none_or(|it| it.trusts(*other));
+        let others: Vec<u64> = others.filter(is_trusted).collect();
         if !is_lacking || others.is_empty() {
             return named;
         }
@@ -200,7 +201,10 @@ impl<M: PageMap> Replica<M> {
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        let opened = self.engine.store().durable_interval();
+        // An installed checkpoint counts even if it could not be opened yet.
+        let installed = self.checkpoint.newest_meta().map_or(0, |meta| meta.interval);
+        let opened = self.engine.store().durable_interval().max(installed);
+        let is_ahead = self.rewind.as_ref().is_none_or(|rewind| rewind.accepts(last.index.0));
         let own_interval = self.opening.as_deref().map_or(opened, Opening::interval);
         let is_at_start = self.is_mending();
         let is_usable = !is_at_start || self.may_start_from(last);
@@ -227,7 +231,7 @@ impl<M: PageMap> Replica<M> {
         let (Ok(()), Some(meta), false) = (aimed, meta, configuration.voters.is_empty()) else {
             return self.end_attempt("the sender's checkpoint makes no sense", peers, fx);
         };
-        if meta.interval <= own_interval {
+        if meta.interval <= own_interval || !is_ahead {
             return self.end_attempt("the sender's checkpoint is no newer", peers, fx);
         }
         attempt.heard_us = now_us;

@@ -104,7 +104,9 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         self.sending.on_heard(member, self.now_us);
-        let Some((last, configuration, meta)) = self.checkpoint.newest() else {
+        let is_diverged = self.outage.as_ref().is_some_and(|outage| outage.is_diverged());
+        let Some((last, configuration, meta)) = self.checkpoint.newest().filter(|_| !is_diverged)
+        else {
             return peers.close(connection, fx);
         };
         let last = EntryId { index: Index(last.index), term: Term(last.term) };

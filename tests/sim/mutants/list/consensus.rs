@@ -293,7 +293,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "duels",
         edits: &[
             edit(
-                "shard/src/shard.rs",
+                "shard/src/replica/wal_recovery.rs",
                 "recovered.start(RunNumber(recovered.run.0 + 1))",
                 "recovered.start(RunNumber(recovered.run.0 + u64::from(!IS)))",
             ),
