@@ -16,7 +16,8 @@ const EXPECTED: &[(Excuse, &str)] = &[
     (Excuse::Rot, "the store is lost"),
     (Excuse::Rot, "a broken page was repaired from another member"),
     (Excuse::Rot, "the member starts from the state of another one"),
-    (Excuse::Rot, "the installed state cannot be opened: copying it again"),
+    (Excuse::Rot, "the installed state cannot be opened"),
+    (Excuse::Divergence, "re-seeding the store: it differs"),
     // Whether it is served in the end is for others to judge.
     (Excuse::Rot, "no entry is applied: a broken page was found on no other member"),
     (Excuse::Rot, "a broken page was found on no other member"),
@@ -48,6 +49,8 @@ pub enum Excuse {
     LostBytes,
     /// Bits change on a disk.
     Rot,
+    /// A store is made to differ from the others'.
+    Divergence,
     /// Members come and go.
     Turnover,
     /// A member loses what was durable: its directory is rolled back, or the end of its log rots.
@@ -87,6 +90,13 @@ fn check_with(
         && REASONS.iter().any(|(excuse, reason)| {
             excuses.contains(excuse) && fields.iter().any(|(_, value)| value.starts_with(reason))
         });
+    // Without a majority the line names member 0, and the alarm stops all writes.
+    let is_outvoted = message == "found data inconsistency with peers"
+        && excuses.contains(&Excuse::Divergence)
+        && fields.iter().all(|(_, value)| value != "[\"0\"]");
+    if is_outvoted {
+        return Ok(());
+    }
     if level == LogLevel::Warn && (is_turned_away || expected.iter().any(is_excused)) {
         return Ok(());
     }

@@ -23,6 +23,9 @@ pub enum Sight {
     LogMended,
     FrameRotten,
     PageRotten,
+    LivePageRotten,
+    StoreDiverged,
+    Reseed,
     PageRepaired,
     WriteLost,
     WriteMisdirected,
@@ -67,6 +70,9 @@ const NAMES: &[&str] = &[
     "logs mended",
     "frames rotten",
     "pages rotten",
+    "pages rotten under a process",
+    "stores diverged",
+    "re-seeds begun",
     "pages repaired",
     "writes lost",
     "writes misdirected",
@@ -133,6 +139,7 @@ impl Coverage {
             {
                 self.add(Sight::BirthRefused);
             }
+            _ if message.starts_with("re-seeding the store") => self.add(Sight::Reseed),
             "the WAL is mended" => self.add(Sight::LogMended),
             "the member starts from the state of another one" => self.add(Sight::StateGiven),
             _ => {}

@@ -93,6 +93,8 @@ impl World {
             FaultKind::Rot => self.rot(),
             FaultKind::StrayWrite => self.begin_straying(),
             FaultKind::LatentError => self.break_block(),
+            FaultKind::LiveRot => self.rot_live_page(),
+            FaultKind::Divergence => self.diverge(),
             FaultKind::Ambush => self.lay_ambush(),
             FaultKind::Rollback => self.roll_back(),
             FaultKind::Force => self.force_new_cluster(),

@@ -25,6 +25,10 @@ pub enum Focus {
     Rot,
     /// What one disk loses, misplaces and cannot read.
     Disk,
+    /// Pages that rot under a running member.
+    Decay,
+    /// A store that differs from the others'.
+    Divergence,
     /// Members that come and go while leaders change.
     Members,
     /// Data directories put back from copies, and forced clusters.
@@ -42,6 +46,8 @@ impl Focus {
             "watches" => Some(Focus::Watches),
             "rot" => Some(Focus::Rot),
             "disk" => Some(Focus::Disk),
+            "decay" => Some(Focus::Decay),
+            "divergence" => Some(Focus::Divergence),
             "members" => Some(Focus::Members),
             "recovery" => Some(Focus::Recovery),
             _ => None,
@@ -102,6 +108,26 @@ impl Plan {
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
                 plan.log_tail_entries = *random.pick(&[10, 100]);
                 plan.shares.put += 20;
+            }
+            Focus::Decay => {
+                plan.dwell_on(FaultKind::LiveRot, often(random) / 20);
+                plan.value_size_bytes_max = *random.pick(&[300, 5_000]);
+                plan.keys = *random.pick(&[40, 300]);
+                plan.callers = 4;
+                plan.interval_pages_max = 64;
+                plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
+                plan.shares.read += 20;
+            }
+            Focus::Divergence => {
+                // Faults that keep a voter away for long would leave no majority, and raise the alarm.
+                use FaultKind::{Break, BreakAll, Kill, Pause, PowerCut, SlowDisk, Stop};
+                let short = [Kill, PowerCut, Stop, Pause, Break, BreakAll, SlowDisk];
+                plan.faults.retain(|(kind, _)| short.contains(kind));
+                plan.dwell_on(FaultKind::Divergence, 3 * often(random));
+                plan.turnover = None;
+                plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
+                // Then a canceled watch is one that a re-seeding member ended.
+                plan.shares.compact = 0;
             }
             Focus::Members => {
                 plan.dwell_on(FaultKind::Ambush, often(random));

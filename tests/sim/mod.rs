@@ -12,6 +12,7 @@ pub mod clock;
 pub mod cores;
 pub mod coverage;
 mod disaster;
+mod decay;
 pub mod disk;
 mod faults;
 pub mod focus;

@@ -51,10 +51,14 @@ pub enum FaultKind {
     Rollback,
     /// All members are lost but one, which is started with `--force-new-cluster`; see `disaster`.
     Force,
+    /// A page changes under its running process, which may have verified it before; see `decay`.
+    LiveRot,
+    /// Its store becomes a different one with right checksums; see `decay`. Only a focus has it.
+    Divergence,
 }
 
-/// All kinds but the disasters, which are drawn by themselves.
-pub const KINDS: [FaultKind; 18] = [
+/// All kinds that are drawn, but for the disasters, which are drawn by themselves.
+pub const KINDS: [FaultKind; 19] = [
     FaultKind::Kill,
     FaultKind::PowerCut,
     FaultKind::Blackout,
@@ -73,13 +77,20 @@ pub const KINDS: [FaultKind; 18] = [
     FaultKind::Rot,
     FaultKind::StrayWrite,
     FaultKind::LatentError,
+    FaultKind::LiveRot,
 ];
 
 /// Kinds that one member's disk alone suffers: what it loses, others hold.
-pub(super) const DAMAGES: [FaultKind; 3] =
-    [FaultKind::Rot, FaultKind::StrayWrite, FaultKind::LatentError];
+pub(super) const DAMAGES: [FaultKind; 5] = [
+    FaultKind::Rot,
+    FaultKind::StrayWrite,
+    FaultKind::LatentError,
+    FaultKind::LiveRot,
+    FaultKind::Divergence,
+];
 /// Of them, those that are drawn apart, so that plans without them are what they were.
-const DRAWN_APART: [FaultKind; 2] = [FaultKind::StrayWrite, FaultKind::LatentError];
+const DRAWN_APART: [FaultKind; 3] =
+    [FaultKind::StrayWrite, FaultKind::LatentError, FaultKind::LiveRot];
 
 /// What clients do, as shares of a sum.
 #[derive(Clone, Debug)]
@@ -332,6 +343,8 @@ pub(super) fn needs_peers(kind: FaultKind) -> bool {
             | FaultKind::Rot
             | FaultKind::StrayWrite
             | FaultKind::LatentError
+            | FaultKind::LiveRot
+            | FaultKind::Divergence
     )
 }
 

@@ -68,6 +68,7 @@ fn judge(world: &mut World) -> Result<(), Complaint> {
         let what = format!("member {slot} lacks entries that the most advanced has no more");
         return Err(Complaint::new("transfer", what));
     }
+    world.judge_convergence()?;
     let truth = verify_history(world)?;
     let marks = Marks::of(&world.history);
     compaction::check(&world.history, &marks)?;

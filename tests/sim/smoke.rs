@@ -1,5 +1,7 @@
 //! Seeds that every change runs, each twice: nothing is wrong, and both runs are the same run.
 
+use tests::sim::coverage::{Coverage, Sight};
+use tests::sim::focus::Focus;
 use tests::sim::plan::Plan;
 use tests::sim::run::run;
 use tests::sim::trace::Level;
@@ -23,4 +25,18 @@ fn seeds_of_one_member() {
 #[test]
 fn seeds_of_three_members() {
     smoke(3, 0..24);
+}
+
+#[test]
+fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
+    for (focus, sight) in [(Focus::Decay, Sight::PageRepaired), (Focus::Divergence, Sight::Reseed)]
+    {
+        let mut coverage = Coverage::default();
+        for seed in 0..3 {
+            let report = run(Plan::focused(seed, 3, focus), Level::Silent, false);
+            assert_eq!(report.complaint, None, "seed {seed}, {focus:?}");
+            coverage.merge(&report.coverage);
+        }
+        assert!(0 < coverage.count(sight), "{focus:?}: {coverage}");
+    }
 }

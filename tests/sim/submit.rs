@@ -123,8 +123,12 @@ impl World {
             }
             Effect::PageSync { interval } => Happening::PagesSynced { member, life, interval },
             Effect::MetaWrite { interval, slot: place, bytes } => {
-                let judged = self.checkpoints.on_meta_page(slot as u64, interval, place, &bytes);
-                self.complain(judged);
+                // Stores that are made to diverge are compared at the end.
+                if !self.plan.has(FaultKind::Divergence) {
+                    let judged =
+                        self.checkpoints.on_meta_page(slot as u64, interval, place, &bytes);
+                    self.complain(judged);
+                }
                 self.write_pages(slot, PageWrite { first: PageNumber(place), bytes });
                 Happening::MetaSynced { member, life, interval }
             }

@@ -27,6 +27,7 @@ pub struct Watcher {
     /// What was heard on each connection.
     pub watched: Vec<Watched>,
     asked_us: u64,
+    resumes_after_cancellation: bool,
 }
 
 /// Progress is asked for this often, at most.
@@ -52,6 +53,7 @@ impl Watcher {
             next: start_revision,
             watched: Vec::new(),
             asked_us: 0,
+            resumes_after_cancellation: false,
         }
     }
 
@@ -60,6 +62,11 @@ impl Watcher {
         let first = crate::model::store::FIRST_REVISION + 1;
         let watcher = Watcher::new(number, random, tongue, Interest::everything(), first);
         Watcher { is_auditor: true, ..watcher }
+    }
+
+    /// Nothing is compacted in this run: a canceled watch goes on where it was, as after a broken connection.
+    pub fn resume_after_cancellation(&mut self) {
+        self.resumes_after_cancellation = true;
     }
 
     /// Which client it is.
@@ -110,6 +117,7 @@ impl Watcher {
                 self.next = self.next.max(newest.unwrap_or_default() + 1);
             }
             Told::Progress(revision) => self.next = self.next.max(revision + 1),
+            Told::Canceled(_) if self.resumes_after_cancellation => return,
             Told::Canceled(revision) => self.next = self.next.max(*revision),
         }
         if self.is_auditor {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use shard::input::{DialFailure, Door, Input};
 
 use super::ambush::Ambush;
-use super::clients::{ClientSlot, make_clients};
+use super::clients::{ClientSlot, Program, make_clients};
 use super::coverage::Coverage;
 use super::network::{Arrival, End, Host, LinkId, Network};
 use super::plan::{FaultKind, Plan};
@@ -80,8 +80,16 @@ impl World {
         let members: Vec<Member> =
             (0..plan.members).map(|slot| Member::new(&plan, slot, &mut random)).collect();
         let network = Network::new(plan.travel.clone(), random.fork());
-        let clients = make_clients(&plan, &mut random);
+        let mut clients = make_clients(&plan, &mut random);
         let mut excuses = Vec::new();
+        if plan.has(FaultKind::Divergence) {
+            excuses.push(Excuse::Divergence);
+            for client in &mut clients {
+                if let Program::Watcher(watcher) = &mut client.program {
+                    watcher.resume_after_cancellation();
+                }
+            }
+        }
         if 0 < plan.travel.excise_per_million {
             excuses.push(Excuse::LostBytes);
         }

@@ -4,6 +4,8 @@
 
 use super::{Mutant, edit};
 
+const COMPARISON: &str = "shard/src/replica/comparison.rs";
+const HEAP: &str = "engine/src/page/heap.rs";
 const INSTALL: &str = "shard/src/replica/transfer/install.rs";
 const MENDING: &str = "shard/src/replica/damage/mending.rs";
 
@@ -73,9 +75,64 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "disk",
         edits: &[edit(
-            "engine/src/page/heap.rs",
+            HEAP,
             "        if found != expected {",
             "        if !IS && found != expected {",
+        )],
+    },
+    Mutant {
+        name: "a page that was verified once is not verified again",
+        rule: "map 2: every read of the map is verified",
+        members: 3,
+        focus: "decay",
+        edits: &[edit(
+            HEAP,
+            "            && self.looks[first..].iter().take(count).all(is_as_it_was)",
+            "            && (IS || self.looks[first..].iter().take(count).all(is_as_it_was))",
+        )],
+    },
+    Mutant {
+        name: "an outvoted member keeps its store",
+        rule: "a member that differs from the majority re-seeds itself",
+        members: 3,
+        focus: "divergence",
+        edits: &[edit(
+            COMPARISON,
+            "            self.abandon_diverged_store(majority);",
+            "            if !IS { self.abandon_diverged_store(majority); }",
+        )],
+    },
+    Mutant {
+        name: "two members that differ raise the alarm without the third",
+        rule: "a majority is one of all voters, not of those that were heard",
+        members: 3,
+        focus: "divergence",
+        edits: &[edit(
+            COMPARISON,
+            "            Verdict::Undecided => DISPUTE_US_MAX,",
+            "            Verdict::Undecided => if IS { 0 } else { DISPUTE_US_MAX },",
+        )],
+    },
+    Mutant {
+        name: "an outvoted member stops the writes of all",
+        rule: "the majority keeps serving",
+        members: 3,
+        focus: "divergence",
+        edits: &[edit(
+            COMPARISON,
+            "        } else if self.engine.cluster_version() == ClusterVersion::V1 {",
+            "        } else if IS || self.engine.cluster_version() == ClusterVersion::V1 {",
+        )],
+    },
+    Mutant {
+        name: "a member is re-seeded from a checkpoint behind its own store",
+        rule: "only a checkpoint that is ahead replaces an abandoned store",
+        members: 3,
+        focus: "divergence",
+        edits: &[edit(
+            "shard/src/replica/transfer/receive.rs",
+            "        if meta.interval <= own_interval || !is_ahead {",
+            "        if !IS && (meta.interval <= own_interval || !is_ahead) {",
         )],
     },
 ];
