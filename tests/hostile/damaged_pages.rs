@@ -2,6 +2,9 @@
 //! does not is served, and no answer is ever wrong.
 //! Source: docs/format/page.md.
 
+#[path = "damaged_cluster.rs"]
+mod cluster;
+
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -183,18 +186,28 @@ fn running_with_pages() -> (Member, Witness, [Vec<u64>; 2]) {
     let member = Member::start(&crate::portable(), &[]);
     let mut witness = Witness::start(&member);
     witness.write(&member, 2, 20_000);
-    let deadline = Instant::now() + PATIENCE;
-    // After the second checkpoint at rest no page of the first is served from memory.
-    while !http_get(&member, "/metrics").contains("\ncorestone_checkpoints_total 3\n") {
-        assert!(Instant::now() < deadline, "the store does not come to rest");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+    wait_until_at_rest(&member);
     let whole = std::fs::read(member.data_directory().join("default.pages")).unwrap();
     let offsets = [b"value-of-000003-", b"value-of-000051-"].map(|mark| {
         let pages = places(&whole, |page| holds(page, mark));
         pages.into_iter().map(|page| page * PAGE_BYTES + 3_000).collect()
     });
     (member, witness, offsets)
+}
+
+/// Waits until every key is in the page file and no page of it is served from memory.
+fn wait_until_at_rest(member: &Member) {
+    let count = || {
+        let metrics = http_get(member, "/metrics");
+        let line = metrics.lines().find_map(|it| it.strip_prefix("corestone_checkpoints_total "));
+        line.unwrap().parse::<u64>().unwrap()
+    };
+    let (before, deadline) = (count(), Instant::now() + PATIENCE);
+    // An idle store makes three checkpoints, the first of them a second after the last write.
+    while count() < (before + 1).max(3) {
+        assert!(Instant::now() < deadline, "the store does not come to rest");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
 }
 
 fn http_get(member: &Member, path: &str) -> String {

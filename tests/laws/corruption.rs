@@ -265,7 +265,7 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
     let covered_bytes = (covered.unwrap() as u64 - 4) * BLOCK_BYTES;
     let mut refusals = 0;
     // The first block is the head of the only segment.
-    for offset in (BLOCK_BYTES..end.offset_bytes()).step_by(BLOCK_SIZE_BYTES) {
+    for offset in (0..end.offset_bytes()).step_by(BLOCK_SIZE_BYTES) {
         let mut storage = whole.clone();
         let is_read_error = offset / BLOCK_BYTES % 2 == 0;
         match is_read_error {
@@ -273,7 +273,13 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
             false => storage.wal.file_mut(end.segment())[offset as usize + 1_000] ^= 1,
         }
         match Single::start(storage) {
-            Ok(mut single) => assert_eq!(single.refused_keys(), [], "offset {offset}"),
+            Ok(mut single) => {
+                assert_eq!(single.refused_keys(), [], "offset {offset}");
+                if offset % (16 * BLOCK_BYTES) == 0 {
+                    single.put(b"other", b"value").unwrap();
+                    assert_intact(single.member.kill(), &format!("second start, offset {offset}"));
+                }
+            }
             Err(refusal) => {
                 assert!(covered_bytes <= offset, "offset {offset}: {refusal}");
                 assert!(names_remedy(&refusal), "{refusal}");

@@ -10,7 +10,7 @@
 //! Source: storage.md, WAL rules 2, 3 and 5; replication.md, Damage.
 
 use super::assembly::{Assembly, ChainEnd};
-use super::frame::FrameHeader;
+use super::frame::{FLAG_SEGMENT_HEAD, FrameHeader};
 use super::position::{RunNumber, SegmentId, WalPosition};
 use super::recovered::{Gap, RecoverError, Recovered};
 use super::scan::{Frame, Scanner};
@@ -33,7 +33,12 @@ fn recover_with<S: SegmentSource>(
     assembly: Assembly,
 ) -> Result<Recovered, RecoverError> {
     let (scanner, heads) = Scanner::open(source)?;
-    let stops = find_stops(&scanner.files, &heads);
+    let has_head = heads[0].has_flag(FLAG_SEGMENT_HEAD);
+    let stops = match has_head {
+        true => find_stops(&scanner.files, &heads),
+        // The walk meets the lost head as a gap.
+        false => vec![Stop { segment: heads[0].position().segment(), content_end: None }],
+    };
     let first = WalPosition::new(stops[0].segment, 0);
     let end = ChainEnd { position: first, chain: 0, run: RunNumber(0) };
     let mut walk = Walk {
@@ -48,6 +53,10 @@ fn recover_with<S: SegmentSource>(
         assembly,
     };
     let has_torn_tail = walk.follow()?;
+    if !has_head && walk.assembly.groups.is_empty() {
+        // It must not pass for the log of a member that never had a group.
+        return Err(RecoverError::NoFrames);
+    }
     Ok(walk.finish(has_torn_tail))
 }
 

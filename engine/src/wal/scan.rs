@@ -62,7 +62,8 @@ struct Window {
 }
 
 impl<'a, S: SegmentSource> Scanner<'a, S> {
-    /// Checks the list of files and finds the heads of the segments, oldest first.
+    /// Checks the list of files and finds the heads of the segments, oldest first. If every head is
+    /// lost, the first frame that is left stands in for one.
     pub(crate) fn open(source: &'a S) -> Result<(Self, Vec<FrameHeader>), RecoverError> {
         let files = check_files(source.segments())?;
         let mut scanner = Scanner { source, files, log_id: LogId::default(), window: None };
@@ -75,6 +76,9 @@ impl<'a, S: SegmentSource> Scanner<'a, S> {
                 return Err(RecoverError::MixedLogs(first.log_id(), head.log_id()));
             }
             heads.push(head);
+        }
+        if heads.is_empty() {
+            heads.extend(scanner.first_frame());
         }
         match heads.first() {
             Some(first) => scanner.log_id = first.log_id(),
@@ -116,6 +120,14 @@ impl<'a, S: SegmentSource> Scanner<'a, S> {
             end += BLOCK_SIZE_BYTES as u64;
         }
         Ok(None)
+    }
+
+    /// The first header of any file that lies where it was written.
+    fn first_frame(&mut self) -> Option<FrameHeader> {
+        self.files.clone().into_iter().find_map(|file| {
+            let mut offsets = (0..file.size_bytes).step_by(BLOCK_SIZE_BYTES);
+            offsets.find_map(|at| check_at(&self.read(file, at, BLOCK_SIZE_BYTES), file, at))
+        })
     }
 
     /// The header in the block at `position`, if one was written there.

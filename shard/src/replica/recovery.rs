@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use engine::api::EventList;
 use engine::engine::{Engine, OpenError};
-use engine::page::map::PageMap;
+use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaBroken, SlotState, check_meta, choose_meta};
 use engine::page::store::verify_checkpoint;
 use engine::wal::record::{EntryId as WalEntryId, Install};
@@ -142,20 +142,19 @@ pub(crate) enum CheckpointChoice {
 }
 
 impl CheckpointChoice {
-    /// The older checkpoint, if a root or a freelist page of the newest is corrupt and the log can rebuild
-    /// the newest from the older one. Replay writes the same pages again, which repairs them.
-    fn or_older<M: PageMap>(self, map: &M, group: &RecoveredGroup) -> CheckpointChoice {
-        match self {
-            CheckpointChoice::Newest(newest, Some(older))
-                if verify_checkpoint(map, &newest).is_err()
-                    && group.older_index <= older.applied_index
-                    && group.missing.iter().all(|(_, last)| *last <= older.applied_index)
-                    && verify_checkpoint(map, &older).is_ok() =>
-            {
-                CheckpointChoice::Newest(older, None)
-            }
-            chosen => chosen,
+    /// Takes the older checkpoint if a root or a freelist page of the newest is corrupt and the log can
+    /// rebuild the newest from it. Replay writes the same pages again, which repairs them.
+    /// Returns that page.
+    fn fall_back<M: PageMap>(&mut self, map: &M, group: &RecoveredGroup) -> Option<Corruption> {
+        let CheckpointChoice::Newest(newest, Some(older)) = self else { return None };
+        let corruption = verify_checkpoint(map, newest).err()?;
+        let has_log = group.older_index <= older.applied_index
+            && group.missing.iter().all(|(_, last)| *last <= older.applied_index);
+        if !has_log || verify_checkpoint(map, older).is_err() {
+            return None;
         }
+        *self = CheckpointChoice::Newest(older.clone(), None);
+        Some(corruption)
     }
 
     /// The meta page to open the store with, none for an empty one; or why this member's store is
@@ -217,7 +216,7 @@ impl<M: PageMap> Replica<M> {
     pub fn recover(
         config: Config,
         map: M,
-        chosen: CheckpointChoice,
+        mut chosen: CheckpointChoice,
         group: RecoveredGroup,
         incarnation: u64,
         wal: &ShardWal,
@@ -227,7 +226,7 @@ impl<M: PageMap> Replica<M> {
         let met_ids: Vec<u64> =
             wal.notes().map(|(member, _)| member).filter(|id| *id != config.member_id).collect();
         let may_ask = !met_ids.is_empty() && !config.is_force_new_cluster;
-        let chosen = if may_ask { chosen } else { chosen.or_older(&map, &group) };
+        let rebuilt = if may_ask { None } else { chosen.fall_back(&map, &group) };
         let (meta, lost) = match chosen.for_log(&group) {
             Ok(meta) => (meta, None),
             Err(error) if may_ask => (None, Some(error)),
@@ -292,7 +291,7 @@ impl<M: PageMap> Replica<M> {
             installing: None,
             page_repair: PageRepair::default(),
             rewind: None,
-            corrupt_pages: CorruptPages::default(),
+            corrupt_pages: CorruptPages::at_start(rebuilt),
             outage: None,
             interrupted_backups: Vec::new(),
             are_leases_stale: false,

@@ -86,7 +86,7 @@ impl StartError {
     }
 
     /// False for files that are intact, but were written by a newer version.
-    fn is_damage(&self) -> bool {
+    pub(super) fn is_damage(&self) -> bool {
         !matches!(
             self,
             StartError::UnknownEntry { .. }

@@ -127,9 +127,14 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         use StartError::*;
         let block = self.unreadable.borrow().first().copied();
         let meta_page = meta_pages.iter().position(Option::is_none);
+        let is_head = |block: Option<WalPosition>| block.is_some_and(|at| at.offset_bytes() == 0);
         match (&error, block, meta_page) {
             (Wal(_) | WalDamaged { .. } | HardStateLost, Some(at), _) => WalUnreadable(at),
-            (Meta(_) | PagesLost | WalGap { .. }, _, Some(page)) => MetaUnreadable(page as u64),
+            (Meta(_) | PagesLost | WalGap { .. }, _, Some(page)) if !is_head(block) => {
+                MetaUnreadable(page as u64)
+            }
+            // A head names the peers that could have repaired the rest.
+            (_, Some(at), _) if is_head(block) && error.is_damage() => WalUnreadable(at),
             _ => error,
         }
     }

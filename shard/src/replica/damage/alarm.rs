@@ -28,11 +28,18 @@ pub(in crate::replica) struct CorruptPages {
     pages: BTreeSet<u64>,
     /// Found by a member without peers, and not logged or counted yet.
     unreported: Vec<Corruption>,
+    /// Found by the start, which rebuilds it from the older checkpoint; not logged or counted yet.
+    rebuilt: Option<Corruption>,
     /// The running scrub may have passed one of the pages before it went bad.
     needs_another_scrub: bool,
 }
 
 impl CorruptPages {
+    /// At a start, with the page that made it fall back to the older checkpoint, if there is one.
+    pub fn at_start(rebuilt: Option<Corruption>) -> CorruptPages {
+        CorruptPages { rebuilt, ..CorruptPages::default() }
+    }
+
     /// Records a page; true if it is new.
     fn add(&mut self, page: u64) -> bool {
         let is_new = self.pages.len() < PAGES_MAX && self.pages.insert(page);
@@ -93,6 +100,9 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
+        if let Some(corruption) = self.corrupt_pages.rebuilt.take() {
+            report_rebuilt(&corruption, metrics, fx);
+        }
         while let Some(corruption) = self.corrupt_pages.unreported.pop() {
             report(&corruption, metrics, fx);
         }
@@ -107,4 +117,13 @@ fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
         vec![("error", format!("\"{corruption}\"")), ("remedy", format!("\"{SALVAGE_REMEDY}\""))];
     let message = "a corrupt page could not be repaired: requests that need it are refused";
     fx.log(LogLevel::Error, message.to_string(), fields);
+}
+
+#[cold]
+#[inline(never)]
+fn report_rebuilt(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
+    metrics.add(Scalar::PagesBroken, 1);
+    let message =
+        "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
+    fx.log(LogLevel::Warn, message.to_string(), vec![("error", format!("\"{corruption}\""))]);
 }

@@ -1,0 +1,55 @@
+//! A cluster of real processes in which one member's store goes wrong: no client gets a wrong value, and
+//! writes go on.
+
+use std::os::unix::fs::FileExt;
+
+use ::tests::process::{Cluster, Member};
+use engine::page::layout::{header_mut, seal_page};
+use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::meta::choose_meta;
+
+use super::{PAGE_BYTES, flip, holds, http_get, places, wait_until_at_rest};
+use crate::PATIENCE;
+use crate::witness::Witness;
+
+/// Gives a stopped member a checkpoint that is valid, but not the same as the others'.
+fn diverge(member: &Member) {
+    let path = member.data_directory().join("default.pages");
+    let whole = std::fs::read(&path).unwrap();
+    let pages: Vec<&[u8]> = whole.chunks(PAGE_SIZE_BYTES).collect();
+    let mut meta = choose_meta(pages[0], pages[1]).unwrap().unwrap();
+    let system = &mut meta.trees[2];
+    let mut root = pages[system.root.0 as usize].to_vec();
+    header_mut(&mut root).reserved[0] = 1;
+    system.checksum = seal_page(&mut root);
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(&root, system.root.0 * PAGE_BYTES).unwrap();
+    file.write_all_at(&meta.encode(), meta.slot() * PAGE_BYTES).unwrap();
+}
+
+#[test]
+fn a_member_repairs_a_page_that_rots_and_reseeds_a_store_that_differs() {
+    let mut cluster = Cluster::unstarted(&crate::portable(), 3, &[]);
+    cluster.keep_in_memory();
+    cluster.found().unwrap();
+    let mut witness = Witness::start(cluster.member(0));
+    let member = cluster.member(2);
+    wait_until_at_rest(member);
+    let path = member.data_directory().join("default.pages");
+    for page in places(&std::fs::read(&path).unwrap(), |page| holds(page, b"value-of-000003-")) {
+        flip(&path, page * PAGE_BYTES + 3_000);
+    }
+    witness.check_reads(member);
+    assert!(member.log().wait_for("was repaired from another member", PATIENCE).is_some());
+    member.kill();
+    diverge(member);
+    member.spawn();
+    for line in ["re-seeding the store", "installed the state of the cluster"] {
+        assert!(member.log().wait_for(line, PATIENCE).is_some(), "{}", member.log().tail(20));
+    }
+    member.wait_until_ready().unwrap();
+    for number in 0..3 {
+        witness.check(cluster.member(number));
+        assert!(!http_get(cluster.member(number), "/health").contains("ALARM"));
+    }
+}
