@@ -267,8 +267,10 @@ impl<M: PageMap> Replica<M> {
         for (origin, watch_id) in ended {
             self.notify(origin, watch_id, WatchNoticeKind::Compacted { compact_revision });
         }
+        self.watches.catch_up.abort(&mut self.watches.registry);
         self.watches.registry = Registry::default();
-        self.watches.catch_up = CatchUp::new();
+        self.watches.scan_charge = Charge::default();
+        self.watches.waits_for_memory = false;
         self.watches.waiting.clear();
     }
 

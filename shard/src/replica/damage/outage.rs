@@ -120,6 +120,7 @@ impl<M: PageMap> Replica<M> {
         }
         // These hold data of the abandoned store, or belong to transactions that were applied.
         let waiting = std::mem::take(&mut self.reads.waiting).into_iter().map(|(_, read)| read);
+        let waiting = waiting.chain(self.reads.take_overdue_parked(u64::MAX));
         for running in std::mem::take(&mut self.reads.running).into_iter().chain(waiting) {
             self.reads.count -= 1;
             self.fail(running.origin, Unavailable::TimedOut);
