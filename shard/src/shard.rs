@@ -95,7 +95,8 @@ impl<M: PageMap> Shard<M> {
             wal.append_installed();
         }
         let replica =
-            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us).map_err(explain)?;
+            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us)
+                .map_err(explain)?;
         let peers = Peers::new(&config, incarnation, &wal, are_notes_lost);
         Ok(Shard::new(config, Some(Home { replica, wal, peers })))
     }

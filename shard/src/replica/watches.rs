@@ -265,7 +265,8 @@ impl<M: PageMap> Replica<M> {
             }
         }
         for (origin, watch_id) in ended {
-            self.notify(origin, watch_id, WatchNoticeKind::Compacted { compact_revision });
+            let notice = WatchNoticeKind::Compacted { compact_revision, is_too_large: false };
+            self.notify(origin, watch_id, notice);
         }
         self.watches.catch_up.abort(&mut self.watches.registry);
         self.watches.registry = Registry::default();

@@ -195,8 +195,19 @@ fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
         return fail(&format!("without any mutant: {how}"));
     }
     let sizes: &[usize] = if options.control_seeds == 0 { &[] } else { &[1, 3, 5] };
-    let focuses =
-        ["swarm", "duels", "power", "leases", "watches", "rot", "disk", "members", "recovery"];
+    let focuses = [
+        "swarm",
+        "duels",
+        "power",
+        "leases",
+        "watches",
+        "rot",
+        "disk",
+        "decay",
+        "divergence",
+        "members",
+        "recovery",
+    ];
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);
         match control {
