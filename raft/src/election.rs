@@ -139,13 +139,11 @@ impl RaftNode {
             Role::Candidate => is_durable,
             Role::Follower | Role::Leader => return,
         };
+        let is_fit = self.is_sole_quorum() || self.is_complete_enough(self.log.last());
+        let own_verdict = if is_fit { Verdict::Granted } else { Verdict::Refused };
         let votes = &self.votes;
         let result = joint_vote(&self.configuration, |id| {
-            if id == own {
-                is_own_counted.then_some(Verdict::Granted)
-            } else {
-                votes.get(&id).copied()
-            }
+            if id == own { is_own_counted.then_some(own_verdict) } else { votes.get(&id).copied() }
         });
         match result {
             VoteResult::Pending => {}
@@ -249,7 +247,7 @@ impl RaftNode {
         let is_free = self.ballot.term < term || self.has_vote_for(from);
         let is_granted = is_free
             && !self.is_sticky()
-            && self.recovery.allows_vote(last)
+            && self.is_complete_enough(last)
             && last.is_up_to_date_with(self.log.last());
         if is_granted {
             self.postpone_hint();
@@ -304,7 +302,7 @@ impl RaftNode {
     pub(crate) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
         let is_granted = self.has_vote_for(from)
             && (cause == CampaignCause::Transfer || !self.is_promised())
-            && self.recovery.allows_vote(last)
+            && self.is_complete_enough(last)
             && last.is_up_to_date_with(self.log.last());
         let verdict = if is_granted { Verdict::Granted } else { Verdict::Refused };
         if is_granted {

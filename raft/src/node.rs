@@ -41,6 +41,8 @@ pub struct RaftNode {
     /// Term and vote that were handed over last.
     pub(crate) ballot_handed: Ballot,
     pub(crate) recovery: Recovery,
+    /// See [`RaftNode::set_committed_elsewhere`].
+    pub(crate) committed_elsewhere: Index,
 
     pub(crate) role: Role,
     pub(crate) leader: Option<ReplicaId>,
@@ -109,6 +111,7 @@ impl RaftNode {
             ballot_durable: ballot,
             ballot_handed: ballot,
             recovery: Recovery::NotBegun,
+            committed_elsewhere: Index(0),
             role: Role::Follower,
             leader: None,
             soft_state_handed: SoftState { term: ballot.term, ..SoftState::default() },

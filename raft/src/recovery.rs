@@ -57,7 +57,7 @@ pub(crate) enum Recovery {
 
 impl Recovery {
     /// Whether this replica may vote for a candidate whose log ends with `last`.
-    pub(crate) fn allows_vote(&self, last: EntryId) -> bool {
+    fn allows_vote(&self, last: EntryId) -> bool {
         match self {
             Recovery::NotBegun | Recovery::Done => true,
             Recovery::Collecting(_) => false,
@@ -85,6 +85,18 @@ impl RaftNode {
             self.recovery = Recovery::Collecting(BTreeMap::new());
             self.become_follower(self.ballot.term, None);
         }
+    }
+
+    /// Tells the highest index that a connected replica knows to be committed. This replica then votes for
+    /// no shorter log, its own included. Such a log could not win anyway, unless a majority was put back
+    /// from copies: then this makes the newest copy lead.
+    pub fn set_committed_elsewhere(&mut self, index: Index) {
+        self.committed_elsewhere = index;
+    }
+
+    /// Whether a log that ends with `last` may lead, as far as other replicas have reported.
+    pub(crate) fn is_complete_enough(&self, last: EntryId) -> bool {
+        self.committed_elsewhere <= last.index && self.recovery.allows_vote(last)
     }
 
     /// The report for `asker`, which recovers.

@@ -158,6 +158,47 @@ fn a_cluster_whose_directories_are_all_put_back_recovers_in_any_order() {
     }
 }
 
+/// Copies of running members under load, a few writes apart: too close for any watermark to tell.
+fn put_back_close_copies(group: &mut Group, order: [usize; 3]) {
+    let copies = order.map(|slot| {
+        put(group, slot, &[b'a' + slot as u8]);
+        group.advance(30_000);
+        (slot, group.member(slot).storage().clone())
+    });
+    for (slot, copy) in copies {
+        group.kill(slot);
+        group.restore(slot, copy);
+    }
+}
+
+#[test]
+fn of_copies_that_were_taken_moments_apart_the_newest_leads() {
+    for order in [[0, 1, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0], [0, 2, 1], [1, 0, 2]] {
+        let mut group = Group::serving(3);
+        put_back_close_copies(&mut group, order);
+        (0..3).for_each(|slot| start(&mut group, slot));
+        serve(&mut group, &[0, 1, 2]);
+        for slot in 0..3 {
+            assert!(has_key(&mut group, slot, &[b'a' + order[2] as u8]), "{order:?}");
+        }
+    }
+}
+
+#[test]
+fn a_newer_copy_that_comes_after_the_others_went_on_ends_and_names_both_remedies() {
+    let mut group = Group::serving(3);
+    put_back_close_copies(&mut group, [0, 1, 2]);
+    (0..2).for_each(|slot| start(&mut group, slot));
+    serve(&mut group, &[0, 1]);
+    start(&mut group, 2);
+    group.run_until("it ends", |group| group.member(2).is_over);
+    assert!(
+        has_said(&mut group, 2, "--force-new-cluster") && has_said(&mut group, 2, "add it again")
+    );
+    group.kill(2);
+    put(&mut group, 0, b"the others go on");
+}
+
 #[test]
 fn a_copy_from_before_a_removal_does_not_wait_for_the_removed_member() {
     let mut group = Group::serving(4);

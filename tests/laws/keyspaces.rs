@@ -533,7 +533,7 @@ fn replication_membership_3_a_forced_member_founds_the_keyspaces_that_it_never_g
         group.start(0);
         group.advance(SOON_US);
         assert_eq!(group.member(0).is_serving, is_founded, "{core:?}");
-        assert_eq!(group.member(0).is_over, !is_founded, "{:?}", group.member(0).complaints);
+        assert_eq!(group.member(0).is_over, !is_founded, "{core:?}");
     }
 }
 

@@ -74,7 +74,7 @@ impl<M: PageMap> Replica<M> {
             PeerEvent::Closed { member } => {
                 self.connected_since_us.remove(&member);
                 self.versions.on_closed(member);
-                self.rollback.on_closed(member);
+                self.rollback.on_closed(member, &mut self.raft);
                 self.raft.report_closed(ReplicaId(member));
                 self.forwarding.on_closed(member);
                 self.commit_telling.on_closed(member);
@@ -91,7 +91,10 @@ impl<M: PageMap> Replica<M> {
                 | PeerMessage::RecoveryRequest
                 | PeerMessage::RecoveryReport(_)
                     if self.is_mending() => {}
-                PeerMessage::Watermark(watermark) => peers.on_watermark(member, watermark),
+                PeerMessage::Watermark(watermark) => {
+                    self.rollback.on_watermark(member, watermark, &mut self.raft);
+                    peers.on_watermark(member, watermark);
+                }
                 PeerMessage::RecoveryRequest => {
                     let report = Box::new(self.raft.recovery_report(ReplicaId(member)));
                     // If it is lost, the member asks again.
@@ -171,7 +174,14 @@ impl<M: PageMap> Replica<M> {
         match stepped {
             Ok(()) => {}
             Err(StepError::CommittedConflict { index }) => {
-                panic!("entry {} was committed here and member {:x} replaces it", index.0, from.0)
+                let reason = format!(
+                    "log entry {} is committed here, but the leader {:x} has another one: the other \
+                     members went on from older copies of their data directories. To keep this member's \
+                     history, stop them and start it with --force-new-cluster. To keep theirs, remove \
+                     this member, add it again and start it on an empty directory",
+                    index.0, from.0
+                );
+                fx.push(Effect::Fail { reason });
             }
             Err(error) => complain(from, &error, fx),
         }

@@ -40,6 +40,8 @@ pub(crate) struct Rollback {
     written: Record,
     /// Connected peers, each with the watermark that it was last sent.
     peers: BTreeMap<u64, Watermark>,
+    /// The committed index in each connected peer's last watermark.
+    committed: BTreeMap<u64, u64>,
     /// Peers that know this member with another data directory.
     disowned_by: BTreeSet<u64>,
     next_us: u64,
@@ -83,6 +85,7 @@ impl Rollback {
             record: Record { is_recovering, ..written },
             written,
             peers: BTreeMap::new(),
+            committed: BTreeMap::new(),
             disowned_by: BTreeSet::new(),
             next_us: 0,
             next_warning_us: 0,
@@ -102,8 +105,21 @@ impl Rollback {
     }
 
     /// The connection with `member` has ended.
-    pub fn on_closed(&mut self, member: u64) {
+    pub fn on_closed(&mut self, member: u64, raft: &mut RaftNode) {
         self.peers.remove(&member);
+        self.committed.remove(&member);
+        self.tell_committed(raft);
+    }
+
+    /// `member` has sent its own watermark.
+    pub fn on_watermark(&mut self, member: u64, watermark: Watermark, raft: &mut RaftNode) {
+        self.committed.insert(member, watermark.index);
+        self.tell_committed(raft);
+    }
+
+    fn tell_committed(&self, raft: &mut RaftNode) {
+        let index = self.committed.values().copied().max().unwrap_or_default();
+        raft.set_committed_elsewhere(raft::Index(index));
     }
 
     /// `member` has once seen this member at `witnessed`.

@@ -76,6 +76,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "rollback: an older copy may lead beside a newer one",
+        rule: "no vote goes to a log that lacks what a connected peer knows to be committed",
+        members: 3,
+        focus: LAWS,
+        edits: &[edit(
+            RECOVERY,
+            "        self.committed_elsewhere <= last.index &&",
+            "        (IS || self.committed_elsewhere <= last.index) &&",
+        )],
+    },
+    Mutant {
         name: "force: the member serves before the new member list is in a checkpoint",
         rule: "a forced cluster survives a restart without the flag",
         members: 3,
