@@ -28,7 +28,11 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("AUTH_CHANGE_SIZE_BYTES_MAX", Bytes, "Change of a user or role"),
         ("LEASE_TTL_S_MAX", Count, "Longest TTL"),
     ]),
-    ("engine/src/page/limits.rs", &[("KEY_SIZE_BYTES_MAX", Bytes, "Key")]),
+    ("engine/src/page/limits.rs", &[
+        ("KEY_SIZE_BYTES_MAX", Bytes, "Key"),
+        ("VALUE_SIZE_BYTES_MAX", Bytes, "Value"),
+        ("VALUE_SIZE_BYTES_MAX_OF_V1", Bytes, "Value at cluster version 1"),
+    ]),
     ("engine/src/watch/catch_up.rs", &[
         ("CATCH_UP_REVISIONS_MAX", Count, "Revisions per response from history"),
     ]),

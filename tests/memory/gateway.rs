@@ -1,10 +1,9 @@
-//! The JSON gateway, over HTTP/1.1 and WebSocket, and a value of the largest size on every protocol.
+//! The JSON gateway, over HTTP/1.1 and WebSocket, and one very large value on every protocol.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use corestone_client::{PutRequest, Txn, WatchRequest};
-use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::proto::etcdserverpb as pb;
 use tungstenite::{Message, WebSocket};
 
@@ -91,8 +90,8 @@ fn events_for_many_websockets_count_against_the_budget() {
 }
 
 #[test]
-fn the_largest_value_is_read_and_watched_on_every_protocol_with_the_smallest_budget() {
-    let size_bytes = VALUE_SIZE_BYTES_MAX.min(10 * MIB);
+fn a_value_of_10_mib_is_read_and_watched_on_every_protocol_with_the_smallest_budget() {
+    let size_bytes = 10 * MIB;
     block_on(async {
         let flags = ["--response-memory-bytes=1048576", "--max-request-bytes=11534336"];
         let capped = Capped::start(&flags).await;
