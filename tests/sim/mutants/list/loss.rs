@@ -41,8 +41,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[
             edit(
                 "shard/src/replica/messages.rs",
-                "                PeerMessage::Raft(_) if self.is_mending() => {}",
-                "                PeerMessage::Raft(_) if !IS && self.is_mending() => {}",
+                "                    if self.is_mending() => {}",
+                "                    if !IS && self.is_mending() => {}",
             ),
             edit(
                 "shard/src/replica/mod.rs",
