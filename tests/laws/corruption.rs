@@ -267,7 +267,7 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
     // The first block is the head of the only segment.
     for offset in (0..end.offset_bytes()).step_by(BLOCK_SIZE_BYTES) {
         let mut storage = whole.clone();
-        let is_read_error = offset / BLOCK_BYTES % 2 == 0;
+        let is_read_error = (offset / BLOCK_BYTES).is_multiple_of(2);
         match is_read_error {
             true => storage.wal.break_block(WalPosition::new(end.segment(), offset)),
             false => storage.wal.file_mut(end.segment())[offset as usize + 1_000] ^= 1,
