@@ -82,8 +82,9 @@ impl Early {
         call: Call,
     ) -> Result<(), Call> {
         let size_bytes = size_bytes_of(&claim, &call);
-        // The call that crosses the bound is still taken: one request may be larger than all of it.
-        if CALLS_MAX <= self.calls.len() || SIZE_BYTES_MAX <= self.size_bytes {
+        // A single request may be larger than the bound.
+        let is_full = !self.is_empty() && SIZE_BYTES_MAX < self.size_bytes + size_bytes;
+        if is_full || CALLS_MAX <= self.calls.len() {
             return Err(call);
         }
         self.size_bytes += size_bytes;
@@ -196,6 +197,14 @@ mod tests {
         assert!(hold(&mut early, 9, 100, 3));
         early.forget(origin(3));
         assert_eq!((due(&mut early, 9, 200), early.size_bytes), (Vec::new(), 0));
+    }
+
+    #[test]
+    fn one_call_may_be_larger_than_the_bound() {
+        let mut early = Early::default();
+        let call = Call::Auth(AuthCall::RoleGet { role: "r".repeat(SIZE_BYTES_MAX + 1) });
+        assert!(early.hold((Awaited::Entry(9), 9), origin(1), Claim::Nobody, call).is_ok());
+        assert!(!hold(&mut early, 9, 9, 2));
     }
 
     #[test]
