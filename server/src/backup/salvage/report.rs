@@ -26,6 +26,8 @@ impl Report {
 
     pub(super) fn note(&mut self, note: String) {
         self.notes.push(note);
+        // Both checkpoints of an idle member are at one entry and share their pages.
+        self.notes.dedup();
     }
 
     pub(super) fn lose(&mut self, loss: String) {
