@@ -2,8 +2,8 @@
 //!
 //! Members of two versions apply the same entries beside each other, and a member that was given another version applies
 //! again what it had answered behind its last checkpoint. So an entry that is taken, refused or laid out differently from what
-//! an earlier version made of it loses writes and tells stores apart. What is new is switched on by a group's first
-//! entry (`Command::Genesis`): then record another log, and leave those that are here as they are.
+//! an earlier version made of it loses writes and tells stores apart. What is new is switched on by a cluster
+//! version (`Command::ClusterUpgrade`): then record another log, and leave those that are here as they are.
 //!
 //! `RECORD_LOGS=DIRECTORY cargo test -p engine --test apply_golden recorded` writes those of today.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
@@ -16,18 +16,21 @@ use common::naive::Naive;
 use common::random::Pool;
 use common::{Random, Replica, genesis_that_buries, with_form};
 use engine::api::{
-    Access, AuthChange, Caller, Command, Form, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Access, AuthChange, Caller, ClusterVersion, Command, Form, Founder, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Logs with the checksum of the pages that they come to.
-const RECORDED: [(&[u8], u64); 3] = [
+const RECORDED: [(&[u8], u64); 4] = [
     // Events hold what was put, as in the first groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Events are bare, and compaction forgets what they replaced.
     (include_bytes!("../testdata/apply-2.log"), 0xd81b4d655e5bd928),
     // Jumps are sparse.
     (include_bytes!("../testdata/apply-3.log"), 0x83ab575e0698db6a),
+    // The switch to cluster version 2, and its entries.
+    (include_bytes!("../testdata/apply-4.log"), 0),
 ];
 
 #[test]
@@ -49,9 +52,10 @@ fn every_entry_comes_to_what_it_came_to() {
 
 #[test]
 fn a_log_can_be_recorded() {
-    let forms = [Form::FullEvents, Form::ForgetsReplaced, Form::NEWEST];
+    let forms = [Form::FullEvents, Form::ForgetsReplaced, Form::NEWEST, Form::NEWEST];
     for (number, form) in forms.into_iter().enumerate() {
-        let log = record(&with_form(genesis_that_buries(3), form), number as u64);
+        let version = if number < 3 { ClusterVersion::V1 } else { ClusterVersion::V2 };
+        let log = record(&with_form(genesis_that_buries(3), form), version, number as u64);
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -61,7 +65,7 @@ fn a_log_can_be_recorded() {
 }
 
 /// Random commands of all kinds, by callers who may do some of it, each with the revision that it led to.
-fn record(genesis: &Command<'_>, seed: u64) -> Vec<u8> {
+fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> {
     let mut random = Random::new(seed);
     let mut pool = Pool::new();
     pool.values =
@@ -76,9 +80,14 @@ fn record(genesis: &Command<'_>, seed: u64) -> Vec<u8> {
         known.compacted = replica.engine.compact_revision();
         known.leases =
             replica.engine.leases().unwrap().iter().map(|it| (it.id, it.ttl_s)).collect();
-        let compacted = replica.engine.compact_pending().filter(|_| random.chance(30));
+        let compacted =
+            replica.engine.compact_pending().filter(|_| random.chance(30) && step != 300);
         let command = match compacted {
             Some(mark) => Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub },
+            None if version == ClusterVersion::V2 && step == 300 => {
+                Command::ClusterUpgrade(version)
+            }
+            None if version == ClusterVersion::V2 && random.chance(10) => of_version_2(&mut random),
             // Authentication is on for a part of the time.
             None if random.chance(10) => {
                 Command::Auth(change(&mut random, &pool, (500..900).contains(&step)))
@@ -104,6 +113,17 @@ fn record(genesis: &Command<'_>, seed: u64) -> Vec<u8> {
     }
     assert!(known.revision + 500 < replica.engine.revision(), "the long chain was taken");
     encode(&replica.log, &revisions)
+}
+
+fn of_version_2(random: &mut Random) -> Command<'static> {
+    match random.below(10) {
+        0 => {
+            let (member_id, peer_urls) = (1 + random.below(3), vec!["http://a:2380"]);
+            Command::MembersReset(Founder { member_id, name: "m", peer_urls })
+        }
+        1..5 => Command::LeaseTick { elapsed_ms: random.below(3_000) as u32 },
+        _ => Command::LeaseRenew { ids: (0..3).map(|_| random.below(6) as i64).collect() },
+    }
 }
 
 /// So many changes of one key behind `revision` that it has jumps of all kinds, also to what is compacted.

@@ -1,0 +1,62 @@
+//! The switch of the cluster version, and the entries that version 2 adds.
+#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
+
+mod common;
+
+use common::{GENESIS, Replica};
+use engine::api::{ClusterVersion, Command, Founder};
+
+const UPGRADE: Command<'static> = Command::ClusterUpgrade(ClusterVersion::V2);
+
+fn ages_ms(replica: &Replica) -> Vec<u64> {
+    replica.engine.lease_ages().unwrap().into_iter().map(|(_, age_ms)| age_ms).collect()
+}
+
+fn tick(replica: &mut Replica, count: usize, elapsed_ms: u32) {
+    for _ in 0..count {
+        replica.apply(&Command::LeaseTick { elapsed_ms });
+    }
+}
+
+#[test]
+fn the_version_only_rises_and_its_entries_do_nothing_before() {
+    let mut replica = Replica::with_genesis(&GENESIS, 100);
+    replica.apply(&Command::LeaseGrant { id: 1, ttl_s: 60 });
+    tick(&mut replica, 3, 1_000);
+    replica.apply(&Command::MembersReset(Founder { member_id: 7, ..Founder::default() }));
+    assert_eq!(replica.engine.cluster_version(), ClusterVersion::V1);
+    assert_eq!((ages_ms(&replica), replica.engine.members().unwrap()), (vec![0], Vec::new()));
+    replica.apply(&UPGRADE);
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V1));
+    assert_eq!(replica.engine.cluster_version(), ClusterVersion::V2);
+}
+
+#[test]
+fn the_age_of_a_lease_never_includes_the_tick_that_its_renewal_fell_into() {
+    let mut replica = Replica::with_genesis(&GENESIS, 100);
+    replica.apply(&Command::LeaseGrant { id: 1, ttl_s: 60 });
+    replica.apply(&UPGRADE);
+    replica.apply(&Command::LeaseGrant { id: 2, ttl_s: 60 });
+    tick(&mut replica, 1, u32::MAX);
+    assert_eq!(ages_ms(&replica), [1_500, 0]);
+    tick(&mut replica, 4, 1_000);
+    assert_eq!(ages_ms(&replica), [5_500, 4_000]);
+    replica.apply(&Command::LeaseRenew { ids: vec![0, 1, 3] });
+    tick(&mut replica, 2, 1_000);
+    assert_eq!(ages_ms(&replica), [500, 6_000]);
+}
+
+#[test]
+fn a_reset_brings_a_removed_member_back_as_the_only_one() {
+    let founder = |member_id, url| Founder { member_id, name: "m", peer_urls: vec![url] };
+    let mut replica = Replica::with_genesis(&GENESIS, 100);
+    replica.apply(&UPGRADE);
+    replica.apply(&Command::MembersFound { founders: vec![founder(1, "a"), founder(2, "b")] });
+    replica.apply(&Command::MemberRemove { member_id: 1 });
+    // Its replacement has taken its address.
+    replica.apply(&Command::MemberAdd { member_id: 3, peer_urls: vec!["a"], is_learner: true });
+    replica.apply(&Command::MembersReset(founder(1, "a")));
+    let members = replica.engine.members().unwrap();
+    assert_eq!(members.iter().map(|it| (it.id, it.is_learner)).collect::<Vec<_>>(), [(1, false)]);
+    assert_eq!(replica.engine.removed_ids().unwrap(), [2, 3]);
+}
