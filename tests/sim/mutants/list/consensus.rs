@@ -123,9 +123,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "duels",
         edits: &[edit(
             ELECTION,
-            "|| !self.log.matches(committed) {",
+            "|| !self.log.matches(committed)\n",
             "|| !(self.log.matches(committed)
-                || (IS && committed.index <= self.log.last().index)) {",
+                || (IS && committed.index <= self.log.last().index))\n",
         )],
     },
     Mutant {

@@ -40,14 +40,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "a new leader ends leases by an old leader's time",
-        rule: "a new leader gives every lease its full TTL",
+        rule: "a lease lives for its TTL after its last renewal, under any leader",
         members: 3,
         focus: "leases",
         edits: &[edit(
             "shard/src/replica/maintenance.rs",
-            "        let full = leases.iter().map(|lease| (lease.id, lease.ttl_s));",
-            "        let full =
-            leases.iter().map(|lease| (lease.id, if IS { 1 } else { lease.ttl_s }));",
+            "(lease.id, lease.ttl_s, age_ms * 1_000)",
+            "(lease.id, if IS { 1 } else { lease.ttl_s }, age_ms * 1_000)",
         )],
     },
     Mutant {
