@@ -5,7 +5,7 @@
 //! and `wal_base` say whose files there are, `segment_files` which of them are the log's, `cores` and `driver` run the shards,
 //! which meet in `rendezvous`; `ctl` is the command line client,
 //! `inspect` looks at the files of a member, `backup` makes one out of a backup.
-//! Invariant: `unsafe` stands in `driver/page_file.rs` and in the folder `driver/uring` only.
+//! Invariant: `unsafe` appears only in `driver` (the page file and the ring) and in `tls/peer_address.rs`.
 
 pub mod backup;
 pub mod bootstrap;

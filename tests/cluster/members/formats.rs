@@ -71,6 +71,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
     for format in FORMAT_VERSIONS {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("data"), member.data_directory()).unwrap();
+        member.add_flag("--max-request-bytes=3000000");
         member.add_keyspace("events");
         member.restart();
         let urls = [member.client_url(), member.keyspace_url()];
@@ -83,9 +84,15 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             wait_for_metric(url, CLUSTER_VERSION, format);
             assert_eq!(metric(url, CLUSTER_VERSION), format);
         }
+        // The previous release could not apply a value above 2 MiB.
+        let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
+        let refusal = ask(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
+        assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
+        assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
         let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
         assert!(upgraded.ends_with("is at cluster version 2\n"), "{upgraded}");
         urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
+        ask(&urls[0], "KV.Put", &large_put).unwrap();
         member.kill();
         member.restart();
         assert_contents(&urls[0]);
