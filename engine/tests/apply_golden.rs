@@ -30,7 +30,7 @@ const RECORDED: [(&[u8], u64); 4] = [
     // Jumps are sparse.
     (include_bytes!("../testdata/apply-3.log"), 0x83ab575e0698db6a),
     // The switch to cluster version 2, and its entries.
-    (include_bytes!("../testdata/apply-4.log"), 0),
+    (include_bytes!("../testdata/apply-4.log"), 0x1377517fff83d296),
 ];
 
 #[test]

@@ -1,12 +1,13 @@
 //! The README maps every scenario and rule to its tests: this keeps the map true.
 
 /// Each test file by the name under which the README knows it.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("contract", include_str!("contract.rs")),
     ("elections", include_str!("elections.rs")),
     ("membership", include_str!("membership.rs")),
     ("quorum", include_str!("quorum.rs")),
     ("reads", include_str!("reads.rs")),
+    ("recovery", include_str!("recovery.rs")),
     ("replication", include_str!("replication.rs")),
     ("safety", include_str!("safety.rs")),
     ("single_voter", include_str!("single_voter.rs")),

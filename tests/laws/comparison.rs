@@ -42,7 +42,7 @@ fn with_another_key(storage: &Storage) -> Storage {
         version: 1,
         lease: 0,
     };
-    assert!(engine.load(Position::first_of(revision), kv, false).unwrap());
+    engine.load(Position::first_of(revision), kv, false).unwrap();
     let plan = engine.end_interval();
     assert!(plan.applied_index == meta.applied_index);
     storage.pages.write_plan(&plan);

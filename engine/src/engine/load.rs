@@ -26,12 +26,12 @@ impl<M: PageMap> Engine<M> {
         at: Position,
         kv: KeyValue<'_>,
         is_deletion: bool,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<(), Corruption> {
         assert!(self.genesis.is_some() && self.running.is_none());
         assert!(self.revision <= at.main && self.compact_revision() < 0);
         let change = if is_deletion { Change::LoadedDeletion } else { Change::Loaded(kv) };
         self.revision = at.main;
-        self.trees.change(at, kv.key, change, &mut Unheard)
+        self.trees.change(at, kv.key, change, &mut Unheard).map(drop)
     }
 
     /// Raises the auth revision to that of a backup, and invalidates all tokens from before it.

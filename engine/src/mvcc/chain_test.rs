@@ -20,17 +20,14 @@ impl PageMap for Counted {
         self.reads.set(self.reads.get() + 1);
         self.pages.pages(first, count, sum)
     }
-
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.pages.forget(first, count);
-    }
 }
 
 const DENSE_AND_SPARSE: [Form; 2] = [Form::ForgetsReplaced, Form::SparseJumps];
 
 fn empty(form: Form) -> Trees<Counted> {
     let map = Counted { pages: HeapPages::new(), reads: Cell::new(0) };
-    Trees { form, ..Trees::new(Store::create(map, 1), [Tree::EMPTY; 3], 0) }
+    let store = Store::create(map, 1).without_verified_copies();
+    Trees { form, ..Trees::new(store, [Tree::EMPTY; 3], 0) }
 }
 
 fn put(trees: &mut Trees<Counted>, main: i64) {

@@ -112,6 +112,13 @@ impl<M: PageMap> Store<M> {
         &mut self.map
     }
 
+    /// Sends every read of a durable page to the map, for tests that count reads there.
+    #[cfg(test)]
+    pub(crate) fn without_verified_copies(mut self) -> Store<M> {
+        self.verified.is_disabled = true;
+        self
+    }
+
     /// Lets the cache of verified pages follow the load. Call it between steps; only speed depends on it.
     #[inline]
     pub fn evict_cold_pages(&mut self) {

@@ -23,6 +23,8 @@ pub(super) struct VerifiedPages {
     /// Slots whose copy is in the way of a hotter page. Readers may still borrow it, so it stays until
     /// [`VerifiedPages::evict`].
     displaced: RefCell<Vec<usize>>,
+    #[cfg(test)]
+    pub is_disabled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +46,13 @@ struct PageCopy {
 impl VerifiedPages {
     pub fn new() -> VerifiedPages {
         let slots = (0..SLOTS).map(|_| Slot::default()).collect();
-        VerifiedPages { slots, filled: RefCell::default(), displaced: RefCell::default() }
+        VerifiedPages {
+            slots,
+            filled: RefCell::default(),
+            displaced: RefCell::default(),
+            #[cfg(test)]
+            is_disabled: false,
+        }
     }
 
     /// The page's copy if there is one, otherwise the page as `map` verifies it now.
@@ -75,6 +83,10 @@ impl VerifiedPages {
 
     #[inline(never)]
     fn admit(&self, number: usize, page: PageNumber, expected: Checksum, bytes: &[u8]) {
+        #[cfg(test)]
+        if self.is_disabled {
+            return;
+        }
         let slot = &self.slots[number];
         if slot.copy.get().is_some() {
             if !slot.is_displaced.replace(true) {
