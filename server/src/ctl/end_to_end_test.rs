@@ -50,7 +50,7 @@ async fn commands_print_what_etcdctl_prints() {
     prints(&server, &["lease", "keep-alive", "3e8"], gone).await;
     let status = run(&server, &["status"]).await.unwrap();
     let expected = format!(
-        "{}, 1f, 9.9.9, , 0 B, 0 B, 0%, , false, false, 7, 0, 0, , , false\n",
+        "{}, 1f, 9.9.9, , 0 B, 0 B, 0%, , false, false, 7, 0, 0, , , false, 0.1.0, 1, 1\n",
         server.address
     );
     assert_eq!(status, expected);

@@ -142,12 +142,22 @@ fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
             return Err(format!("\"{mutant}\": {places} times in {name}, not once: {find}"));
         }
         let switch = format!("crate::mutant::is({number})");
-        text = text.replacen(edit.find, &edit.becomes.replace("IS", &switch), 1);
+        text = text.replacen(edit.find, &with_switch(edit.becomes, &switch), 1);
     }
     if is_switch {
         text.push_str(SWITCH);
     }
     Ok(Some(text.into_bytes()))
+}
+
+/// `text` with `switch` in place of every `IS` that is a word of its own.
+fn with_switch(text: &str, switch: &str) -> String {
+    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+    let replace = |piece: &str| match piece.trim_end_matches(is_separator) {
+        "IS" => piece.replacen("IS", switch, 1),
+        _ => piece.to_owned(),
+    };
+    text.split_inclusive(is_separator).map(replace).collect()
 }
 
 /// A cargo command for the copy, which is built as what is shipped is, but in less time.
@@ -284,6 +294,11 @@ fn run(
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn the_switch_replaces_whole_words_only() {
+        assert_eq!(with_switch("(IS && DISPUTE) || !IS", "on"), "(on && DISPUTE) || !on");
+    }
 
     #[test]
     fn every_mutant_finds_its_place() {
