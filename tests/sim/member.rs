@@ -390,7 +390,7 @@ impl SimMember {
     pub fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
-            if self.inputs.is_empty() && !self.effects.step_again {
+            if self.has_failed || self.inputs.is_empty() && !self.effects.step_again {
                 return;
             }
         }

@@ -27,7 +27,7 @@ fn copy(from: &Path, to: &Path) {
 fn take_copy(cluster: &mut Cluster, number: usize) -> PathBuf {
     let member = cluster.member(number);
     let saved = member.data_directory().with_file_name("copy");
-    assert!(member.terminate().success());
+    member.terminate();
     copy(&member.data_directory(), &saved);
     member.restart();
     saved

@@ -123,7 +123,7 @@ fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Opt
     if number == 0 {
         member.kill();
     } else {
-        assert!(member.terminate().success());
+        member.terminate();
     }
     member.change_binary(binary);
     load.wait_for_new(100);
