@@ -53,7 +53,7 @@ pub enum Excuse {
     Divergence,
     /// Members come and go.
     Turnover,
-    /// A member loses what was durable: its directory is rolled back, or the end of its log rots.
+    /// A member loses what was durable: its directory is rolled back or wiped, or the end of its log rots.
     Forgetting,
     /// A new cluster is forced.
     Force,

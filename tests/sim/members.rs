@@ -21,6 +21,7 @@ use super::sectors::Survival;
 use super::trace::Level;
 use super::world::World;
 use crate::check::Complaint;
+use crate::check::log_lines::Excuse;
 use crate::check::members::{Ledger, View};
 
 impl World {
@@ -90,6 +91,7 @@ impl World {
     pub(super) fn maybe_wipe(&mut self, client: usize, id: u64, expected: &[u64]) {
         let Some(slot) = self.wipeable(id, expected) else { return };
         self.coverage.add(Sight::DirectoryWiped);
+        self.excuses.push(Excuse::Forgetting);
         self.trace.say(Level::Faults, self.now_us, || {
             format!("the directory of member {slot} is wiped; {} starts there", self.members.len())
         });
