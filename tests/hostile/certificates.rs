@@ -157,9 +157,13 @@ fn a_cluster_founded_without_the_address_check_keeps_running_and_grows() {
     }
     joiner.kill();
     joiner.add_flag("--peer-enforce-client-san-verification");
-    joiner.spawn();
-    assert_logged(&joiner, REJECTED);
+    // With a matching certificate the cluster forms whichever member dials first.
+    founder.kill();
+    dial_with(&mut founder, &authority, "a");
+    founder.spawn();
+    joiner.restart();
     assert!(!admits(&joiner, &authority, "peer"));
+    assert_logged(&joiner, REJECTED);
 }
 
 #[test]

@@ -112,6 +112,27 @@ fn a_member_that_forgot_a_write_elects_no_leader_without_it_however_often_it_res
 }
 
 #[test]
+fn a_recovery_goes_on_after_a_restart_without_its_only_witness() {
+    let (mut group, [leader, follower, other]) = three();
+    group.kill(other);
+    let copy = group.member(follower).storage().clone();
+    put(&mut group, leader, b"acknowledged");
+    group.advance(2 * SECOND_US);
+    put_back(&mut group, follower, &copy);
+    group.advance(SECOND_US);
+    assert!(has_said(&mut group, follower, DETECTED));
+    group.kill(leader);
+    group.kill(follower);
+    start(&mut group, follower);
+    start(&mut group, other);
+    group.advance(6 * SECOND_US);
+    assert_eq!(group.leader(), None, "the two members that lack the write formed a quorum");
+    start(&mut group, leader);
+    serve(&mut group, &[leader, follower, other]);
+    assert!(has_key(&mut group, follower, b"acknowledged"));
+}
+
+#[test]
 fn a_member_that_is_put_back_takes_no_old_entry_for_its_own() {
     let (mut group, [leader, follower, _]) = three();
     let copy = cold_copy(&mut group, follower);
@@ -122,7 +143,8 @@ fn a_member_that_is_put_back_takes_no_old_entry_for_its_own() {
     put(&mut group, follower, b"later");
     let second = proposal_of_last_entry(&mut group, leader);
     assert_eq!((first.member_id, first.incarnation), (second.member_id, second.incarnation));
-    assert_ne!(first.counter, second.counter);
+    // Not merely different: the two starts number their proposals in ranges that are far apart.
+    assert!(1 << 32 < first.counter.abs_diff(second.counter));
 }
 
 fn proposal_of_last_entry(group: &mut Group, slot: usize) -> engine::api::ProposalId {

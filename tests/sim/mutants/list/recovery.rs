@@ -114,7 +114,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leases: a renewal is acknowledged without its entry",
         rule: "a later leader never expires a lease early",
         members: 3,
-        focus: "leases",
+        focus: LAWS,
         edits: &[edit(
             "shard/src/replica/read.rs",
             "Call::LeaseKeepAlive { id } if self.has_lease_log() =>",
