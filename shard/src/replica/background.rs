@@ -110,7 +110,7 @@ impl Background {
         }
     }
 
-    /// An entry is applied, whoever proposed it: unless it only ends an interval or keeps lease time,
+    /// An entry of any member is applied: unless it only ends an interval or keeps lease time,
     /// the store is not idle.
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
