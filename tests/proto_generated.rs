@@ -2,7 +2,7 @@
 //! from `net/proto/*.proto`, and proves that what is committed is what the generator makes, so
 //! that they never drift apart.
 //!
-//! After a change of a `.proto` file: `UPDATE=1 cargo test -p tests --test proto_generated`.
+//! After a change of a `.proto` file: `UPDATE=1 cargo test -p corestone-tests --test proto_generated`.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

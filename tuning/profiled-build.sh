@@ -20,14 +20,14 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 profiled=$target/profiled
 
 build() {
-    RUSTFLAGS="$*" cargo build --release -p server --target "$host" --target-dir "$profiled"
+    RUSTFLAGS="$*" cargo build --release -p corestone --target "$host" --target-dir "$profiled"
 }
 
 # The counters lie in a file that is mapped, since the members of a load end as by a crash. Values
 # cannot be counted that way.
 build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp
 mv "$profiled/$host/release/corestone" "$profiled/counting"
-cargo build --release -p bench --bin load --bin three
+cargo build --release -p corestone-bench --bin load --bin three
 
 rm -rf "$profiled/counts"
 mkdir "$profiled/counts"

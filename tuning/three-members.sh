@@ -13,7 +13,7 @@ here=$(cd "$(dirname "$0")/.." && pwd)
 directory=${1:-corestone.three}
 [ $# -eq 0 ] || shift
 if [ -z "${CORESTONE:-}" ]; then
-    cargo build --release --quiet --manifest-path "$here/Cargo.toml" -p server
+    cargo build --release --quiet --manifest-path "$here/Cargo.toml" -p corestone
     CORESTONE=${CARGO_TARGET_DIR:-$here/target}/release/corestone
 fi
 mkdir -p "$directory"

@@ -1,4 +1,4 @@
-//! Microbenchmarks of the pure parts of a put's path: `cargo bench -p bench`.
+//! Microbenchmarks of the pure parts of a put's path: `cargo bench -p corestone-bench`.
 //!
 //! Each measures one room on heap memory, without a driver: what stands here is what the processor
 //! must spend on a put before any system call.

@@ -43,7 +43,7 @@ impl Program {
         if path.exists() {
             return Ok(Program::Corestone(path));
         }
-        let text = format!("{} is missing: cargo build --release -p server", path.display());
+        let text = format!("{} is missing: cargo build --release -p corestone", path.display());
         Err(BenchError::Usage(text))
     }
 }

@@ -5,7 +5,7 @@
 //! an earlier version made of it loses writes and tells stores apart. What is new is switched on by a cluster
 //! version (`Command::ClusterUpgrade`): then record another log, and leave those that are here as they are.
 //!
-//! `RECORD_LOGS=DIRECTORY cargo test -p engine --test apply_golden recorded` writes those of today.
+//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test apply_golden recorded` writes those of today.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 mod common;

@@ -26,7 +26,7 @@ fn build_corestone() -> PathBuf {
         Some(other) => other,
     };
     let output = Command::new(env!("CARGO"))
-        .args(["build", "--package", "server", "--bin", "corestone", "--profile", profile])
+        .args(["build", "--package", "corestone", "--bin", "corestone", "--profile", profile])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .output()

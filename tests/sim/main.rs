@@ -1,6 +1,6 @@
 //! `sim`: runs seeds of the simulated cluster, on all cores, until one is wrong or all are done.
 //!
-//!     cargo run --release -p tests --bin sim -- [--seed N] [--seeds A..B] [--hours H]
+//!     cargo run --release -p corestone-tests --bin sim -- [--seed N] [--seeds A..B] [--hours H]
 //!         [--members M] [--threads T] [--trace none|faults|calls|all]
 //!         [--keep-going] [--except CHECK] [--steady]
 //!         [--focus swarm|duels|power|leases|watches|rot|disk|decay|divergence|members|recovery]
@@ -163,7 +163,7 @@ fn command(seed: u64, members: usize, focus: Focus) -> String {
         focus => format!(" --focus {focus:?}").to_lowercase(),
     };
     format!(
-        "cargo run --release -p tests --bin sim -- --seed {seed} --members {members}{focus} \
+        "cargo run --release -p corestone-tests --bin sim -- --seed {seed} --members {members}{focus} \
          --trace faults"
     )
 }

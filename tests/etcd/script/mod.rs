@@ -13,7 +13,7 @@
 //! `with name=value`, which is metadata, or `as USER`, who has come by `login USER PASSWORD`. In requests `$+3` is the third revision of the case,
 //! `$member` the member's id, `$x(5)` five letters, and `@3{... % ...}` three copies with numbers.
 //!
-//! `UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p tests --test etcd real_etcd` records anew. Only
+//! `UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-tests --test etcd real_etcd` records anew. Only
 //! commit the change if you understand what caused it.
 
 mod expand;

@@ -1,6 +1,6 @@
 //! `mutants`: shows that seeds of the simulator catch every mutant of the list.
 //!
-//!     cargo run -p tests --bin mutants -- [--seeds N] [--control N] [--only WORDS]
+//!     cargo run -p corestone-tests --bin mutants -- [--seeds N] [--control N] [--only WORDS]
 //!         [--threads T] [--list]
 //!
 //! The sources are copied beside the build, every mutant goes into the copy behind a switch, and
@@ -165,7 +165,7 @@ fn cargo(place: &Path, arguments: &[&str]) -> Command {
     let mut cargo = Command::new("cargo");
     cargo
         .args(arguments)
-        .args(["--release", "-p", "tests", "--quiet"])
+        .args(["--release", "-p", "corestone-tests", "--quiet"])
         .args(["--config", "profile.release.lto=false"])
         .args(["--config", "profile.release.codegen-units=16"])
         .args(["--config", "profile.release.opt-level=2"])
