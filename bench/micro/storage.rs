@@ -1,9 +1,9 @@
 //! The engine on heap pages, and the WAL's frames.
 
 use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
+use api::{Command, Event, Form, ProposalId, PutRequest};
 use bench::workload::{KeyOrder, Workload};
 use criterion::{Criterion, Throughput};
-use engine::api::{Command, Event, Form, ProposalId, PutRequest};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;

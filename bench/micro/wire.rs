@@ -1,16 +1,16 @@
 //! Bytes to meaning and back: both protocols, fed with pre-encoded puts.
 
 use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
+use api::PutRequest;
+use api::wire::{
+    ClientHello, ClientSession, FeedOutcome, Flow, Outbox, ReplyHeader, Request, ServerIdentity,
+    ServerLimits, WireApplication, WireSession,
+};
 use criterion::{Criterion, Throughput};
-use engine::api::PutRequest;
 use net::grpc::Metadata;
 use net::http2::hpack::encode;
 use net::http2::{
     Application, Connection, HttpRequest, InputPurpose, Limits, StreamId, Transmit, Work,
-};
-use net::wire::{
-    ClientHello, ClientSession, FeedOutcome, Flow, Outbox, ReplyHeader, Request, ServerIdentity,
-    ServerLimits, WireApplication, WireSession,
 };
 
 /// Answers every call at once with a few bytes.

@@ -1,8 +1,8 @@
 //! A client's side of one connection: puts into bytes, answers out of them.
 
-use engine::api::PutRequest;
+use api::PutRequest;
+use api::wire::{ClientHello, ClientSession, Message, Request};
 use net::http2::hpack::encode;
-use net::wire::{ClientHello, ClientSession, Message, Request};
 
 /// One connection's client.
 pub struct Client {

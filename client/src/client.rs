@@ -9,13 +9,13 @@ use crate::options::Options;
 use crate::shared::Shared;
 use crate::txn::Txn;
 use crate::watch::{WatchRequest, WatchStream};
-use engine::api::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    TxnResponse,
-};
-use net::wire::{
+use api::wire::{
     Answer, ClientRequest, ClusterMember, ClusterRequest, LeaseTimeToLive, Malformed, MemberStatus,
     Request, VersionRequest, Versions,
+};
+use api::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    TxnResponse,
 };
 use std::ops::Deref;
 use std::sync::Arc;

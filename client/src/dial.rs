@@ -2,8 +2,8 @@
 
 use crate::error::{DEADLINE_EXCEEDED, Error, RESOURCE_EXHAUSTED, UNAVAILABLE};
 use crate::options::{Credentials, Options};
-use net::etcd::status::AUTH_NOT_ENABLED;
-use net::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
+use api::status::AUTH_NOT_ENABLED;
+use api::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

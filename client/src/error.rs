@@ -1,6 +1,6 @@
 //! What can go wrong with a call, and what that says about its outcome.
 
-use net::wire::Malformed;
+use api::wire::Malformed;
 use std::fmt;
 
 /// Why a call, a watch or a lease keeper failed.

@@ -68,13 +68,13 @@ pub use watch::{WatchMessage, WatchRequest, WatchStream};
 
 // The vocabulary of requests and answers. A user of this crate depends on no other one for it.
 /// One guard of a transaction as plain fields; [`Compare`] builds the common ones.
-pub use engine::api::Compare as Guard;
-pub use engine::api::{
+pub use api::Compare as Guard;
+pub use api::wire::{
+    Answer, ClusterMember, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request,
+    ServerHello, Versions, WatchFilter,
+};
+pub use api::{
     CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event, EventList,
     EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
-};
-pub use net::wire::{
-    Answer, ClusterMember, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request,
-    ServerHello, Versions, WatchFilter,
 };

@@ -8,8 +8,8 @@ use crate::client::ResponseHeader;
 use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::watch::WatchTable;
-use net::etcd::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
-use net::wire::{
+use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
+use api::wire::{
     Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, ReplyHeader, Request,
     Versions,
 };

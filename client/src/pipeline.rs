@@ -9,7 +9,7 @@ use crate::client::ResponseHeader;
 use crate::dial::{Endpoint, dial_plain};
 use crate::error::Error;
 use crate::options::Options;
-use net::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
+use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use tokio::io::Interest;

@@ -1,6 +1,6 @@
 //! Builders for transactions, and the end of a prefix.
 
-use engine::api::{
+use api::{
     Compare as Guard, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };

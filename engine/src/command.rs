@@ -8,12 +8,12 @@
 
 mod auth;
 
-use crate::api::{
+use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
+use api::{
     AlarmAction, AlarmType, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, Form, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
     RevokeCause, SortOrder, SortTarget, TxnRequest,
 };
-use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 use bytes::BufMut;
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Round trips, golden bytes and refusals of the entry codec.
 
 use super::*;
-use crate::api::{Access, AuthChange};
+use api::{Access, AuthChange};
 use proptest::prelude::*;
 
 fn proposal() -> ProposalId {
@@ -88,7 +88,7 @@ fn samples() -> Vec<Command<'static>> {
         Command::MemberPromote { member_id: 11 },
         Command::MemberUpdate { member_id: 11, peer_urls: vec!["http://d:2380"] },
         Command::MembersReset(Founder { member_id: 9, name: "m1", peer_urls: vec!["http://a:1"] }),
-        Command::ClusterUpgrade(crate::api::ClusterVersion::V2),
+        Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },
         Command::Checkpoint,

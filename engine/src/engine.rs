@@ -9,10 +9,6 @@ mod apply;
 mod changed_ranges;
 mod load;
 
-use crate::api::{
-    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
-    OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
-};
 use crate::auth::Auth;
 use crate::command::Malformed;
 use crate::lease::{self, Lease, LeaseChange};
@@ -39,6 +35,10 @@ use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
 use crate::tree::Tree;
+use api::{
+    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
+    OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
+};
 use std::fmt;
 
 /// The store of one group.

@@ -7,7 +7,6 @@
 //! is a plain `u64` position of the log.
 #![forbid(unsafe_code)]
 
-pub mod api;
 pub mod auth;
 pub mod command;
 pub mod engine;

@@ -12,13 +12,13 @@ mod common;
 
 use std::path::Path;
 
-use common::naive::Naive;
-use common::random::Pool;
-use common::{Random, Replica, genesis_that_buries, with_form};
-use engine::api::{
+use api::{
     Access, AuthChange, Caller, ClusterVersion, Command, Form, Founder, PutRequest, RangeRequest,
     RequestOp, TxnRequest,
 };
+use common::naive::Naive;
+use common::random::Pool;
+use common::{Random, Replica, genesis_that_buries, with_form};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Logs with the checksum of the pages that they come to.

@@ -3,11 +3,11 @@
 
 mod common;
 
-use common::{Random, Replica};
-use engine::api::{
+use api::{
     Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, RangeRequest, Reject,
     RequestOp, Response, RevokeCause, TxnRequest,
 };
+use common::{Random, Replica};
 
 const HASH: &str = "hash";
 

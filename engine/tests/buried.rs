@@ -4,8 +4,8 @@
 
 mod common;
 
+use api::*;
 use common::{Replica, genesis_that_buries};
-use engine::api::*;
 use engine::engine::{EventsState, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::history::{HistoryProgress, SinkState};

@@ -3,8 +3,8 @@
 
 mod common;
 
+use api::{ClusterVersion, Command, Founder};
 use common::{GENESIS, Replica};
-use engine::api::{ClusterVersion, Command, Founder};
 
 const UPGRADE: Command<'static> = Command::ClusterUpgrade(ClusterVersion::V2);
 

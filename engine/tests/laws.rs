@@ -4,8 +4,8 @@
 
 mod common;
 
+use api::{Command, PutRequest};
 use common::Replica;
-use engine::api::{Command, PutRequest};
 
 /// A replica with a compaction that takes several steps.
 fn compacting() -> Replica {

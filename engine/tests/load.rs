@@ -3,8 +3,8 @@
 
 mod common;
 
+use api::{Command, KeyValue, PutRequest, RangeRequest};
 use common::Replica;
-use engine::api::{Command, KeyValue, PutRequest, RangeRequest};
 use engine::engine::{Engine, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::history::SinkState;

@@ -4,8 +4,8 @@
 
 mod common;
 
+use api::*;
 use common::{GENESIS, Replica};
-use engine::api::*;
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::mvcc::budget::WorkBudget;

@@ -4,8 +4,8 @@
 
 mod common;
 
+use api::*;
 use common::Replica;
-use engine::api::*;
 use engine::command;
 use engine::engine::{Applied, ApplyError, Engine, Step};
 use engine::mvcc::budget::WorkBudget;

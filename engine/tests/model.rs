@@ -5,10 +5,10 @@
 
 mod common;
 
+use api::*;
 use common::naive::{Naive, NaiveEvent, as_kv};
 use common::random::Pool;
 use common::{Random, Replica, genesis_that_buries, with_form};
-use engine::api::*;
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;

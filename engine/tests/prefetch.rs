@@ -4,9 +4,9 @@
 
 mod common;
 
+use api::*;
 use common::watched::WatchedPages;
 use common::{GENESIS, Random, Replica};
-use engine::api::*;
 use engine::command;
 use engine::engine::{Applied, ApplyError, CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;

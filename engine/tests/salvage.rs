@@ -5,11 +5,11 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use common::Replica;
-use engine::api::{
+use api::{
     Access, AuthChange, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     Operand, ProposalId, PutRequest, RangeRequest, RequestOp, RevokeCause, TxnRequest,
 };
+use common::Replica;
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};

@@ -7,8 +7,8 @@ mod common;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use api::*;
 use common::{Random, Replica, genesis_that_buries};
-use engine::api::*;
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;

@@ -5,8 +5,8 @@
 
 mod common;
 
+use api::*;
 use common::{GENESIS, Replica};
-use engine::api::*;
 use engine::command::Malformed;
 use engine::engine::{Applied, ApplyError, Member, Step};
 use engine::lease::{Lease, LeaseChange};

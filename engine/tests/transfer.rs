@@ -4,10 +4,10 @@
 
 mod common;
 
+use api::Command;
 use common::naive::Naive;
 use common::random::Pool;
 use common::{Random, Replica};
-use engine::api::Command;
 use engine::engine::Engine;
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
@@ -349,7 +349,7 @@ fn pages_that_are_being_written_are_not_read() {
 }
 
 fn put(replica: &mut Replica, key: &[u8], value: &[u8]) {
-    let request = engine::api::PutRequest {
+    let request = api::PutRequest {
         key,
         value,
         lease: 0,

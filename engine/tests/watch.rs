@@ -3,7 +3,7 @@
 //! Source: fact sheet of etcd's behaviour, sections 5.2 to 5.5 and traps 5, 6 and 22.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
-use engine::api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
+use api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
 use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};

@@ -10,4 +10,3 @@ pub mod grpc;
 pub mod http1;
 pub mod http2;
 pub mod peer;
-pub mod wire;

@@ -1,6 +1,6 @@
 //! What a shard is told at its start; the server maps flags to it one to one.
 
-use engine::api::MemoryBudget;
+use api::MemoryBudget;
 use engine::wal::writer::SegmentSizes;
 use net::http2::Limits;
 

@@ -2,7 +2,7 @@
 //!
 //! Whoever brings a group up writes the same ones, a leader or who fills a store from a backup.
 
-use engine::api::{Command, Form, Founder};
+use api::{Command, Form, Founder};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
 use engine::page::map::PAGE_SIZE_BYTES;
 

@@ -8,10 +8,9 @@ mod auth;
 
 use std::sync::Arc;
 
+use api;
+use api::{AlarmType, Charge, ClusterVersion, Event, EventList, MemoryBudget, ResponseSize};
 use bytes::BytesMut;
-use engine::api::{
-    self, AlarmType, Charge, ClusterVersion, Event, EventList, MemoryBudget, ResponseSize,
-};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::input::{ConnectionId, CoreId};

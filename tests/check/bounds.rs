@@ -2,7 +2,7 @@
 //!
 //! What a world sees of them: bytes that a member wants sent and the other side does not take,
 //! effects of one step, WAL writes in flight, and steps without time passing.
-//! Source: architecture.md section 9; shard/src/limits.rs, net/src/wire/limits.rs.
+//! Source: architecture.md section 9; shard/src/limits.rs, api/src/wire/limits.rs.
 
 use super::history::Complaint;
 

@@ -163,7 +163,7 @@ fn attached(txn: &Txn, is_success: bool) -> impl Iterator<Item = i64> {
 
 #[cfg(test)]
 mod tests {
-    use engine::api::KvList;
+    use api::KvList;
 
     use super::*;
     use crate::model::{Failure, Put};

@@ -217,7 +217,7 @@ mod tests {
     use crate::check::durable::tests::{heard, put};
     use crate::model::failure::FUTURE_REVISION;
     use crate::model::{Range, RangeAnswer};
-    use engine::api::KeyValue;
+    use api::KeyValue;
 
     fn read(times: (u64, u64), revision: i64, version: i64) -> Call {
         let value = version.to_string();

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use net::wire::ClusterMember;
+use api::wire::ClusterMember;
 
 use super::history::Complaint;
 

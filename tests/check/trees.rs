@@ -71,9 +71,9 @@ mod tests {
     use super::*;
     use crate::sim::client::SimClient;
     use crate::sim::member::{SimMember, Storage, config};
-    use engine::api::PutRequest;
+    use api::PutRequest;
+    use api::wire::Request;
     use engine::page::map::PAGE_SIZE_BYTES;
-    use net::wire::Request;
 
     fn written() -> HeapPages {
         let mut member = SimMember::start(config(), Storage::default(), 1).expect("a fresh start");

@@ -6,7 +6,7 @@
 //! at the end. Previous states may be missing only where a compaction may have taken them.
 //! Source: fact sheet of etcd's behaviour, section 5.
 
-use engine::api::EventList;
+use api::EventList;
 
 use super::compaction::Marks;
 use super::history::Complaint;
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
     use crate::model::Op;
     use crate::model::{Put, Request, Txn};
-    use engine::api;
+    use api;
 
     /// Revisions 2 to 5: a, then a and b together, then c, then a.
     fn store() -> Store {

@@ -1,8 +1,8 @@
 //! One member in the simulated world: writes, reads, leases, crashes, restarts, checkpoints.
 
-use engine::api::{KvList, PutRequest, RangeRequest};
+use api::wire::{Answer, Request};
+use api::{KvList, PutRequest, RangeRequest};
 use engine::page::heap::HeapPages;
-use net::wire::{Answer, Request};
 use shard::Shard;
 use shard::config::Config;
 use shard::effect::{Effect, Effects};

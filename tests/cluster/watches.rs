@@ -1,7 +1,7 @@
 //! Watches on one member in the simulated world, through the binary protocol.
 
-use engine::api::{DeleteRangeRequest, PutRequest};
-use net::wire::{Request, WatchCreateRequest};
+use api::wire::{Request, WatchCreateRequest};
+use api::{DeleteRangeRequest, PutRequest};
 use tests::sim::client::{SimClient, WatchSaid};
 use tests::sim::member::{SimMember, Storage, config};
 

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 
 use ::tests::process::{Member, Program};
-use net::wire::{ClientHello, ClientSession};
+use api::wire::{ClientHello, ClientSession};
 
 use crate::witness::Witness;
 use crate::{binary_endpoint, client_endpoint, dial};
@@ -141,7 +141,7 @@ fn hello(hello: &ClientHello<'_>) -> Vec<u8> {
 
 /// A frame header with a valid checksum of its own.
 fn frame_header(size_bytes: u32) -> Vec<u8> {
-    use net::wire::FrameHeader;
+    use api::wire::FrameHeader;
     let mut header = vec![0; size_of::<FrameHeader>()];
     header[16..20].copy_from_slice(&size_bytes.to_le_bytes());
     header[20] = 0x11;

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Program};
-use net::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest};
+use api::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;

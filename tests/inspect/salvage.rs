@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use ::tests::process::wal_frames::{flip, newest_segment, wait_until_quiet};
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
-use engine::api::{KeyValue, PutRequest, RangeRequest};
+use api::{KeyValue, PutRequest, RangeRequest};
 use tempfile::TempDir;
 
 use crate::{PATIENCE, Report, block_on, connect, files, fill, inspect, start, start_with};

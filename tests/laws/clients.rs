@@ -1,12 +1,12 @@
 //! Clients' connections over HTTP/2: many streams, big answers, and how both end.
 
-use engine::api::PutRequest;
+use api::PutRequest;
+use api::wire::{Request, WatchCreateRequest};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 use net::http2::StreamId;
 use net::http2::frame::{self, kind};
-use net::wire::{Request, WatchCreateRequest};
 use prost::Message;
 use shard::input::{ConnectionId, Door};
 use tests::sim::client::{SimClient, WatchSaid};

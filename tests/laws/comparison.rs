@@ -1,11 +1,11 @@
 //! Members whose stores differ find out: each checkpoint is compared with the others'. A member that a
 //! majority outvotes re-seeds itself; without a majority the alarm stops all writes.
 
-use engine::api::{KeyValue, PutRequest, RangeRequest};
+use api::wire::{Answer, Request, WatchCreateRequest};
+use api::{KeyValue, PutRequest, RangeRequest};
 use engine::engine::Engine;
 use engine::mvcc::version::Position;
 use engine::page::meta::choose_meta;
-use net::wire::{Answer, Request, WatchCreateRequest};
 use shard::input::Door;
 use shard::metrics::Scalar;
 use tests::sim::client::WatchSaid;

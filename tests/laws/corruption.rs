@@ -1,7 +1,8 @@
 //! A member without peers: corruption is reported with its cause and remedy, is never served, and never
 //! aborts the process. Damage that costs no data does not prevent a start.
 
-use engine::api::{PutRequest, RangeRequest};
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest};
 use engine::page::layout::{PageKind, header};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
@@ -10,7 +11,6 @@ use engine::wal::position::{GroupId, SegmentId, WalPosition};
 use engine::wal::recovery::recover;
 use engine::wal::source::SegmentSource;
 use engine::wal::writer::SegmentSizes;
-use net::wire::{Answer, Request};
 use shard::Shard;
 use shard::config::Config;
 use shard::input::Door;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use engine::api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
+use api::{DeleteRangeRequest, PutRequest, RangeRequest};
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
-use net::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use shard::input::Door;
 use tests::sim::client::{SimClient, WatchSaid};
 

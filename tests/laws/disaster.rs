@@ -1,7 +1,7 @@
 //! Disaster recovery: data directories that are put back from copies or wiped, and forced clusters.
 
-use engine::api::{PutRequest, RangeRequest};
-use net::wire::{Answer, ClusterRequest, Request};
+use api::wire::{Answer, ClusterRequest, Request};
+use api::{PutRequest, RangeRequest};
 use raft::{ReplicaId, Role};
 use shard::config::Origin;
 use tests::sim::member::Storage;
@@ -147,7 +147,7 @@ fn a_member_that_is_put_back_takes_no_old_entry_for_its_own() {
     assert!(1 << 32 < first.counter.abs_diff(second.counter));
 }
 
-fn proposal_of_last_entry(group: &mut Group, slot: usize) -> engine::api::ProposalId {
+fn proposal_of_last_entry(group: &mut Group, slot: usize) -> api::ProposalId {
     let recovered = engine::wal::recovery::recover(&group.member(slot).storage().wal).unwrap();
     let entry = recovered.groups.values().next().unwrap().entries.back().unwrap();
     engine::command::proposal_id(&entry.data).unwrap()

@@ -1,10 +1,10 @@
 //! Replication, "Elections and slow disks": the hint that a process is gone, a disk that is stuck,
 //! and what leaves first on a connection.
 
-use engine::api::{Command, ProposalId, PutRequest};
+use api::wire::Request;
+use api::{Command, ProposalId, PutRequest};
 use engine::command;
 use net::peer::PeerMessage;
-use net::wire::Request;
 use raft::{Body, EntryId, ReplicaId, Role};
 use shard::input::Door;
 use shard::limits::UNSENT_BYTES_MAX;

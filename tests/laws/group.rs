@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use net::wire::ClientRequest;
+use api::wire::ClientRequest;
 use raft::Role;
 use shard::config::{Config, InitialMember, Origin};
 use shard::input::{ConnectionId, DialFailure, Door};

@@ -3,9 +3,9 @@
 //! Each member is two cores here, one for each keyspace, and the wires between members are held apart: a
 //! member may be cut off in one keyspace and not in the other.
 
-use engine::api::{PutRequest, RangeRequest};
+use api::wire::{Answer, ClusterMember, ClusterRequest, Request};
+use api::{PutRequest, RangeRequest};
 use net::peer::{Hello, PeerConnection};
-use net::wire::{Answer, ClusterMember, ClusterRequest, Request};
 use shard::config::{Config, Origin};
 use shard::input::{CoreId, Door};
 use shard::keyspace::Keyspace;

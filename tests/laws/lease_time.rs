@@ -1,6 +1,6 @@
 //! Leases end on time: never early, and not much later for leader changes, restarts or other leases.
 
-use net::wire::{Answer, ClusterRequest, Request};
+use api::wire::{Answer, ClusterRequest, Request};
 use raft::Role;
 
 use super::group::{Group, id_of};

@@ -1,10 +1,10 @@
 //! Replication, "What leaves when": what waits for the disk, what an earlier life sent, what may
 //! be shown unsynced, and the order of a step.
 
-use engine::api::{PutRequest, RangeRequest};
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest};
 use engine::wal::limits::FRAME_PAYLOAD_BYTES_TARGET;
 use net::peer::Refusal;
-use net::wire::{Answer, Request};
 use raft::{Body, EntryId, Role, Term, Verdict};
 use tests::sim::member::{Deed, SimMember, Storage};
 

@@ -1,9 +1,9 @@
 //! Replication, "Membership", "Damage" and "Cores": who is let in, who counts, and what a member
 //! that lost something may still promise.
 
-use engine::api::{PutRequest, RangeRequest};
+use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
+use api::{PutRequest, RangeRequest};
 use net::peer::{NotAppended, PeerMessage, Purpose, Refusal};
-use net::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use raft::{Body, EntryId, ReplicaId, Role, Term, Verdict};
 use shard::config::Origin;
 use shard::input::Door;
@@ -416,8 +416,8 @@ fn replication_membership_2_a_stranger_gets_votes_and_answers_and_counts_nowhere
     let status = member.raft_status();
     let mut bytes = Vec::new();
     let request = PutRequest { key: b"a", value: b"v", ..PutRequest::default() };
-    let id = engine::api::ProposalId { member_id: 9, incarnation: 1, counter: 1 };
-    engine::command::encode(&engine::api::Command::Put(request), id, &mut bytes);
+    let id = api::ProposalId { member_id: 9, incarnation: 1, counter: 1 };
+    engine::command::encode(&api::Command::Put(request), id, &mut bytes);
     let sequence = stranger.next_sequence();
     stranger.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
     stranger.exchange(&mut member);

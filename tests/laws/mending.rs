@@ -1,11 +1,11 @@
 //! Replication, "Damage" 1, where members changed since the checkpoint of the member whose log is
 //! damaged: those it has to ask are not the ones that the checkpoint names.
 
-use engine::api::PutRequest;
+use api::PutRequest;
+use api::wire::{Answer, ClusterRequest, Request};
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
 use engine::wal::writer::SegmentSizes;
-use net::wire::{Answer, ClusterRequest, Request};
 use shard::config::Origin;
 use tests::sim::client::SimClient;
 use tests::sim::member::SimMember;

@@ -1,10 +1,10 @@
 //! Replication, "Proposals from any member": sent once, answered by their own entry only, and
 //! meaning the same on every member.
 
-use engine::api::{Command, ProposalId, PutRequest, RangeRequest};
+use api::wire::{Answer, ClusterRequest, Request};
+use api::{Command, ProposalId, PutRequest, RangeRequest};
 use engine::command;
 use net::peer::{NotAppended, PeerMessage};
-use net::wire::{Answer, ClusterRequest, Request};
 use raft::{EntryId, ReplicaId};
 use shard::config::AutoCompaction;
 use tests::sim::member::{Deed, Storage};

@@ -1,7 +1,7 @@
 //! Each member's quota holds, whichever member a write comes through.
 
-use engine::api::{DeleteRangeRequest, PutRequest};
-use net::wire::Request;
+use api::wire::Request;
+use api::{DeleteRangeRequest, PutRequest};
 use shard::input::Door;
 
 use super::group::{Group, id_of};

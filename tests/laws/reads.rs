@@ -1,7 +1,7 @@
 //! Replication, "Reads and leases": which round confirms a read, and whose clock ends a lease.
 
-use engine::api::{PutRequest, RangeRequest};
-use net::wire::{Answer, Request};
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest};
 use raft::{Body, DiskHealth, EntryId, Index, LeaseReads, Role};
 use shard::input::Door;
 use shard::limits::{READS_LOCAL_RESERVED, READS_MAX};

@@ -1,8 +1,8 @@
 //! Replication, "Membership": what `--strict-reconfig-check` refuses, so that no operator makes a group
 //! that cannot write.
 
+use api::wire::{Answer, ClusterRequest};
 use engine::wal::limits::NOTES_MAX;
-use net::wire::{Answer, ClusterRequest};
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, hello_of};

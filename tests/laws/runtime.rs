@@ -1,7 +1,7 @@
 //! Runtime, as far as one core shows it: budgets of a step, and answers that do not fit.
 
-use engine::api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
-use net::wire::{Answer, Request};
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
 use shard::effect::WriteWay;
 use tests::sim::client::{Outcome, SimClient};
 use tests::sim::member::{Deed, SimMember, Storage, config};

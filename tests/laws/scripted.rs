@@ -53,7 +53,7 @@ pub fn hello_of(id: u64) -> Hello {
         incarnation: 1,
         purpose: Purpose::Raft,
         cores: 1,
-        cluster_version_max: engine::api::ClusterVersion::NEWEST.number(),
+        cluster_version_max: api::ClusterVersion::NEWEST.number(),
         witnessed: net::peer::Watermark::default(),
         name: format!("scripted-{id}"),
         peer_urls: vec![url_of(id as usize - 1)],

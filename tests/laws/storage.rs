@@ -1,9 +1,9 @@
 //! Storage, as a whole member shows it: what its disk is asked for, and in which order.
 
-use engine::api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::wire::{Answer, Request};
+use api::{DeleteRangeRequest, PutRequest, RangeRequest};
 use engine::wal::source::SegmentSource;
 use engine::wal::writer::SegmentSizes;
-use net::wire::{Answer, Request};
 use shard::StartError;
 use shard::config::{AutoCompaction, Config};
 use tests::sim::client::SimClient;
@@ -87,7 +87,7 @@ fn storage_pages_1_a_clean_stop_makes_no_checkpoint_of_its_own() {
     assert_eq!(pages, 0, "it would be a boundary of one member: {:?}", member.deeds);
     let (mut member, mut client) = started(member.kill());
     let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
-    let net::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
     assert_eq!(deleted.deleted, 5, "everything is in the log");
 }
 
@@ -130,7 +130,7 @@ fn storage_pages_3_a_first_meta_page_that_was_torn_costs_nothing_while_the_log_i
     storage.pages.bytes_mut()[4_096 + 1_024..8_192].fill(0);
     let (mut member, mut client) = started(storage.clone());
     let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
-    let net::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
     assert_eq!(deleted.deleted, written, "everything is in the log");
     // Without the log nothing says what the checkpoint held.
     storage.wal = Default::default();

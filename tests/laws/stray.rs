@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use engine::api::{PutRequest, RangeRequest};
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use net::wire::{Answer, Request};
 use tests::sim::client::SimClient;
 use tests::sim::member::{SimMember, Storage, config};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use engine::api::PutRequest;
-use net::wire::{Answer, ClusterRequest, Request};
+use api::PutRequest;
+use api::wire::{Answer, ClusterRequest, Request};
 use raft::{Body, Role};
 use shard::config::Config;
 use tests::sim::member::{SimMember, Storage};

@@ -1,10 +1,10 @@
 //! Storage, "State transfer": a member that lags behind the log is given pages, and then the log.
 
-use engine::api::{DeleteRangeRequest, PutRequest};
+use api::wire::Request;
+use api::{DeleteRangeRequest, PutRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::{check_meta, choose_meta};
 use net::peer::{Hello, PeerMessage, Purpose};
-use net::wire::Request;
 use raft::{Body, Configuration, EntryId, Index, ReplicaId, Snapshot, Term};
 use tests::sim::client::SimClient;
 use tests::sim::member::{Deed, Storage};

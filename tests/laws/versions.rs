@@ -1,7 +1,7 @@
 //! The cluster version: where a new cluster starts, and when it may be raised.
 
+use api::wire::VersionRequest;
 use net::peer::{Hello, Refusal};
-use net::wire::VersionRequest;
 use tests::sim::client::SimClient;
 use tests::sim::member::{SimMember, Storage};
 

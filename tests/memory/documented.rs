@@ -19,7 +19,7 @@ type Bound = (&'static str, Unit, &'static str);
 
 #[rustfmt::skip]
 const BOUNDS: &[(&str, &[Bound])] = &[
-    ("engine/src/api/memory.rs", &[
+    ("api/src/memory.rs", &[
         ("UNCHARGED_RESPONSE_BYTES_MAX", Bytes, "Tiny response"),
         ("LARGE_RESPONSE_BYTES_MIN", Bytes, "Small response"),
     ]),
@@ -67,7 +67,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("STALLED_WRITE_MS_MAX", Milliseconds, "Time without reading a pending gRPC response"),
         ("STALLED_PROGRESS_MS_MAX", Milliseconds, "Time without progress on held-back input"),
     ]),
-    ("net/src/wire/limits.rs", &[
+    ("api/src/wire/limits.rs", &[
         ("FRAME_SLACK_BYTES", Bytes, "Binary frame"),
         ("REQUESTS_IN_FLIGHT_MAX", Count, "Binary requests in progress per connection"),
         ("OUTPUT_PENDING_BYTES_MAX", Bytes, "Unread binary responses per connection"),

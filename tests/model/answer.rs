@@ -2,8 +2,9 @@
 //!
 //! Key-values stay packed as they came: a run keeps those of every answer to its end.
 
-use engine::api::{self, KeyValue, KvList, ResponseOp};
-use net::wire;
+use api;
+use api::wire;
+use api::{KeyValue, KvList, ResponseOp};
 
 /// A key's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

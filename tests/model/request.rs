@@ -1,10 +1,11 @@
 //! What a client may ask, owned: a history outlives the buffers that its requests were sent from.
 
-use engine::api::{
-    self, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+use api;
+use api::wire;
+use api::{
+    CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
 };
-use net::wire;
 
 /// A read of `[key, range_end)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

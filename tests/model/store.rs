@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use engine::api::{KeyValue, KvList, range_contains};
+use api::{KeyValue, KvList, range_contains};
 
 use super::answer::{Answer, Kv, RangeAnswer};
 use super::failure::{self, Failure};

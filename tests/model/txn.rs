@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use engine::api::range_contains;
+use api::range_contains;
 
 use super::answer::{Kv, OpAnswer};
 use super::failure::{self, Failure};

@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use engine::api::{self, EventType, KeyValue, range_contains};
+use api;
+use api::{EventType, KeyValue, range_contains};
 
 use super::answer::Kv;
 use super::store::{Event, Store};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: it asks one thing at a time, of one member at a time; whatever comes of it is fine.
 
-use net::wire::{ClusterRequest, Message};
+use api::wire::{ClusterRequest, Message};
 
 use super::process::founder;
 use super::random::Random;

@@ -1,6 +1,6 @@
 //! A client of the binary protocol in the simulated world: the production codec, no sockets.
 
-use net::wire::{
+use api::wire::{
     Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, ReplyHeader, Request,
     Versions,
 };
@@ -102,7 +102,7 @@ impl SimClient {
             }
             Message::WatchEvents { watch_id, events, .. } => {
                 let told = events.iter().map(|event| {
-                    let is_delete = event.event_type == engine::api::EventType::Delete;
+                    let is_delete = event.event_type == api::EventType::Delete;
                     (is_delete, event.kv.key.to_vec(), event.kv.mod_revision)
                 });
                 watched.push((watch_id, WatchSaid::Events(told.collect())));

@@ -8,8 +8,8 @@
 //! again as a new member.
 //! Source: replication.md, Membership 2 and 4; issue 5.
 
+use api::wire::ClusterMember;
 use engine::wal::recovery::recover;
-use net::wire::ClusterMember;
 use raft::{Configuration, Role};
 use shard::config::{InitialMember, Origin};
 

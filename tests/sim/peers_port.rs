@@ -5,7 +5,7 @@
 //! Invariant: an answer that is not whole, to the byte, says nothing.
 //! Source: etcd, GET /members at a peer URL; RFC 9112 sections 3 and 6.
 
-use net::wire::ClusterMember;
+use api::wire::ClusterMember;
 
 /// The question.
 pub const QUESTION: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";

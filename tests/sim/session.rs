@@ -2,7 +2,7 @@
 //!
 //! Invariant: what a client does is a function of what it was told and its own randomness.
 
-use net::wire::{ClientSession, ClusterMember, Message};
+use api::wire::{ClientSession, ClusterMember, Message};
 use shard::input::Door;
 
 use super::coverage::Coverage;

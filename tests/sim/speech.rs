@@ -2,8 +2,9 @@
 //!
 //! Invariant: whichever it is, checkers are told the same facts of the same calls.
 
-use net::wire::{
-    self, ClientHello, ClientSession, Message, WatchCreateRequest, WatchFilter, events_cost_bytes,
+use api::wire;
+use api::wire::{
+    ClientHello, ClientSession, Message, WatchCreateRequest, WatchFilter, events_cost_bytes,
 };
 use shard::input::Door;
 

@@ -7,7 +7,7 @@
 //! that one takes effect later.
 //! Source: etcd, Runtime reconfiguration; replication.md, Membership; issue 5.
 
-use net::wire::{Answer, ClusterMember, ClusterRequest, Message};
+use api::wire::{Answer, ClusterMember, ClusterRequest, Message};
 use shard::input::Door;
 
 use super::coverage::Sight;

@@ -3,7 +3,7 @@
 //! Invariant: what it heard is kept connection by connection; the next one starts behind the last
 //! revision heard or promised.
 
-use engine::api::EventList;
+use api::EventList;
 
 use super::coverage::Sight;
 use super::random::Random;

@@ -1,18 +1,18 @@
 //! A server for tests: the real session over real sockets, and a store of a few lines behind it.
 //! Tests hold its answers back, turn their order round, cut its connections.
 
-use engine::api::{
-    DeleteRangeResponse, Event, EventList, EventType, KeyValue, PutResponse, RangeResponse,
-    TxnResponse, range_contains,
-};
-use net::etcd::status::{
+use api::status::{
     AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, STOPPED,
     Status, USER_EMPTY,
 };
-use net::wire::{
+use api::wire::{
     ClusterMember, ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus,
     Outbox, Reply, ReplyHeader, Request, ServerIdentity, ServerLimits, WatchCanceled,
     WireApplication, WireSession,
+};
+use api::{
+    DeleteRangeResponse, Event, EventList, EventType, KeyValue, PutResponse, RangeResponse,
+    TxnResponse, range_contains,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

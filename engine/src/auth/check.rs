@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 
 use super::{Auth, ROOT, User};
-use crate::api::{
+use api::{
     Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp,
     RevokeCause, TxnRequest,
 };

@@ -12,8 +12,8 @@ mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::api::KeyRange;
-use crate::api::{Access, AuthChange, Reject};
+pub use api::KeyRange;
+use api::{Access, AuthChange, Reject};
 use check::Rights;
 pub use check::is_range;
 pub(crate) use record::{Edit, reconcile_records};

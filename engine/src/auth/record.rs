@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::{Auth, KeyRange, ROOT, User};
-use crate::api::Access;
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Mark, Tree};
+use api::Access;
 
 const _: () = assert!(AUTH_CHANGE_SIZE_BYTES_MAX + 16 <= KEY_SIZE_BYTES_MAX);
 

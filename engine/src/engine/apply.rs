@@ -6,11 +6,6 @@
 
 use super::changed_ranges::changed_ranges;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
-use crate::api::{
-    AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
-    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
-    ResponseOp, TxnResponse,
-};
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
@@ -30,6 +25,11 @@ use crate::mvcc::txn::{PathRun, assemble, flatten, has_put};
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::tree::APPROACH_KEYS_MAX;
+use api::{
+    AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
+    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
+    ResponseOp, TxnResponse,
+};
 
 /// Who calls, if the entry says so, and what for.
 fn parted<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {

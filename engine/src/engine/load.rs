@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use super::{Engine, Genesis};
-use crate::api::KeyValue;
 use crate::auth::Auth;
 use crate::lease::{self, Lease};
 use crate::mvcc::system::{self, GroupState};
@@ -15,6 +14,7 @@ use crate::mvcc::trees::{Change, Trees, Unheard};
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Mark;
+use api::KeyValue;
 
 impl<M: PageMap> Engine<M> {
     /// Writes a version as another store kept it: a put or a deletion. A deletion becomes an event even

@@ -114,11 +114,11 @@ const WAYS: usize = 2_048;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Command, Form, ProposalId, PutRequest};
     use crate::command;
     use crate::engine::Engine;
     use crate::mvcc::budget::WorkBudget;
     use crate::page::heap::HeapPages;
+    use api::{Command, Form, ProposalId, PutRequest};
 
     /// Puts with chains long enough to jump, and a compaction in between: what is applied
     /// with its way prepared, looked at before or not, has the pages of what is applied without.

@@ -14,12 +14,12 @@
 use super::range::upper_bound;
 use super::trees::Trees;
 use super::version::{Position, Version};
-use crate::api::DeleteRangeRequest;
 use crate::lease;
 use crate::limits::COMPACT_STEP_PAGES_MAX;
 use crate::page::limits::{BURIED_TREES_MAX, CUT_HEIGHT_MAX};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Tree;
+use api::DeleteRangeRequest;
 
 /// What one deletion took away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@
 
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
-use crate::api::Form;
 use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
 use crate::page::map::{Corruption, PageMap};
+use api::Form;
 
 impl<M: PageMap> Trees<M> {
     /// The last version up to a position, starting from a newer one; `None` if the key was not live

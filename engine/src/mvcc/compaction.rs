@@ -10,11 +10,11 @@
 use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::{KeyRef, Position, Record};
-use crate::api::Form;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Trimmed;
+use api::Form;
 
 /// What a removed event leaves to be done.
 enum Leftover {

@@ -10,10 +10,10 @@ use super::history::{EVENT_UNITS, SinkState};
 use super::trees::Trees;
 use super::version::{Position, Version};
 use super::versions_read::VersionsRead;
-use crate::api::{KeyValue, Reject};
 use crate::engine::Step;
 use crate::limits::{HASH_WINDOW_KEYS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::map::{Corruption, PageMap};
+use api::{KeyValue, Reject};
 
 /// The answer of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,10 +230,10 @@ const BUCKET_NAME: &[u8] = b"key";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Command, Form, ProposalId, PutRequest};
     use crate::command;
     use crate::engine::{Applied, Engine};
     use crate::page::heap::HeapPages;
+    use api::{Command, Form, ProposalId, PutRequest};
 
     fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
         let mut entry = Vec::new();

@@ -4,7 +4,7 @@
 //! Invariant: once the response is over budget, no more of it is collected. The entry's changes
 //! continue as on a member that sends no response for it.
 
-use crate::api::{Charge, MemoryBudget, OverBudget, ResponseSize};
+use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 
 /// The memory of one write's response.
 #[derive(Clone, Debug, Default)]

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use super::budget::WorkBudget;
 use super::range::RangeRead;
 use super::trees::Trees;
-use crate::api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
+use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 
 /// The ranges that are still to be read, and the rest of the answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,11 +10,11 @@ use super::compaction::Part;
 use super::range::{RangeRead, resolve_revision, upper_bound};
 use super::trees::Trees;
 use super::version::{KeyRef, Position, Record, Version};
-use crate::api::{Command, RangeRequest, RequestOp, TxnRequest};
 use crate::lease;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::{Corruption, PageMap};
+use api::{Command, RangeRequest, RequestOp, TxnRequest};
 
 /// How far the look ahead of one command came.
 #[derive(Clone, Debug, Default)]

@@ -9,12 +9,12 @@ use super::budget::WorkBudget;
 use super::sort::{Order, Sorter};
 use super::trees::Trees;
 use super::version::{Position, Record, Version};
-use crate::api::{
+use crate::engine::Step;
+use crate::page::map::{Corruption, PageMap};
+use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
     range_contains,
 };
-use crate::engine::Step;
-use crate::page::map::{Corruption, PageMap};
 
 /// A range read under way.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,15 +9,15 @@ use super::metered::ResponseMeter;
 use super::range::{RangeRead, upper_bound};
 use super::trees::{Change, ChangeSink, Trees};
 use super::version::{Position, Version};
-use crate::api::{
-    DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
-    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
-    ResponseSize,
-};
 use crate::engine::Step;
 use crate::lease;
 use crate::limits::{ENTRY_EVENTS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::map::{Corruption, PageMap};
+use api::{
+    DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
+    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
+    ResponseSize,
+};
 use std::collections::VecDeque;
 
 /// Where the events of an entry go.

@@ -8,7 +8,7 @@
 use std::cmp::Ordering;
 
 use super::budget::WorkBudget;
-use crate::api::{KeyValue, KvList, ResponseSize, SortTarget};
+use api::{KeyValue, KvList, ResponseSize, SortTarget};
 
 /// The order of a sorted response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

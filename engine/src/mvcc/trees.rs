@@ -8,7 +8,6 @@
 use super::approach::{Trails, Ways};
 use super::buried::Buried;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
-use crate::api::{Form, KeyValue, MemoryBudget};
 use crate::engine::Genesis;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
@@ -16,6 +15,7 @@ use crate::page::cells::CellList;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, Mark, Place, Trail, Tree};
+use api::{Form, KeyValue, MemoryBudget};
 
 /// The trees of a group with the store of their pages, and what bounds the versions in them.
 #[derive(Debug)]

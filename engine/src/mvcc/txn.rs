@@ -9,11 +9,11 @@
 use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::Version;
-use crate::api::{
+use crate::page::map::{Corruption, PageMap};
+use api::{
     Compare, CompareResult, CompareTarget, KeyValue, Operand, RequestOp, ResponseOp, TxnRequest,
     TxnResponse, range_contains,
 };
-use crate::page::map::{Corruption, PageMap};
 use std::cmp::Ordering;
 
 /// The evaluation of all guards on the path, in slices.

@@ -6,11 +6,9 @@ use super::budget::WorkBudget;
 use super::range::{RangeRead, check_in_txn};
 use super::trees::Trees;
 use super::txn::{PathRun, assemble, flatten};
-use crate::api::{
-    RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse,
-};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
+use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 
 /// A read-only transaction under way.
 #[derive(Clone, Debug)]

@@ -8,12 +8,12 @@ use super::trees::Trees;
 use super::version::{
     Content, KeyRef, Position, Record, ValueRef, Version, check_record, check_version,
 };
-use crate::api::Form;
 use crate::lease;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::{Tree, verify};
+use api::Form;
 use std::collections::BTreeMap;
 
 /// Runs by their first page.

@@ -11,9 +11,9 @@ use super::history::SinkState;
 use super::range::successor;
 use super::trees::Trees;
 use super::version::Position;
-use crate::api::KeyValue;
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::page::map::{Corruption, PageMap};
+use api::KeyValue;
 use std::collections::BTreeMap;
 
 /// A read under way.

@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use losses::{Losses, LostRecords, RecordKind};
 pub use walk::Gap;
 
-use crate::api::KeyValue;
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
 use crate::mvcc::version::{Position, ValueRef, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
+use api::KeyValue;
 use walk::{CellPlace, read_run, walk};
 
 /// TTL of a lease that is granted again because its record is lost and keys still name it: long

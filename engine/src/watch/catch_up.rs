@@ -12,9 +12,9 @@
 use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
-use crate::api::{Event, EventList, EventListMark, EventType};
 use crate::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
+use api::{Event, EventList, EventListMark, EventType};
 
 /// A watcher that takes part in a scan.
 #[derive(Clone, Copy, Debug)]

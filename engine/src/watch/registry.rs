@@ -8,7 +8,7 @@
 
 use super::index::Index;
 use super::watcher::*;
-use crate::api::{EventList, KeyRange};
+use api::{EventList, KeyRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! One watcher: what it wants, whose it is, and where it stands.
 
-use crate::api::EventType;
+use api::EventType;
 
 /// Names a watcher in its registry; the slot is reused, the pair is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,7 +5,7 @@ pub mod naive;
 pub mod random;
 pub mod watched;
 
-use engine::api::{Command, EventList, Form, ProposalId, Response};
+use api::{Command, EventList, Form, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;

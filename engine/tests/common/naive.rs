@@ -1,6 +1,6 @@
 //! The store as its meaning: every state of every revision kept whole, every event in a list.
 
-use engine::api::*;
+use api::*;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use super::Random;
 use super::naive::Naive;
-use engine::api::*;
+use api::*;
 
 /// What commands borrow from.
 pub struct Pool {

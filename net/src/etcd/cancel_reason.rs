@@ -37,7 +37,7 @@ pub const REVISION_TOO_LARGE: &str = "corestone: the events of one revision exce
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::status;
+    use api::status;
 
     #[test]
     fn reasons_repeat_the_table_of_errors() {

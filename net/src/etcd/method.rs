@@ -3,6 +3,8 @@
 //! Invariant: ids run from 1 without a gap and never change their meaning within a release.
 //! Source: fact sheet of the etcd v3 API, section 1.
 
+use api::status::{Code, Status};
+
 /// How many messages a call carries, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -156,6 +158,22 @@ impl Method {
     }
 }
 
+/// What a call to a path that is no method's ends with, as Go's gRPC words it.
+pub fn unknown_path(path: &[u8]) -> Status {
+    let path = String::from_utf8_lossy(path);
+    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'))
+    else {
+        let message = format!("malformed method name: {path:?}");
+        return Status::new(Code::Unimplemented, message);
+    };
+    let message = if Method::ALL.iter().any(|known| known.service() == service) {
+        format!("unknown method {method} for service {service}")
+    } else {
+        format!("unknown service {service}")
+    };
+    Status::new(Code::Unimplemented, message)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,5 +202,13 @@ mod tests {
         let server: Vec<_> = of(Kind::ServerStream).collect();
         let wanted = [Method::RangeStream, Method::Snapshot, Method::Observe, Method::HealthWatch];
         assert_eq!(server, wanted);
+    }
+
+    #[test]
+    fn an_unknown_path_gets_the_text_of_grpc_go() {
+        let told = |path: &str| unknown_path(path.as_bytes()).message.into_owned();
+        assert_eq!(told("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
+        assert_eq!(told("/a.B/C"), "unknown service a.B");
+        assert_eq!(told("KV"), "malformed method name: \"KV\"");
     }
 }

@@ -1,4 +1,4 @@
-//! The etcd v3 services: bytes of a gRPC message to [`engine::api`] types and back.
+//! The etcd v3 services: bytes of a gRPC message to [`api`] types and back.
 //!
 //! [`method`] names the calls, [`decode`] reads hot requests without copying, [`encode`] writes
 //! answers straight into an output buffer, [`check`] refuses what etcd refuses before a request
@@ -16,7 +16,6 @@ pub mod json;
 pub mod method;
 pub mod proto;
 pub mod protobuf;
-pub mod status;
 
 #[cfg(test)]
 mod testing;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use engine::api::{Access, AuthChange, Command, Response};
+use api::{Access, AuthChange, Command, Response};
 use engine::auth::{ROOT, is_range};
 use engine::engine::ApplyError;
 use net::etcd::backup::{record, users};
@@ -154,7 +154,7 @@ impl<'a> Subject<'a> {
     fn change(&self, store: &mut NewStore, change: AuthChange<'_>) -> Result<(), SnapshotError> {
         match store.apply(&Command::Auth(change)) {
             Ok(Response::Rejected { reject, .. }) => {
-                Err(self.refuse(net::etcd::status::from_reject(reject).message))
+                Err(self.refuse(api::status::from_reject(reject).message))
             }
             Err(SnapshotError::Store(ApplyError::Malformed(_))) => {
                 Err(self.refuse("its name, password hash or one of its permissions is too long"))

@@ -8,7 +8,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine::api::{ClusterVersion, Command};
+use api::{ClusterVersion, Command};
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};

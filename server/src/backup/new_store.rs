@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use engine::api::{Command, ProposalId, Response};
+use api::{Command, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;

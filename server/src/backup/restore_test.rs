@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::api::{Access, Caller, Command, Event, EventType, Form, KeyValue, Reject};
+use api::{Access, Caller, Command, Event, EventType, Form, KeyValue, Reject};
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::history::SinkState;

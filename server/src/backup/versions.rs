@@ -3,7 +3,7 @@
 //! Invariant: every condition that `Engine::load` asserts is checked here first, and a record that
 //! fails is refused with its key.
 
-use engine::api::KeyValue;
+use api::KeyValue;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use engine::api::Access;
+use api::Access;
 use engine::auth::KeyRange;
 
 /// Who somebody says it is.

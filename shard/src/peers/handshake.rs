@@ -5,7 +5,7 @@
 //! admitted on the addresses it brings. A member with an old copy of its directory learns so from the hello
 //! and recovers (`replica/rollback.rs`); one of release 0.1 cannot, and is refused.
 
-use engine::api::ClusterVersion;
+use api::ClusterVersion;
 use engine::wal::limits::NOTES_MAX;
 use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
 

@@ -14,7 +14,7 @@ mod traffic;
 
 use std::collections::BTreeMap;
 
-use engine::api::ClusterVersion;
+use api::ClusterVersion;
 use net::peer::{
     Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark,
     cluster_meant, is_hello,

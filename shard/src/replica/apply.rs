@@ -3,7 +3,7 @@
 //! Invariants: entries are applied in order, each once; a long one in slices over several steps;
 //! its answer and events leave with the last slice, in the step that published it.
 
-use engine::api::{Reject, Response, ResponseOp, TxnResponse};
+use api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command;
 use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;

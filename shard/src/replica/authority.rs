@@ -10,7 +10,7 @@
 //! nobody is removed there while another keyspace would be left without its members.
 //! Source: replication.md, Membership 3.
 
-use engine::api::{ClusterVersion, Command};
+use api::{ClusterVersion, Command};
 use engine::engine::Member;
 use engine::page::map::PageMap;
 

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{AlarmType, Command, ProposalId, Response, RevokeCause};
+use api::{AlarmType, Command, ProposalId, Response, RevokeCause};
 use engine::command;
 use engine::engine::CompactMark;
 use engine::page::map::PageMap;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the next piece is made only when it is requested, so a slow client holds one piece.
 
-use engine::api::Reject;
+use api::Reject;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::api::{ClusterVersion, Command};
+use api::{ClusterVersion, Command};
 use engine::page::map::PageMap;
 
 use super::auth::Identity;

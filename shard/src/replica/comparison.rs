@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::api::{AlarmAction, AlarmType, ClusterVersion, Command};
+use api::{AlarmAction, AlarmType, ClusterVersion, Command};
 use engine::page::map::{Checksum, PageMap, checksum};
 use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;

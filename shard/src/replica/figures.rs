@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::api::{Reject, Response};
+use api::{Reject, Response};
 use engine::page::map::PageMap;
 use raft::ReplicaId;
 

@@ -13,7 +13,7 @@
 //! The epoch in the handshake, which the server raised before, keeps the old members away.
 //! Source: docs/disaster-recovery.md.
 
-use engine::api::{ClusterVersion, Command, Founder};
+use api::{ClusterVersion, Command, Founder};
 use engine::page::map::PageMap;
 use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
 

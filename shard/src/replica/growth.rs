@@ -9,8 +9,8 @@
 //! makes it without a quorum; what waits for it is bounded, and nothing else waits with it.
 //! Source: replication.md, Membership 1; storage.md, State transfer.
 
+use api::Command;
 use bytes::Bytes;
-use engine::api::Command;
 use engine::page::map::PageMap;
 use raft::{ChangeStep, ConfigurationChange, ProposeError, Term};
 

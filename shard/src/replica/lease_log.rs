@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{ClusterVersion, Command};
+use api::{ClusterVersion, Command};
 use engine::limits::{LEASE_RENEWALS_MAX, LEASE_TICK_MS_MAX};
 use engine::page::map::PageMap;
 

@@ -3,7 +3,7 @@
 //! Invariant: answered from published state; what depends on time is answered by the leader, after
 //! a read-index round. Source: fact sheet of semantics, sections 7, 9 and 14.
 
-use engine::api::AlarmType;
+use api::AlarmType;
 use engine::page::map::{Corruption, PageMap};
 
 use super::Replica;

@@ -4,8 +4,8 @@
 //! index; before the founders are applied the configuration is the one the member was born with.
 //! Source: replication.md, Membership; fact sheet of semantics, section 11.
 
+use api::Command;
 use bytes::Bytes;
-use engine::api::Command;
 use engine::command;
 use engine::engine::Member;
 use engine::page::map::PageMap;

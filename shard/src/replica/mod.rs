@@ -46,7 +46,7 @@ mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::api::{ClusterVersion, EventList};
+use api::{ClusterVersion, EventList};
 use engine::engine::{Engine, Member};
 use engine::page::map::PageMap;
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::ProposalId;
+use api::ProposalId;
 
 use crate::message::{Origin, ProposalClass};
 use crate::random::Random;

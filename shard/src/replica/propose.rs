@@ -3,10 +3,8 @@
 //! Invariants: a proposal is made once; what is refused was not appended; the bytes that are
 //! replicated are those that the front laid out, with their proposal id stamped in.
 
+use api::{AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, RequestOp, TxnRequest};
 use bytes::{Bytes, BytesMut};
-use engine::api::{
-    AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, RequestOp, TxnRequest,
-};
 use engine::command;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use engine::page::map::PageMap;
@@ -243,7 +241,7 @@ fn has_value_beyond_v1(entry: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use engine::api::{Caller, PutRequest};
+    use api::{Caller, PutRequest};
 
     use super::*;
 

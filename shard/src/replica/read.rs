@@ -9,7 +9,7 @@
 
 mod memory;
 
-use engine::api::{AlarmType, Charge, Command, Response, ResponseSize, TxnRequest};
+use api::{AlarmType, Charge, Command, Response, ResponseSize, TxnRequest};
 use engine::command;
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
+use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
 use engine::mvcc::hash::HashRead;
 use engine::mvcc::open_txn::OpenTxn;
 use engine::mvcc::range::RangeRead;

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::api::EventList;
+use api::EventList;
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaBroken, SlotState, check_meta, choose_meta};

@@ -9,7 +9,7 @@ mod batches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::api::{Charge, KeyRange, MemoryBudget};
+use api::{Charge, KeyRange, MemoryBudget};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};

@@ -5,16 +5,17 @@
 //! (fact sheet of semantics, sections 2 to 4 and 7); whatever apply needs (ids, clamped TTLs) is in
 //! the command.
 
-use bytes::{Bytes, BytesMut};
-use engine::api::{
+use api::status;
+use api::status::Status;
+use api::{
     AlarmAction, AlarmType, AuthChange, Command, DeleteRangeRequest, ProposalId, PutRequest,
     RangeRequest, RequestOp, RevokeCause, TxnRequest,
 };
+use bytes::{Bytes, BytesMut};
 use engine::command;
 use engine::limits::{PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::check;
-use net::etcd::status::{self, Status};
 
 use super::Context;
 use crate::input::ConnectionId;
@@ -186,7 +187,7 @@ fn check_txn_storable(request: &TxnRequest<'_>, depth: usize) -> Result<(), Stat
 }
 
 const _: () = assert!(net::etcd::decode::TXN_DEPTH_MAX <= TXN_DEPTH_MAX);
-const _: () = assert!(net::wire::limits::TXN_DEPTH_MAX <= TXN_DEPTH_MAX);
+const _: () = assert!(api::wire::limits::TXN_DEPTH_MAX <= TXN_DEPTH_MAX);
 
 fn is_read_only(request: &TxnRequest<'_>) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op, RequestOp::Range(_)))

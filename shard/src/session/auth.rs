@@ -2,13 +2,14 @@
 //!
 //! Source: fact sheet of the etcd v3 API, section 1 and package authpb.
 
-use engine::api::{Access, AuthChange};
+use api::status;
+use api::status::Status;
+use api::{Access, AuthChange};
 use engine::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use net::etcd::decode;
 use net::etcd::encode::{self, Responder};
 use net::etcd::method::Method;
 use net::etcd::proto::{authpb, etcdserverpb};
-use net::etcd::status::{self, Status};
 
 use super::{Context, admission};
 use crate::message::{AuthAnswer, AuthCall, Call};

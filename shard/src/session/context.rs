@@ -3,7 +3,7 @@
 //!
 //! Invariant: what is reserved of the input budget is given back exactly once.
 
-use engine::api::MemoryBudget;
+use api::MemoryBudget;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
@@ -42,7 +42,7 @@ pub(crate) struct Context {
     /// This member is a learner.
     pub is_learner: bool,
     /// The cluster version of this core's keyspace.
-    pub cluster_version: engine::api::ClusterVersion,
+    pub cluster_version: api::ClusterVersion,
     /// Store revision last heard of, for answers that need no replica.
     pub revision: i64,
     /// Since when none is.

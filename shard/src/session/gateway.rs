@@ -6,9 +6,10 @@
 //! Over WebSocket the first message is the body, and a stream of requests goes on in the later ones.
 //! Source: fact sheet of the etcd v3 API, section 1; tests/etcd/scripts/gateway.txt.
 
+use api::status;
+use api::status::{Code, Status};
 use net::etcd::json;
 use net::etcd::method::{Kind, Method};
-use net::etcd::status::{self, Code, Status};
 use net::grpc::metadata::MalformedTimeout;
 use net::http1::Http1;
 

@@ -4,9 +4,10 @@
 //! its requests, but for leases that come to their end; what a watch stream was sent is credited to the
 //! replica once the connection has room for more; a stream that ends is told to the replica.
 
+use api::status;
+use api::status::{Code, Status};
 use net::etcd::encode::{Responder, encode_header_only};
 use net::etcd::method::{Kind, Method};
-use net::etcd::status::{self, Code, Status};
 use net::grpc::Metadata;
 use net::http2::{
     Application, Connection, HttpRequest, InputPurpose, Limits, StreamId, StreamMap, Transmit, Work,

@@ -3,13 +3,14 @@
 //! Invariants: headers as etcd fills them (fact sheet of semantics, section 9); an outcome is
 //! encoded straight into the connection's output, a big one piece by piece as the peer takes it.
 
-use engine::api::Response;
+use api::Response;
+use api::status;
+use api::status::Status;
 use net::etcd::cancel_reason;
 use net::etcd::decode::WatchFilters;
 use net::etcd::encode::{self, AlarmMember, Header, Responder, WatchFragments, WatchHead};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb;
-use net::etcd::status::{self, Status};
 use net::http2::{StreamId, Transmit};
 
 use super::auth;
@@ -194,8 +195,8 @@ fn encode_status(
     }
     for (member_id, alarm) in &status.alarms {
         let name = match alarm {
-            engine::api::AlarmType::NoSpace => "NOSPACE",
-            engine::api::AlarmType::Corrupt => "CORRUPT",
+            api::AlarmType::NoSpace => "NOSPACE",
+            api::AlarmType::Corrupt => "CORRUPT",
         };
         errors.push(format!("memberID:{member_id} alarm:{name}"));
     }

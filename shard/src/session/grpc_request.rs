@@ -3,6 +3,8 @@
 //! Invariant: one arm a method, so that the compiler names what is missing.
 //! Source: fact sheet of the etcd v3 API, section 1.
 
+use api::status;
+use api::status::Status;
 use net::etcd::check;
 use net::etcd::convert::AlarmRequest;
 use net::etcd::decode::{self, WatchRequest};
@@ -12,7 +14,6 @@ use net::etcd::proto::{
     etcdserverpb::{self, downgrade_request::DowngradeAction},
     health,
 };
-use net::etcd::status::{self, Status};
 
 use super::recipe::Recipe;
 use super::{Context, admission, auth};

@@ -3,7 +3,7 @@
 //! Invariants: one request at a time, answers in the order of requests; a WebSocket carries one call, and each
 //! ends with the other.
 
-use net::etcd::status::{STOPPED, Status};
+use api::status::{STOPPED, Status};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
 use net::http1::{BodyBound, Http1, HttpFields};
 

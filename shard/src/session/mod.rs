@@ -26,8 +26,9 @@ mod slow_calls;
 
 use std::collections::VecDeque;
 
-use engine::api::OverBudget;
-use net::etcd::status::{self, Code, Status};
+use api::OverBudget;
+use api::status;
+use api::status::{Code, Status};
 use net::http1::{self, Protocol};
 
 use crate::effect::{Effect, Effects, LogLevel};

@@ -1,7 +1,7 @@
 //! Charges a connection's output buffers to the memory budget, and notices a client that stopped
 //! reading them.
 
-use engine::api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
+use api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
 
 use crate::limits::{STALLED_CLIENT_BYTES, STALLED_CLIENT_US_MAX};
 

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use net::etcd::status::{self, Status};
+use api::status;
+use api::status::Status;
 use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpRequest, StreamId, Transmit};
 

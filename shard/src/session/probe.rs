@@ -4,7 +4,7 @@
 //! Invariant: what is healthy is the replica's to say.
 //! Source: fact sheet of operations, section 3.
 
-use engine::api::AlarmType;
+use api::AlarmType;
 
 use super::Context;
 use crate::input::ConnectionId;
@@ -195,7 +195,7 @@ impl Probe {
 fn version_reply(context: &Context) -> HttpReply {
     let server_version = &context.config.server_version;
     let (release, version) = (crate::config::RELEASE, context.cluster_version);
-    let version_max = engine::api::ClusterVersion::NEWEST;
+    let version_max = api::ClusterVersion::NEWEST;
     let cluster = crate::metrics::cluster_version(server_version);
     let body = format!(
         "{{\"etcdserver\":\"{server_version}\",\"etcdcluster\":\"{cluster}\",\

@@ -3,7 +3,7 @@
 //!
 //! Invariant: what is begun is sent to its end, whatever becomes of deadlines and leaders meanwhile.
 
-use engine::api::{Charge, KvList, RangeResponse, Response};
+use api::{Charge, KvList, RangeResponse, Response};
 use net::etcd::encode::{AnswerPieces, Header, encode_range_stream};
 use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use api::{Charge, Event, EventList, MemoryBudget};
 use bytes::Bytes;
-use engine::api::{Charge, Event, EventList, MemoryBudget};
 use net::etcd::encode::encode_events;
 
 use crate::message::{WatchBatch, WatchDelivery};

@@ -4,7 +4,7 @@
 //! run: a member wrote it.
 //! Source: fact sheet of the etcd v3 API, section 2.
 
-use engine::api::{Event, EventType, KeyValue, KvList};
+use api::{Event, EventType, KeyValue, KvList};
 use net::etcd::method::Method;
 use net::etcd::proto::{etcdserverpb as pb, mvccpb};
 use pb::response_op::Response as OneOp;

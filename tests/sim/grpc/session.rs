@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use engine::api::EventList;
+use api::EventList;
 use net::etcd::method::Method;
 use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 

@@ -1,6 +1,6 @@
 //! The client's side against the shipped one: one member, no world.
 
-use engine::api::{EventType, KvList};
+use api::{EventType, KvList};
 use shard::input::Door;
 
 use super::*;

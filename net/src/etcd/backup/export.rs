@@ -9,7 +9,7 @@
 //! Invariants: both passes see the same versions; a step that meets a corrupt page can be repeated
 //! after the page is repaired; a compaction beyond the revision ends the export with an error.
 
-use engine::api::{Event, EventType, KeyValue, Reject};
+use api::{Event, EventType, KeyValue, Reject};
 use engine::auth::Auth;
 use engine::engine::{Engine, Step};
 use engine::lease::Lease;

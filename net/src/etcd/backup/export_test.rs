@@ -1,6 +1,6 @@
 use std::ops::ControlFlow;
 
-use engine::api::{Command, DeleteRangeRequest, Form, ProposalId, PutRequest};
+use api::{Command, DeleteRangeRequest, Form, ProposalId, PutRequest};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::choose_meta;

@@ -2,7 +2,7 @@
 //!
 //! Source: etcd's storage schema 3.6; fact sheet of etcd's behaviour, sections 12 and 13.
 
-use engine::api::KeyValue;
+use api::KeyValue;
 use prost::Message;
 
 use crate::etcd::encode;

@@ -3,11 +3,12 @@
 //!
 //! Source: fact sheet of etcd's behaviour, sections 2, 3 and 4.3.
 
-use engine::api::{
+use api::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 
-use crate::etcd::status::{self, Status};
+use api::status;
+use api::status::Status;
 
 mod overlap;
 
@@ -21,10 +22,10 @@ pub const REQUEST_SIZE_BYTES_MAX: usize = 1_572_864;
 /// limit is on that entry, so a value of exactly the limit is refused.
 const ENTRY_OVERHEAD_SIZE_BYTES: usize = 18;
 
-/// Placeholders for operations that [`engine::api`] has no word for: ranges without a key, told
+/// Placeholders for operations that [`api`] has no word for: ranges without a key, told
 /// apart by their limit. They live from the reading of a transaction to its refusal.
 pub(in crate::etcd) mod mark {
-    use engine::api::{RangeRequest, SortOrder, SortTarget};
+    use api::{RangeRequest, SortOrder, SortTarget};
 
     const PLAIN: RangeRequest<'static> = RangeRequest {
         key: &[],
@@ -159,7 +160,7 @@ fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Marks) -> Result<(), S
 
 #[cfg(test)]
 mod tests {
-    use engine::api::Compare;
+    use api::Compare;
 
     use super::*;
 

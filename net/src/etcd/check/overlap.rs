@@ -17,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::Bound;
 
-use engine::api::{DeleteRangeRequest, RequestOp, TxnRequest, range_contains};
+use api::{DeleteRangeRequest, RequestOp, TxnRequest, range_contains};
 
-use crate::etcd::status::{self, Status};
+use api::status;
+use api::status::Status;
 
 /// Operations of a branch that are compared each with each.
 const SHORT_OPS_MAX: usize = 16;
@@ -196,7 +197,7 @@ impl<'a> Intervals<'a> {
 
 #[cfg(test)]
 mod tests {
-    use engine::api::{PutRequest, RangeRequest};
+    use api::{PutRequest, RangeRequest};
     use proptest::collection::vec;
     use proptest::prelude::*;
 

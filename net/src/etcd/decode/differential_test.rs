@@ -1,7 +1,8 @@
 //! The borrowing readers against the generated types: the same bytes, the same meaning, the same
 //! verdict on bytes that are no message.
 
-use engine::api::{self, Compare, Operand, SortOrder, SortTarget};
+use api;
+use api::{Compare, Operand, SortOrder, SortTarget};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -10,8 +11,8 @@ use super::*;
 use crate::etcd::check;
 use crate::etcd::proto::etcdserverpb as pb;
 use crate::etcd::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::etcd::status;
 use crate::etcd::testing::{DELETE_RANGE, PUT, RANGE, TWO_INTEGERS, TXN, WATCH, damaged};
+use api::status;
 
 fn range_of(range: &pb::RangeRequest) -> Option<api::RangeRequest<'_>> {
     Some(api::RangeRequest {
@@ -168,7 +169,7 @@ mod plainly {
 
     fn covered(deletes: &Ranges, key: &[u8]) -> bool {
         let mut closed = deletes.iter().filter(|(_, end)| end != b"\0");
-        closed.any(|(start, end)| engine::api::range_contains(start, end, key))
+        closed.any(|(start, end)| api::range_contains(start, end, key))
     }
 
     /// One list entry a put or deletion, compared each with each.

@@ -1,7 +1,7 @@
 //! Reading the requests of the service Lease.
 
 use crate::etcd::protobuf::reader::{Fields, Malformed};
-use crate::etcd::status::Status;
+use api::status::Status;
 
 /// A lease asked for by a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! The hot ones borrow: nothing is copied, and only a transaction allocates (its lists). They
 //! mean what any protobuf implementation reads: fields in any order, the last of a repeated
 //! scalar wins, a message that comes twice is merged, unknown fields are passed over. What the
-//! types of [`engine::api`] cannot say (a sort number that etcd does not know, an operation
+//! types of [`api`] cannot say (a sort number that etcd does not know, an operation
 //! without a request) is refused here with etcd's own error; all else is left to
 //! [`super::check`].
 
@@ -23,7 +23,7 @@ pub use lease::{
 pub use txn::{TXN_DEPTH_MAX, decode_txn};
 pub use watch::{WatchCreateRequest, WatchFilters, WatchRequest, decode_watch};
 
-use super::status::{Code, Status};
+use api::status::{Code, Status};
 
 /// Reads a request of a cold path into its generated type.
 pub fn decode_message<M: prost::Message + Default>(message: &[u8]) -> Result<M, Status> {

@@ -1,13 +1,13 @@
 //! Reading a transaction, nested ones within.
 //!
-//! What [`engine::api`] has no word for (an operation without a request, a sort number that etcd
+//! What [`api`] has no word for (an operation without a request, a sort number that etcd
 //! does not know) must still be refused in etcd's order among the other faults. Such an operation
 //! is kept as a *mark*, a range that no client can send ([`check::mark`]), and a transaction with
 //! marks never leaves this file: every mark is a fault to the check, and the first is the answer.
 //! So is a list that is too long anyway: one operation more than allowed is kept of it, so that a
 //! message of empty operations does not take fifty times its size.
 
-use engine::api::{
+use api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RequestOp,
     TxnRequest,
 };
@@ -15,7 +15,8 @@ use engine::api::{
 use super::kv::{RangeDraft, merge_delete_range, merge_put, merge_range};
 use crate::etcd::check;
 use crate::etcd::protobuf::reader::{Fields, Malformed};
-use crate::etcd::status::{self, Status};
+use api::status;
+use api::status::Status;
 
 /// Transactions within transactions, the outermost counted: as many as a log entry may have. Each level
 /// that has another in it takes an operation of the budget, so at etcd's default of 128 operations this
@@ -173,7 +174,7 @@ impl Reading {
             // A range without a key is refused whatever else it says; made plain, it cannot be
             // taken for a mark.
             OpDraft::Range(range) if range.request.key.is_empty() => {
-                RequestOp::Range(engine::api::RangeRequest::default())
+                RequestOp::Range(api::RangeRequest::default())
             }
             OpDraft::Range(range) => RequestOp::Range(range.finish().unwrap_or_else(|| {
                 self.has_mark = true;
@@ -229,7 +230,7 @@ const LISTS: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use engine::api::{Command, ProposalId};
+    use api::{Command, ProposalId};
     use engine::command;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Reading what a client says on a watch stream.
 
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
-use crate::etcd::status::Status;
+use api::status::Status;
 
 /// Events a watch does not want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

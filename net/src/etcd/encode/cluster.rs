@@ -1,7 +1,7 @@
 //! Answers about the member and the cluster that are asked for often enough, or are simple
 //! enough, to be written without their generated types.
 
-use engine::api::AlarmType;
+use api::AlarmType;
 
 use super::Header;
 use crate::etcd::protobuf::writer;

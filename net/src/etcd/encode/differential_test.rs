@@ -1,6 +1,7 @@
 //! The direct writers against the generated types: the same answer, the same bytes.
 
-use engine::api::{self, Event, EventList, EventType, KeyValue, KvList};
+use api;
+use api::{Event, EventList, EventType, KeyValue, KvList};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;

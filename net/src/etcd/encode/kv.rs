@@ -3,7 +3,7 @@
 //! Their header's revision is the answer's own; only a stream of ranges is told it, since all
 //! its pieces speak of one pinned revision.
 
-use engine::api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
+use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;

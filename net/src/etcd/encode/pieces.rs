@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use engine::api::{DeleteRangeResponse, KvList, RangeResponse, ResponseOp, TxnResponse};
+use api::{DeleteRangeResponse, KvList, RangeResponse, ResponseOp, TxnResponse};
 
 use super::kv::{delete_range_body, key_value, put_body};
 use super::{Header, Responder};

@@ -3,7 +3,7 @@
 //! The answers inside carry a header with the revision alone, which old API servers of
 //! Kubernetes read; that of a nested transaction is there but all zero.
 
-use engine::api::{ResponseOp, TxnResponse};
+use api::{ResponseOp, TxnResponse};
 
 use super::kv::{delete_range_body, put_body, range_body};
 use super::{Header, Responder};

@@ -5,7 +5,7 @@
 
 use std::iter::Peekable;
 
-use engine::api::{Event, EventType};
+use api::{Event, EventType};
 
 use super::Header;
 use super::kv::{key_value, key_value_field_size_bytes};

@@ -9,7 +9,7 @@
 
 use super::base64;
 use super::response::write_string;
-use engine::api::{
+use api::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };

@@ -7,7 +7,7 @@ use crate::etcd::decode::{
     decode_txn,
 };
 use crate::etcd::method::Method;
-use engine::api::{
+use api::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
     RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest,
 };

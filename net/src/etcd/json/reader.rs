@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::etcd::status::{Code, Status};
+use api::status::{Code, Status};
 
 /// Objects and arrays within one another. A nested transaction takes three (list, operation,
 /// transaction), so this is room for what etcd's default of 128 operations allows.

@@ -3,7 +3,7 @@
 use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
-use crate::etcd::status::Status;
+use api::status::Status;
 
 /// Writes an answer of `method` as one JSON object. The message is one that this crate wrote.
 ///

@@ -8,8 +8,9 @@ use super::*;
 use crate::etcd::cancel_reason;
 use crate::etcd::encode::{self, Ids, Responder, WatchHead};
 use crate::etcd::proto::etcdserverpb as pb;
-use crate::etcd::status::{self, Code, Status};
 use crate::etcd::testing;
+use api::status;
+use api::status::{Code, Status};
 
 fn request<M: prost::Message + Default>(method: Method, json: &str) -> Result<M, Status> {
     let mut out = Vec::new();

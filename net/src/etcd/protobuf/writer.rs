@@ -6,7 +6,7 @@
 
 use super::{WIRE_LENGTH, WIRE_VARINT};
 
-pub use engine::api::varint_size_bytes;
+pub use api::varint_size_bytes;
 
 /// Writes a bare varint.
 #[inline]

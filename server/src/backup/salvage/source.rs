@@ -121,7 +121,7 @@ fn open_side_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
 
 #[cfg(test)]
 mod tests {
-    use engine::api::{Command, Form, ProposalId, PutRequest};
+    use api::{Command, Form, ProposalId, PutRequest};
     use engine::engine::Engine;
     use engine::mvcc::budget::WorkBudget;
     use engine::page::heap::HeapPages;

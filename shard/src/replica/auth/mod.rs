@@ -16,8 +16,8 @@ mod tokens;
 
 use std::sync::Arc;
 
+use api::{Access, AuthChange, Caller, Command, ProposalId, Reject, Response};
 use bytes::{Bytes, BytesMut};
-use engine::api::{Access, AuthChange, Caller, Command, ProposalId, Reject, Response};
 use engine::auth::{Auth, ROOT};
 use engine::command;
 use engine::engine::Outcome as EntryOutcome;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::api::{AuthChange, Reject};
+use api::{AuthChange, Reject};
 use engine::page::map::PageMap;
 
 use super::{Identity, Replica};

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::api::{Reject, Response};
+use api::{Reject, Response};
 use engine::page::map::PageMap;
 
 use super::Replica;

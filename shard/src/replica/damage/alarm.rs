@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::api::AlarmType;
+use api::AlarmType;
 use engine::page::map::{Corruption, PageMap};
 
 use crate::effect::{Effects, LogLevel};

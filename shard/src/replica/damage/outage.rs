@@ -5,7 +5,7 @@
 //! Invariants: during an outage nothing is read from the store or applied to it; a re-seeding member
 //! still votes and appends, but does not campaign, and hands its leadership over.
 
-use engine::api::Command;
+use api::Command;
 use engine::page::map::{Corruption, PageMap};
 use raft::ReplicaId;
 

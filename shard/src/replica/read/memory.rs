@@ -3,7 +3,7 @@
 //!
 //! Invariants: a read that waits for memory holds none; a response that lacks key-values is never sent.
 
-use engine::api::{Charge, MemoryBudget, OverBudget, ResponseSize};
+use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 use engine::engine::Outcome as Applied;
 use engine::page::map::PageMap;
 

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use api::Command;
 use bytes::Bytes;
-use engine::api::Command;
 use engine::page::map::PageMap;
 use engine::transfer::{Wanted, source};
 use net::peer::{PageRun, PageWanted, PeerMessage};

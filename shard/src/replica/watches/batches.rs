@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
+use api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
 use engine::watch::watcher::{Credit, Delivery, PrevKv, WatchOwner};
 
 use super::Stream;

@@ -9,13 +9,14 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::api::{ClusterVersion, EventList, Reject};
-use net::etcd::status::{self, Status};
-use net::wire::{
+use api::status;
+use api::status::Status;
+use api::wire::{
     ClusterMember, ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
     ReplyHeader, Request, ServerIdentity, ServerLimits, VersionRequest, Versions,
     WatchCreateRequest, WatchFilter, WireApplication, WireSession,
 };
+use api::{ClusterVersion, EventList, Reject};
 
 use super::{Context, admission, status_of};
 use crate::input::ConnectionId;

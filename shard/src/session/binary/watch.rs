@@ -7,9 +7,10 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use engine::api::{Charge, EventList};
-use net::etcd::{cancel_reason, status};
-use net::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
+use api::status;
+use api::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
+use api::{Charge, EventList};
+use net::etcd::cancel_reason;
 
 use crate::input::ConnectionId;
 use crate::message::{Call, WatchNotice, WatchNoticeKind};

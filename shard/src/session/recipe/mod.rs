@@ -10,13 +10,14 @@
 mod parts;
 mod request;
 
-use engine::api::{
+use api::status;
+use api::status::{Code, Status};
+use api::{
     DeleteRangeRequest, Event, EventType, KeyValue, PutRequest, RangeRequest, RangeResponse,
     RequestOp, Response, SortOrder, TxnRequest, TxnResponse,
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{v3electionpb, v3lockpb};
-use net::etcd::status::{self, Code, Status};
 
 use super::{Context, admission, grpc_answer};
 use crate::input::ConnectionId;

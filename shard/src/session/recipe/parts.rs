@@ -1,11 +1,11 @@
 //! What the recipes' calls and answers are made of.
 
-use engine::api::{
+use api::status::{Code, Status};
+use api::{
     Compare, CompareTarget, KeyValue, Operand, RangeRequest, ResponseOp, SortOrder, SortTarget,
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{etcdserverpb, mvccpb, v3electionpb};
-use net::etcd::status::{Code, Status};
 
 use crate::session::{Context, grpc};
 

@@ -2,10 +2,10 @@
 //!
 //! Source: fact sheet of the etcd v3 API, packages v3lockpb and v3electionpb.
 
+use api::status::{Code, Status};
 use net::etcd::decode;
 use net::etcd::method::Method;
 use net::etcd::proto::{v3electionpb, v3lockpb};
-use net::etcd::status::{Code, Status};
 
 use super::{Goal, Recipe, Step};
 use crate::input::ConnectionId;

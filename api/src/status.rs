@@ -8,9 +8,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use engine::api::Reject;
-
-use super::method::Method;
+use crate::Reject;
 
 /// A gRPC status code, with its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,22 +174,6 @@ pub fn from_reject(reject: Reject) -> Status {
     }
 }
 
-/// What a call to a path that is no method's ends with, as Go's gRPC words it.
-pub fn unknown_path(path: &[u8]) -> Status {
-    let path = String::from_utf8_lossy(path);
-    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'))
-    else {
-        let message = format!("malformed method name: {path:?}");
-        return Status::new(Code::Unimplemented, message);
-    };
-    let message = if Method::ALL.iter().any(|known| known.service() == service) {
-        format!("unknown method {method} for service {service}")
-    } else {
-        format!("unknown service {service}")
-    };
-    Status::new(Code::Unimplemented, message)
-}
-
 /// What a call ends with whose message is larger than the transport takes, as Go's gRPC words it.
 pub fn message_too_large(size_bytes: usize, size_max_bytes: usize) -> Status {
     let message =
@@ -354,11 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_lead_nowhere_are_told_so_as_by_go() {
-        let told = |path: &str| unknown_path(path.as_bytes()).message.into_owned();
-        assert_eq!(told("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
-        assert_eq!(told("/a.B/C"), "unknown service a.B");
-        assert_eq!(told("KV"), "malformed method name: \"KV\"");
+    fn an_oversized_message_gets_the_text_of_grpc_go() {
         let too_large = message_too_large(2_097_153, 2_097_152);
         assert_eq!(too_large.code, Code::ResourceExhausted);
         assert_eq!(

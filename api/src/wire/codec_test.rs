@@ -11,7 +11,7 @@ use super::reply::{Answer, Reply, ReplyHeader};
 use super::request::Request;
 use super::sample::Sample;
 use super::watch::{WatchCanceled, decode_events, encode_events};
-use engine::api::{RequestOp, TxnRequest};
+use crate::{RequestOp, TxnRequest};
 use proptest::prelude::*;
 
 fn encoded(request: &impl ClientRequest) -> Vec<u8> {

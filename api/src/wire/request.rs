@@ -1,13 +1,13 @@
 //! Requests on the wire: a fixed part, then the variable bytes whose sizes stand in it. What is
 //! decoded borrows from the received bytes; only a transaction's lists are allocated.
-//! Source: docs/format/wire.md; the fields are etcd's (`engine::api`).
+//! Source: docs/format/wire.md; the fields are etcd's (`crate`).
 
 use super::error::Malformed;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
 use super::watch::WatchCreateRequest;
-use engine::api::{
+use crate::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use std::fmt;

@@ -5,11 +5,14 @@
 //! that they can cross from one core to another. A replicated outcome is data: a [`Reject`] is part
 //! of the answer and the same on every replica.
 //! Source: fact sheet of the etcd v3 API; field names and meanings are etcd's.
+#![forbid(unsafe_code)]
 
 mod auth;
 mod cluster_version;
 mod memory;
 mod packed;
+pub mod status;
+pub mod wire;
 
 pub use auth::{Access, AuthChange, Caller};
 pub use cluster_version::ClusterVersion;

@@ -7,7 +7,7 @@ use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::reply::ReplyHeader;
-use engine::api::{EventList, KvList};
+use crate::{EventList, KvList};
 use zerocopy::little_endian::{I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 

@@ -14,7 +14,7 @@ use super::reader::Reader;
 use super::reply::ReplyHeader;
 use super::request::Request;
 use super::watch::{WatchCanceled, decode_events};
-use engine::api::EventList;
+use crate::EventList;
 use std::collections::BTreeMap;
 use zerocopy::little_endian::{U32, U64};
 

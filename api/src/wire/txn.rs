@@ -10,7 +10,7 @@ use super::reply;
 use super::request::{
     decode_delete_range, decode_put, decode_range, encode_delete_range, encode_put, encode_range,
 };
-use engine::api::{
+use crate::{
     Compare, CompareResult, CompareTarget, Operand, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use zerocopy::little_endian::{I64, U32};

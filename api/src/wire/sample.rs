@@ -4,7 +4,7 @@ use super::cluster::{ClusterMember, ClusterRequest};
 use super::reply::{LeaseTimeToLive, MemberStatus};
 use super::request::{Password, Request};
 use super::watch::{WatchCreateRequest, WatchFilter};
-use engine::api::{
+use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,
     EventList, EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,

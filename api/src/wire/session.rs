@@ -17,7 +17,7 @@ use super::outbox::Outbox;
 use super::request::{Request, decode_whole_put};
 use super::versions::VersionRequest;
 use super::watch::decode_credit;
-use crate::etcd::status::{Code, Status, TOO_MANY_OPS};
+use crate::status::{Code, Status, TOO_MANY_OPS};
 
 /// Whether the session may go on with the next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use super::opcode::Opcode;
 use super::reader::push_text;
 use super::reply::{Reply, ReplyHeader, plain_put_body};
 use super::watch::{WatchCanceled, encode_events};
-use crate::etcd::status::{Status, from_reject};
-use engine::api::{EventList, Response};
+use crate::status::{Status, from_reject};
+use crate::{EventList, Response};
 use std::collections::BTreeMap;
 
 /// What became of events handed to a watch.
@@ -331,7 +331,7 @@ pub fn events_cost_bytes(events: &EventList) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::api::PutResponse;
+    use crate::PutResponse;
 
     #[test]
     fn a_plain_put_is_answered_as_others_are() {

@@ -10,8 +10,8 @@ use super::reply::{LeaseTimeToLive, MemberStatus, Reply, ReplyHeader};
 use super::request::{Password, Request};
 use super::session::{FeedOutcome, Flow, WireApplication, WireSession};
 use super::watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
-use crate::etcd::status::{NO_LEADER, STOPPED};
-use engine::api::{
+use crate::status::{NO_LEADER, STOPPED};
+use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,
     EventList, EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,

@@ -1,7 +1,7 @@
 //! Answers on the wire: a header with revision and term, then what the opcode says. Cluster and
 //! member stand in hello, once.
 //!
-//! Key-values go out as they are packed in memory (`engine::api::KvList`): one copy, no field by
+//! Key-values go out as they are packed in memory (`crate::KvList`): one copy, no field by
 //! field work. Source: docs/format/wire.md.
 
 use super::cluster::{ClusterMember, decode_members, encode_members};
@@ -10,7 +10,7 @@ use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
 use super::versions::{VersionRequest, Versions};
-use engine::api::{DeleteRangeResponse, KvList, PutResponse, RangeResponse, Response, TxnResponse};
+use crate::{DeleteRangeResponse, KvList, PutResponse, RangeResponse, Response, TxnResponse};
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 

@@ -13,10 +13,8 @@ use super::request::Request;
 use super::sample::Sample;
 use super::session::{FeedOutcome, Flow, WireApplication, WireSession};
 use super::watch::{WatchCanceled, WatchCreateRequest};
-use crate::etcd::status::{COMPACTED, Code, STOPPED};
-use engine::api::{
-    Event, EventList, EventType, KeyValue, PutResponse, RangeResponse, Reject, Response,
-};
+use crate::status::{COMPACTED, Code, STOPPED};
+use crate::{Event, EventList, EventType, KeyValue, PutResponse, RangeResponse, Reject, Response};
 use proptest::prelude::*;
 
 /// Writes down what it is asked, answers what it is told to.
@@ -93,7 +91,7 @@ fn heard(client: &mut ClientSession, server: &mut WireSession) -> Vec<String> {
 }
 
 fn put(key: &'static [u8]) -> Request<'static> {
-    Request::Put(engine::api::PutRequest { key, ..Default::default() })
+    Request::Put(crate::PutRequest { key, ..Default::default() })
 }
 
 fn watch(credit_bytes: i64) -> Request<'static> {
@@ -368,7 +366,7 @@ fn input_beyond_its_bound_ends_the_connection() {
     let app = &mut Recorder::default();
     client.request(&put(b"k")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
-    let put = Request::Put(engine::api::PutRequest { value: &[0; 100_000], ..Default::default() });
+    let put = Request::Put(crate::PutRequest { value: &[0; 100_000], ..Default::default() });
     let mut fed = 0;
     loop {
         client.request(&put).unwrap();
@@ -433,7 +431,7 @@ fn a_request_beyond_the_servers_frame_is_not_sent() {
     let limits = ServerLimits { request_size_bytes_max: 1000, ..ServerLimits::default() };
     let (mut client, _server) = pair_with(limits);
     let value = vec![0; limits.frame_size_bytes_max()];
-    let large = Request::Put(engine::api::PutRequest { value: &value, ..Default::default() });
+    let large = Request::Put(crate::PutRequest { value: &value, ..Default::default() });
     assert!(client.request(&large).is_err());
     assert_eq!(client.output(), b"");
     assert_eq!(client.request(&put(b"k")), Ok(1));
