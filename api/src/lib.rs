@@ -22,6 +22,23 @@ pub use memory::{
 };
 pub use packed::{EventList, EventListMark, KvList, varint_size_bytes};
 
+/// A member of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    /// The member ID, as etcd computes it.
+    pub id: u64,
+    /// The member's name. Empty until its first start.
+    pub name: String,
+    /// The URLs at which other members reach it.
+    pub peer_urls: Vec<String>,
+    /// The URLs of its etcd API. Empty until its first start.
+    pub client_urls: Vec<String>,
+    /// The URLs of its binary protocol, if it has any. The etcd API does not show them.
+    pub binary_urls: Vec<String>,
+    /// Whether it receives the log without voting.
+    pub is_learner: bool,
+}
+
 /// One key's state, borrowed from a page, an entry or a packed list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue<'a> {

@@ -2,8 +2,9 @@
 //!
 //! Invariant: what is said of a list's sizes is true without walking through it.
 
-use super::{Event, EventType, KeyValue};
 use std::fmt;
+
+use super::{Event, EventType, KeyValue};
 
 /// Key-values packed one after the other: one allocation however many there are, and it can cross
 /// cores. Layout of an item: 4 x i64, key length u32, value length u32, key, value.

@@ -1,6 +1,11 @@
 //! `compare`: the same loads on corestone and on etcd, in turn, so that what the machine does
 //! meanwhile falls on both; prints a table of medians and their ratios in Markdown.
 
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
 use bench::affinity::{Cores, pin_to};
 use bench::error::{BenchError, io_error};
 use bench::floor::Gauge;
@@ -9,10 +14,6 @@ use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
 use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
-use std::fmt::Write;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
 
 #[derive(Debug, Parser)]
 #[command(about = "Compares corestone with etcd, and prints a table in Markdown.")]

@@ -4,6 +4,10 @@
 //! Without `--address` it starts the `corestone` that was built beside it (or `--program`, or
 //! `--etcd`) with an empty data directory, pinned to `--cores` cores, and runs on the others.
 
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
 use bench::affinity::{Cores, pin_to};
 use bench::error::BenchError;
 use bench::floor::{Floor, Gauge};
@@ -12,9 +16,6 @@ use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
 use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
 
 #[derive(Debug, Parser)]
 #[command(about = "Loads one member and prints what it did on one line.")]

@@ -6,8 +6,9 @@
 mod storage;
 mod wire;
 
-use criterion::{Criterion, criterion_group, criterion_main};
 use std::time::Duration;
+
+use criterion::{Criterion, criterion_group, criterion_main};
 
 fn configured() -> Criterion {
     Criterion::default()

@@ -1,6 +1,7 @@
 //! The engine on heap pages, and the WAL's frames.
 
-use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
+use std::hint::black_box;
+
 use api::{Command, Event, Form, ProposalId, PutRequest};
 use bench::workload::{KeyOrder, Workload};
 use criterion::{Criterion, Throughput};
@@ -13,7 +14,8 @@ use engine::page::heap::HeapPages;
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::EntryRecord;
 use engine::wal::writer::{Start, Writer};
-use std::hint::black_box;
+
+use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 
 /// A store that ends its intervals by itself, each of them durable at once.
 struct Store {

@@ -1,6 +1,5 @@
 //! Bytes to meaning and back: both protocols, fed with pre-encoded puts.
 
-use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 use api::PutRequest;
 use api::wire::{
     ClientHello, ClientSession, FeedOutcome, Flow, Outbox, ReplyHeader, Request, ServerIdentity,
@@ -12,6 +11,8 @@ use net::http2::hpack::encode;
 use net::http2::{
     Application, Connection, HttpRequest, InputPurpose, Limits, StreamId, Transmit, Work,
 };
+
+use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 
 /// Answers every call at once with a few bytes.
 #[derive(Default)]

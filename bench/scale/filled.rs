@@ -1,7 +1,7 @@
 //! A member with all keys in it: memory, counting, restarts; then what `steady` measures.
 
-use crate::Arguments;
-use crate::steady;
+use std::time::{Duration, Instant};
+
 use bench::affinity::{Cores, pin_to};
 use bench::calls::Caller;
 use bench::error::BenchError;
@@ -9,7 +9,8 @@ use bench::load::{Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions};
 use bench::report::{median, mib, ms};
 use bench::workload::{KeyOrder, Workload};
-use std::time::{Duration, Instant};
+
+use crate::{Arguments, steady};
 
 pub(crate) fn measure_shuffled(
     arguments: &Arguments,

@@ -1,11 +1,13 @@
 //! A member without keys, on all cores as it is started by default.
 
-use crate::Arguments;
+use std::time::Duration;
+
 use bench::error::BenchError;
 use bench::member::{Member, MemberOptions, cpu_time_of};
 use bench::report::{median, mib};
 use bench::workload::SplitMix64;
-use std::time::Duration;
+
+use crate::Arguments;
 
 pub(crate) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<(), BenchError> {
     let options = MemberOptions { cores: 0, ..options.clone() };

@@ -8,12 +8,13 @@ mod filled;
 mod fresh;
 mod steady;
 
+use std::path::PathBuf;
+use std::process::ExitCode;
+
 use bench::error::BenchError;
 use bench::member::{MemberOptions, Program};
 use bench::report;
 use clap::Parser;
-use std::path::PathBuf;
-use std::process::ExitCode;
 
 #[derive(Debug, Parser)]
 #[command(about = "Measures a member with a million keys, and an idle one.")]

@@ -1,7 +1,8 @@
 //! Steady puts at a fixed rate, and what a compaction, a transaction of big ranges and a deletion
 //! of everything do to their latency.
 
-use crate::Arguments;
+use std::time::{Duration, Instant};
+
 use bench::affinity::{Cores, pin_to};
 use bench::calls::Caller;
 use bench::error::{BenchError, io_error};
@@ -11,7 +12,8 @@ use bench::metrics::Buckets;
 use bench::report::{median, ms};
 use bench::workload::{KeyOrder, Workload};
 use bytes::Bytes;
-use std::time::{Duration, Instant};
+
+use crate::Arguments;
 
 pub(crate) fn measure(
     arguments: &Arguments,

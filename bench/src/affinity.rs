@@ -1,9 +1,11 @@
 //! Which core does what: a process inherits the mask of the thread that starts it, so that a
 //! member is on its core before it starts a thread of its own.
 
-use crate::error::{BenchError, io_error};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::OnceLock;
+
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+use crate::error::{BenchError, io_error};
 
 /// The cores that this process may use, and how they are shared out.
 #[derive(Clone, Debug)]

@@ -1,14 +1,16 @@
 //! The load through the binary protocol: one task a connection, each over a raw pipeline.
 
-use crate::error::{BenchError, io_error};
-use crate::load::{Operation, Pacing, Plan};
-use crate::recorder::{Recorder, Ticker};
-use corestone_client::{
-    Answer, Compare, Completion, Pipeline, PutRequest, RangeRequest, Request, ResponseOp, Txn,
-};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Instant;
+
+use corestone_client::{
+    Answer, Compare, Completion, Pipeline, PutRequest, RangeRequest, Request, ResponseOp, Txn,
+};
+
+use crate::error::{BenchError, io_error};
+use crate::load::{Operation, Pacing, Plan};
+use crate::recorder::{Recorder, Ticker};
 
 pub(crate) async fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), BenchError> {
     let mut tasks = Vec::new();

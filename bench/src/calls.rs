@@ -1,15 +1,17 @@
 //! Single calls, each waited for, through etcd's API, which every server here speaks.
 
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::runtime::Runtime;
+use tonic::transport::{Channel, Endpoint};
+
 use crate::error::{BenchError, io_error};
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     request_op,
 };
-use bytes::Bytes;
-use std::time::{Duration, Instant};
-use tokio::runtime::Runtime;
-use tonic::transport::{Channel, Endpoint};
 
 pub(crate) async fn connect(address: &str) -> Result<Channel, BenchError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;

@@ -1,7 +1,6 @@
 //! What can go wrong while measuring: it always ends the run with one line.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 /// Why a run ended without its figures.
 #[derive(Debug)]

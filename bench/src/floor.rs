@@ -5,11 +5,6 @@
 //! that rested for 50 us takes longer. So an echo that writes before it answers is measured too: a server
 //! that does nothing else.
 
-use crate::affinity::pin_to;
-use crate::error::{BenchError, io_error};
-use io_uring::{IoUring, opcode, squeue, types};
-use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
-use rustix::io::{ReadWriteFlags, pwritev2};
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,6 +12,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use io_uring::{IoUring, opcode, squeue, types};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
+use rustix::io::{ReadWriteFlags, pwritev2};
+
+use crate::affinity::pin_to;
+use crate::error::{BenchError, io_error};
 
 /// Medians.
 #[derive(Clone, Copy, Debug)]

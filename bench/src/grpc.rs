@@ -1,6 +1,13 @@
 //! The load through etcd's API: tonic channels on one thread, one task a worker in a closed loop,
 //! one task a call in an open one.
 
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tonic::Status;
+use tonic::transport::Channel;
+
 use crate::calls::{connect, range_of};
 use crate::error::{BenchError, io_error};
 use crate::load::{Operation, Pacing, Plan};
@@ -9,11 +16,6 @@ use crate::proto::etcdserverpb::{
     Compare, PutRequest, RequestOp, TxnRequest, compare, request_op, response_op,
 };
 use crate::recorder::{Recorder, Ticker};
-use bytes::Bytes;
-use std::rc::Rc;
-use std::time::Instant;
-use tonic::Status;
-use tonic::transport::Channel;
 
 pub(crate) async fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), BenchError> {
     let mut clients = Vec::with_capacity(plan.connections);

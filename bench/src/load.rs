@@ -1,16 +1,17 @@
 //! A load: what is called, how often, by how many, and what came of it. It runs on a thread of its
 //! own until it is stopped or has made its calls; windows are cut out of it while it runs.
 
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
 use crate::error::{BenchError, io_error};
 use crate::member::cpu_time_of;
 pub use crate::recorder::Tally;
 use crate::recorder::{Recorder, Shared};
 use crate::workload::Workload;
 use crate::{binary, grpc};
-use std::rc::Rc;
-use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 /// How the member is spoken to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -2,18 +2,20 @@
 //!
 //! Invariant: the process dies with its `Member`, and its data directory with the run.
 
-use crate::affinity::{Cores, pin_to};
-use crate::calls::Caller;
-use crate::error::{BenchError, io_error};
-use crate::metrics::fetch_number;
-use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, read_to_string};
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+use crate::affinity::{Cores, pin_to};
+use crate::calls::Caller;
+use crate::error::{BenchError, io_error};
+use crate::metrics::fetch_number;
 
 /// Which program serves.
 #[derive(Clone, Debug)]

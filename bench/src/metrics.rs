@@ -1,8 +1,9 @@
 //! A member's /metrics: the histograms in it, and what was added to one between two looks.
 
-use crate::error::{BenchError, io_error};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+
+use crate::error::{BenchError, io_error};
 
 /// The number `name`, one without labels, of the member at `host:port`; `None` if it has none.
 ///

@@ -1,13 +1,15 @@
 //! Where a load's thread notes what was answered and finds what to call next, and where others cut
 //! windows out of it.
 
-use crate::workload::Workload;
-use bytes::Bytes;
-use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+
+use crate::workload::Workload;
 
 /// What was counted in a window.
 #[derive(Clone, Debug)]

@@ -1,8 +1,9 @@
 //! How figures are printed, and the machine they were measured on.
 
-use crate::load::Outcome;
 use std::fs::read_to_string;
 use std::time::Duration;
+
+use crate::load::Outcome;
 
 /// Microseconds with one digit.
 pub fn us(duration: Duration) -> String {

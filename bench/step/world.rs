@@ -1,5 +1,7 @@
 //! One shard with a disk that is done by the next step and a network without delay.
 
+use std::time::{Duration, Instant};
+
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
@@ -12,7 +14,6 @@ use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard};
-use std::time::{Duration, Instant};
 
 /// The shard and what it waits for.
 pub struct World {

@@ -6,6 +6,14 @@
 //! Source of the aim: the leader's p99 put latency while a gigabyte streams stays within twice what
 //! it was before.
 
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
 use bench::affinity::{Cores, pin_to};
 use bench::calls::Caller;
 use bench::error::{BenchError, io_error};
@@ -15,13 +23,6 @@ use bench::metrics::{Buckets, fetch};
 use bench::report;
 use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
-use std::fmt::Write;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 #[derive(Debug, Parser)]
 #[command(about = "Puts beside a state transfer, and prints a table in Markdown.")]

@@ -4,6 +4,11 @@
 //!
 //! Processor time is that of the three processes together, for each put answered.
 
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
 use bench::affinity::{Cores, pin_to};
 use bench::error::{BenchError, io_error};
 use bench::load::{Operation, Pacing, Plan, Protocol};
@@ -11,10 +16,6 @@ use bench::member::{Member, MemberOptions, Program, leader_of};
 use bench::report::{self, median};
 use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
-use std::fmt::Write;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::Duration;
 
 #[derive(Debug, Parser)]
 #[command(about = "Loads three members on one core, and prints a table in Markdown.")]

@@ -1,5 +1,18 @@
 //! The handle that programs hold: a method for each request.
 
+use std::ops::Deref;
+use std::sync::Arc;
+
+use api::wire::{
+    Answer, ClientRequest, ClusterRequest, LeaseTimeToLive, Malformed, MemberStatus, Request,
+    VersionRequest, Versions,
+};
+use api::{
+    DeleteRangeRequest, DeleteRangeResponse, Member, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, TxnResponse,
+};
+use tokio::time::timeout;
+
 use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::keeper::LeaseKeeper;
@@ -9,17 +22,6 @@ use crate::options::Options;
 use crate::shared::Shared;
 use crate::txn::Txn;
 use crate::watch::{WatchRequest, WatchStream};
-use api::wire::{
-    Answer, ClientRequest, ClusterMember, ClusterRequest, LeaseTimeToLive, Malformed, MemberStatus,
-    Request, VersionRequest, Versions,
-};
-use api::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    TxnResponse,
-};
-use std::ops::Deref;
-use std::sync::Arc;
-use tokio::time::timeout;
 
 /// Who answered, and where the store stood.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,7 +68,7 @@ pub struct MemberAdded {
     /// The new member.
     pub id: u64,
     /// All members, the new one included.
-    pub members: Vec<ClusterMember>,
+    pub members: Vec<Member>,
 }
 
 /// A client; clones share one connection. The connection ends with the last clone.
@@ -324,7 +326,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::put`].
-    pub async fn member_list(&self) -> Result<Response<Vec<ClusterMember>>, Error> {
+    pub async fn member_list(&self) -> Result<Response<Vec<Member>>, Error> {
         self.member_list_with(true).await
     }
 
@@ -336,7 +338,7 @@ impl Client {
     pub async fn member_list_with(
         &self,
         is_linearizable: bool,
-    ) -> Result<Response<Vec<ClusterMember>>, Error> {
+    ) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberList { is_linearizable }).await;
         expect_answer!(outcome, Answer::MemberList(members) => members)
     }
@@ -359,7 +361,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::put`].
-    pub async fn member_remove(&self, id: u64) -> Result<Response<Vec<ClusterMember>>, Error> {
+    pub async fn member_remove(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberRemove { id }).await;
         expect_answer!(outcome, Answer::MemberRemove(members) => members)
     }
@@ -372,7 +374,7 @@ impl Client {
         &self,
         id: u64,
         peer_urls: &[&str],
-    ) -> Result<Response<Vec<ClusterMember>>, Error> {
+    ) -> Result<Response<Vec<Member>>, Error> {
         let peer_urls = peer_urls.to_vec();
         let outcome = self.call(ClusterRequest::MemberUpdate { id, peer_urls }).await;
         expect_answer!(outcome, Answer::MemberUpdate(members) => members)
@@ -382,7 +384,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::put`].
-    pub async fn member_promote(&self, id: u64) -> Result<Response<Vec<ClusterMember>>, Error> {
+    pub async fn member_promote(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberPromote { id }).await;
         expect_answer!(outcome, Answer::MemberPromote(members) => members)
     }

@@ -1,12 +1,13 @@
 //! Opens a connection: TCP, TLS where it is wanted, hello, and the user's password if there is one.
 
-use crate::error::{DEADLINE_EXCEEDED, Error, RESOURCE_EXHAUSTED, UNAVAILABLE};
-use crate::options::{Credentials, Options};
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::error::{DEADLINE_EXCEEDED, Error, RESOURCE_EXHAUSTED, UNAVAILABLE};
+use crate::options::{Credentials, Options};
 
 /// Port of the binary protocol.
 const PORT_DEFAULT: u16 = 2378;

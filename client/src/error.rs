@@ -1,7 +1,8 @@
 //! What can go wrong with a call, and what that says about its outcome.
 
-use api::wire::Malformed;
 use std::fmt;
+
+use api::wire::Malformed;
 
 /// Why a call, a watch or a lease keeper failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

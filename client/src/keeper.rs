@@ -1,11 +1,13 @@
 //! Keeps a lease alive: renews it at a third of its time to live, until it is gone or stopped.
 
-use crate::client::Client;
-use crate::error::Error;
 use std::time::Duration;
+
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::client::Client;
+use crate::error::Error;
 
 /// What a keeper knows of its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -58,6 +58,19 @@ mod shared;
 mod txn;
 mod watch;
 
+// The vocabulary of requests and answers. A user of this crate depends on no other one for it.
+/// One guard of a transaction as plain fields; [`Compare`] builds the common ones.
+pub use api::Compare as Guard;
+pub use api::wire::{
+    Answer, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request, ServerHello,
+    Versions, WatchFilter,
+};
+pub use api::{
+    CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event, EventList,
+    EventType, KeyValue, KvList, Member as ClusterMember, Operand, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
+    TxnResponse,
+};
 pub use client::{Client, Granted, MemberAdded, Response, ResponseHeader};
 pub use error::Error;
 pub use keeper::{LeaseKeeper, LeaseState};
@@ -65,16 +78,3 @@ pub use options::{Credentials, Options};
 pub use pipeline::{Completion, Pipeline, SubmitError};
 pub use txn::{Compare, CompareColumn, Txn, prefix_end};
 pub use watch::{WatchMessage, WatchRequest, WatchStream};
-
-// The vocabulary of requests and answers. A user of this crate depends on no other one for it.
-/// One guard of a transaction as plain fields; [`Compare`] builds the common ones.
-pub use api::Compare as Guard;
-pub use api::wire::{
-    Answer, ClusterMember, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request,
-    ServerHello, Versions, WatchFilter,
-};
-pub use api::{
-    CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event, EventList,
-    EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
-};

@@ -4,19 +4,21 @@
 //! Invariants: ids in `waiters` and `watch_keys` were opened on this session; what was taken out
 //! of the session's output may have been executed, what was not has not.
 
-use crate::client::ResponseHeader;
-use crate::dial::Endpoint;
-use crate::error::Error;
-use crate::watch::WatchTable;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
     Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, ReplyHeader, Request,
     Versions,
 };
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
+
+use crate::client::ResponseHeader;
+use crate::dial::Endpoint;
+use crate::error::Error;
+use crate::watch::WatchTable;
 
 /// How a call ended.
 pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;

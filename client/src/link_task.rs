@@ -1,15 +1,17 @@
 //! The tasks of a client: one that sees to it that there is a connection, and one for each
 //! connection that reads and writes it.
 
+use std::sync::Arc;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
 use crate::backoff::Backoff;
 use crate::dial::{Stream, dial};
 use crate::error::Error;
 use crate::link::LinkFate;
 use crate::shared::{Outgoing, Shared};
-use std::sync::Arc;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
-use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 /// Connects whenever there is no connection, until the client is closed.
 pub(crate) async fn manage(shared: Arc<Shared>) {

@@ -5,15 +5,17 @@
 //! the connection ends. Every await is on the socket's readiness only, so that a dropped future
 //! loses nothing.
 
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+
+use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
 use crate::client::ResponseHeader;
 use crate::dial::{Endpoint, dial_plain};
 use crate::error::Error;
 use crate::options::Options;
-use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
-use std::collections::VecDeque;
-use std::io::ErrorKind;
-use tokio::io::Interest;
-use tokio::net::TcpStream;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug)]

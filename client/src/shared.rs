@@ -4,18 +4,20 @@
 //! Callers write their requests straight into the session's output here; the link's task takes the
 //! whole of it for one write. Invariant: at most one link is current; retired ones only finish.
 
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use api::status::Code;
+use api::wire::{ClientRequest, ClientSession, Malformed};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+
 use crate::client::ResponseHeader;
 use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::link::{Body, Failure, Link, LinkFate, Notice, Outcome, is_login_over};
 use crate::options::Options;
 use crate::watch::{OpenedWatch, WatchRequest, WatchTable};
-use api::status::Code;
-use api::wire::{ClientRequest, ClientSession, Malformed};
-use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
 
 pub(crate) struct Shared {
     pub(crate) options: Options,

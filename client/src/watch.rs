@@ -5,16 +5,18 @@
 //! way and unread stays within its window: credit out + bytes queued = window.
 //! Source: fact sheet of etcd's behaviour, section 5; docs/format/wire.md, rules 3 and 4.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::EventList;
+use api::wire::{Malformed, Request, WatchCreateRequest, WatchFilter, events_cost_bytes};
+use tokio::sync::{mpsc, oneshot};
+
 use crate::client::ResponseHeader;
 use crate::error::{Error, UNAVAILABLE};
 use crate::link::Link;
 use crate::shared::Shared;
 use crate::txn::prefix_end;
-use api::EventList;
-use api::wire::{Malformed, Request, WatchCreateRequest, WatchFilter, events_cost_bytes};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
 
 /// What to watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

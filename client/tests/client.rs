@@ -6,13 +6,14 @@
 
 mod fake;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use corestone_client::{
     Answer, Client, Compare, Completion, Credentials, Error, LeaseState, Options, Pipeline,
     PutRequest, RangeRequest, Request, SubmitError, Txn, WatchRequest, prefix_end,
 };
 use fake::FakeServer;
-use std::sync::Arc;
-use std::time::Duration;
 
 fn options(servers: &[&FakeServer]) -> Options {
     Options {

@@ -8,14 +8,16 @@
 
 mod auth;
 
-use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
+use std::fmt;
+
 use api::{
     AlarmAction, AlarmType, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, Form, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
     RevokeCause, SortOrder, SortTarget, TxnRequest,
 };
 use bytes::BufMut;
-use std::fmt;
+
+use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 
 /// Version of the layout, the first byte of every entry.
 pub const COMMAND_VERSION: u8 = 1;

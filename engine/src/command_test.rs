@@ -1,8 +1,9 @@
 //! Round trips, golden bytes and refusals of the entry codec.
 
-use super::*;
 use api::{Access, AuthChange};
 use proptest::prelude::*;
+
+use super::*;
 
 fn proposal() -> ProposalId {
     ProposalId { member_id: 1, incarnation: 2, counter: 3 }

@@ -9,16 +9,22 @@ mod apply;
 mod changed_ranges;
 mod load;
 
+use std::fmt;
+
+use api::{
+    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
+    Member, OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest,
+    TxnResponse,
+};
+
 use crate::auth::Auth;
 use crate::command::Malformed;
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::BURIED_KEYS_PASSED_MAX;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::buried::Buried;
-use crate::mvcc::compaction;
 use crate::mvcc::hash::{HashRead, KvHash};
 use crate::mvcc::history::{self, EventSink, HistoryProgress, SinkState};
-use crate::mvcc::members;
 use crate::mvcc::open_txn::OpenTxn;
 use crate::mvcc::range::{RangeRead, resolve_revision};
 use crate::mvcc::run::OpRun;
@@ -27,19 +33,14 @@ use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::txn::PathRun;
 use crate::mvcc::txn_read::TxnRead;
-use crate::mvcc::verify;
 use crate::mvcc::version::Position;
 use crate::mvcc::versions_read::VersionsRead;
+use crate::mvcc::{compaction, members, verify};
 use crate::page::checkpoint::CheckpointPlan;
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
 use crate::tree::Tree;
-use api::{
-    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
-    OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
-};
-use std::fmt;
 
 /// The store of one group.
 #[derive(Debug)]
@@ -209,19 +210,6 @@ pub enum Step<T> {
     Done(T),
     /// The budget is spent; go on in the next step.
     More,
-}
-
-/// A member of the group. It has no name until it told it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Member {
-    pub id: u64,
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub client_urls: Vec<String>,
-    /// Where it speaks the binary protocol; etcd's API does not show them.
-    pub binary_urls: Vec<String>,
-    pub is_learner: bool,
 }
 
 /// Where the removal behind the compact revision stands; the next `CompactStep` names it.

@@ -4,6 +4,8 @@
 
 mod common;
 
+use std::cell::Cell;
+
 use api::*;
 use common::{GENESIS, Replica};
 use engine::command;
@@ -12,7 +14,6 @@ use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, Corruption, PageMap, PageNumber};
 use engine::page::meta::choose_meta;
-use std::cell::Cell;
 
 /// A replica for many entries: checked by its test, not at each checkpoint.
 fn large() -> Replica {

@@ -3,6 +3,8 @@
 //! Source: docs/format/page.md.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
+use std::fmt::Write;
+
 use engine::page::heap::HeapPages;
 use engine::page::layout::{RUN_REF_BYTES, RunRef};
 use engine::page::limits::TREES;
@@ -10,7 +12,6 @@ use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
 use engine::tree::{Mark, Tree};
-use std::fmt::Write;
 
 const GOLDEN: &str = include_str!("../testdata/page-1.hex");
 

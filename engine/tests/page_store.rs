@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
+
 use engine::page::checkpoint::{CheckpointPlan, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::layout::{PageRef, RunRef};
@@ -13,7 +15,6 @@ use engine::page::meta::{Meta, MetaBroken, SlotState, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::verify;
 use engine::tree::{Mark, Tree};
-use std::collections::BTreeMap;
 
 fn meta(interval: u64) -> Meta {
     Meta {

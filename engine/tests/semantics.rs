@@ -5,10 +5,10 @@
 
 mod common;
 
-use api::*;
+use api::{Member, *};
 use common::{GENESIS, Replica};
 use engine::command::Malformed;
-use engine::engine::{Applied, ApplyError, Member, Step};
+use engine::engine::{Applied, ApplyError, Step};
 use engine::lease::{Lease, LeaseChange};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::history::{HistoryProgress, SinkState};

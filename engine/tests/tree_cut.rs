@@ -5,6 +5,8 @@
 
 mod common;
 
+use std::collections::BTreeMap;
+
 use common::Random;
 use engine::page::heap::HeapPages;
 use engine::page::limits::{BURIED_TREES_MAX, TREES};
@@ -12,7 +14,6 @@ use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
 use engine::tree::{Mark, Tree};
-use std::collections::BTreeMap;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -4,6 +4,8 @@
 //! Every run is a function of its seed. Values may own overflow runs, as those of the store do.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
+
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::layout::{RUN_REF_BYTES, RunRef};
@@ -13,7 +15,6 @@ use engine::page::meta::{Meta, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::{VerifiedEntry, verify};
 use engine::tree::{Mark, Tree, Trimmed};
-use std::collections::BTreeMap;
 
 /// A replica: its store, its trees, and the checkpoint it would come back to.
 struct Replica {

@@ -3,12 +3,13 @@
 //! Source: docs/format/wal.md.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
+use std::fmt::Write;
+
 use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId};
 use engine::wal::record::{EntryId, EntryRecord, HardState, Install};
 use engine::wal::recovery::recover;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, SegmentSizes, Start, Writer};
-use std::fmt::Write;
 
 const GOLDEN: &str = include_str!("../testdata/wal-1.hex");
 const SIZE_BYTES: usize = 16 << 10;

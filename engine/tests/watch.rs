@@ -3,13 +3,14 @@
 //! Source: fact sheet of etcd's behaviour, sections 5.2 to 5.5 and traps 5, 6 and 22.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
+use std::collections::BTreeMap;
+
 use api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
 use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};
 use engine::watch::registry::{Registry, WATCHED_SIZE_BYTES_MAX, WatchReject};
 use engine::watch::watcher::*;
-use std::collections::BTreeMap;
 
 /// splitmix64.
 struct Random(u64);

@@ -14,8 +14,9 @@ mod websocket;
 
 use std::fmt::Write as _;
 
-use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
 use websocket::{BETWEEN_MESSAGES, Offer, Payload};
+
+use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
 
 /// What the first bytes of a connection are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,10 +14,8 @@ use crate::config::{Config, Random};
 use crate::election::Hint;
 use crate::error::{LogError, ProposeError, StartError, StepError};
 use crate::log::RaftLog;
-use crate::membership;
 use crate::message::{Body, LeaseReads, Message, Verdict};
 use crate::progress::Progress;
-use crate::quorum;
 use crate::read_index::ReadQueue;
 use crate::ready::Ready;
 use crate::recovery::Recovery;
@@ -27,6 +25,7 @@ use crate::types::{
     ReplicaId, Restored, Role, Snapshot, SoftState, Term,
 };
 use crate::unstable::Ballot;
+use crate::{membership, quorum};
 
 /// One replica of a Raft group, as a pure state machine.
 #[derive(Debug)]

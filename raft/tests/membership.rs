@@ -4,14 +4,13 @@
 
 mod harness;
 
+use ChangeStep::{AddLearner, AddVoter, Remove};
 use harness::solo::*;
 use harness::{Cluster, change, config, decode, encode, id};
 use raft::{
     ChangeError, ChangeStep, Config, Configuration, ConfigurationChange, EntryId, EntryKind, Index,
     MEMBERS_COUNT_MAX, ProposeError, RaftNode, Restored, Role, Term, Transition,
 };
-
-use ChangeStep::{AddLearner, AddVoter, Remove};
 
 fn joint(
     steps: impl IntoIterator<Item = ChangeStep>,

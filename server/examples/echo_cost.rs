@@ -5,44 +5,29 @@
 //! floor.
 //! The figures and what was decided by them stand in docs/decisions/sockets-of-the-uring-driver.md.
 
-use std::{
-    io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
-    os::fd::AsFd,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-        mpsc::channel,
-    },
-    time::{Duration, Instant},
-};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
 
-use rustix::{
-    event::{
-        PollFd, PollFlags,
-        epoll::{self, EventData, EventFlags},
-    },
-    time::{ClockId, clock_gettime},
-};
-use server::{
-    config::url::ListenAddress,
-    driver::{
-        CoreParts, Program,
-        clock::Clock,
-        listener::{Acceptor, ListenOptions, Listener},
-        mesh::Mesh,
-        portable, uring,
-        waker::Waker,
-        wal_files::WalDirectory,
-    },
-    log::Logger,
-    machine::{Cpus, pin_thread},
-};
-use shard::{
-    cells::Cells,
-    effect::{Effect, Effects},
-    input::{CoreId, Door, Input},
-};
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags};
+use rustix::time::{ClockId, clock_gettime};
+use server::config::url::ListenAddress;
+use server::driver::clock::Clock;
+use server::driver::listener::{Acceptor, ListenOptions, Listener};
+use server::driver::mesh::Mesh;
+use server::driver::waker::Waker;
+use server::driver::wal_files::WalDirectory;
+use server::driver::{CoreParts, Program, portable, uring};
+use server::log::Logger;
+use server::machine::{Cpus, pin_thread};
+use shard::cells::Cells;
+use shard::effect::{Effect, Effects};
+use shard::input::{CoreId, Door, Input};
 
 /// Sends back what comes.
 struct Echo {

@@ -4,45 +4,34 @@
 //! its own; whatever is wrong with its files is found before its shard is made, and ends the process.
 //! Source: runtime.md, sections on cores; docs/decisions/2026-12-21-a-keyspace-a-core.md.
 
-use std::{
-    path::PathBuf,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::ClientConfig;
-use shard::{
-    Shard,
-    cells::Cells,
-    config::Config,
-    effect::{Effects, LogLevel},
-    input::{CoreId, Input},
-    method_labels,
-    metrics::{Identity as MetricsIdentity, render},
-    pending_install,
-};
+use shard::cells::Cells;
+use shard::config::Config;
+use shard::effect::{Effects, LogLevel};
+use shard::input::{CoreId, Input};
+use shard::metrics::{Identity as MetricsIdentity, render};
+use shard::{Shard, method_labels, pending_install};
 
-use crate::{
-    config::IoDriver,
-    driver::{
-        CoreParts, Program, RenderMetrics,
-        clock::Clock,
-        listener::{Acceptor, Listener},
-        mesh::Mesh,
-        page_file::{self, PageFileMap},
-        portable,
-        space_reserve::SpaceReserve,
-        token::TokenKeys,
-        uring::Rings,
-        wal_faults::WalFaults,
-        wal_files::{Access, WalDirectory},
-    },
-    error::{Fault, StartError},
-    log::{Logger, quoted},
-    machine,
-    member::{ETCD_VERSION, system},
-    rendezvous::Rendezvous,
-};
+use crate::config::IoDriver;
+use crate::driver::clock::Clock;
+use crate::driver::listener::{Acceptor, Listener};
+use crate::driver::mesh::Mesh;
+use crate::driver::page_file::{self, PageFileMap};
+use crate::driver::space_reserve::SpaceReserve;
+use crate::driver::token::TokenKeys;
+use crate::driver::uring::Rings;
+use crate::driver::wal_faults::WalFaults;
+use crate::driver::wal_files::{Access, WalDirectory};
+use crate::driver::{CoreParts, Program, RenderMetrics, portable};
+use crate::error::{Fault, StartError};
+use crate::log::{Logger, quoted};
+use crate::machine;
+use crate::member::{ETCD_VERSION, system};
+use crate::rendezvous::Rendezvous;
 
 /// Why a core ended before its time.
 pub enum CoreError {

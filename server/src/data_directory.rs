@@ -7,17 +7,17 @@
 //! other file but certificates is made after it, so a start killed at any moment can be repeated; a start
 //! that is refused leaves no identity, and changes none; two processes never use one directory.
 
-use std::{
-    fs::{File, OpenOptions},
-    io::{self, Read, Seek, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::{Path, PathBuf},
-};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 pub use shard::keyspace::DEFAULT_NAME as DEFAULT_KEYSPACE;
 
-use crate::{error::DirectoryError, identity::Identity, wal_base};
+use crate::error::DirectoryError;
+use crate::identity::Identity;
+use crate::wal_base;
 
 /// An open, locked data directory.
 #[derive(Debug)]

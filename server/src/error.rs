@@ -1,6 +1,7 @@
 //! Why the process does not start, or ends.
 
-use std::{fmt, io, path::PathBuf};
+use std::path::PathBuf;
+use std::{fmt, io};
 
 use crate::config::ConfigError;
 

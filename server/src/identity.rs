@@ -137,7 +137,8 @@ impl From<InitialMember> for KnownMember {
 
 /// Ids are written as etcd prints them: hexadecimal without a prefix.
 mod hex {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(id: &u64, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&format!("{id:016x}"))

@@ -3,26 +3,20 @@
 //! Invariant: a full pipe or a slow disk under the log never stops a core: when the queue is full a
 //! line is dropped and counted, and the count is logged when there is room again.
 
-use std::{
-    fmt::Write as _,
-    fs::OpenOptions,
-    io::{self, Write},
-    panic::Location,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::fmt::Write as _;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::panic::Location;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 pub use shard::effect::LogLevel;
 
-use crate::{
-    config::secrets::redact,
-    log_file::{LogFile, Rotation},
-};
+use crate::config::secrets::redact;
+use crate::log_file::{LogFile, Rotation};
 
 /// A line's fields: names and values that are JSON already.
 pub type Fields<'a> = &'a [(&'static str, String)];
@@ -270,8 +264,9 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::Mutex;
+
+    use super::*;
 
     #[derive(Clone, Default)]
     struct Sink {

@@ -4,19 +4,15 @@
 
 mod memory_limit;
 
-use std::{
-    fmt::Write,
-    io,
-    os::{linux::net::SocketAddrExt, unix::net::SocketAddr, unix::net::UnixDatagram},
-    path::{Path, PathBuf},
-};
-
-use rustix::{
-    process::{Resource, Rlimit, getrlimit, setrlimit},
-    thread::{CpuSet, sched_getaffinity, sched_setaffinity},
-};
+use std::fmt::Write;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::{Path, PathBuf};
 
 pub use memory_limit::memory_limit_bytes;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// The CPUs this process may run on, and how much of them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,15 +3,11 @@
 
 use std::process::ExitCode;
 
-use server::{
-    backup,
-    config::{self, Asked, ConfigError, Settings},
-    ctl,
-    error::StartError,
-    inspect,
-    log::{LogLevel, Logger, quoted},
-    member::{self, ETCD_VERSION, Ended},
-};
+use server::config::{self, Asked, ConfigError, Settings};
+use server::error::StartError;
+use server::log::{LogLevel, Logger, quoted};
+use server::member::{self, ETCD_VERSION, Ended};
+use server::{backup, ctl, inspect};
 
 fn main() -> ExitCode {
     let mut words = std::env::args_os().skip(1);

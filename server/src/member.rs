@@ -6,50 +6,38 @@
 //! within five seconds, with the signal's own exit status, or 0 as process 1 of a container.
 //! Source: runtime.md, sections on cores and on standing in for etcd.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        mpsc::{Receiver, Sender, channel},
-    },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::wal::writer::SegmentSizes;
-use shard::{
-    config::{Config, Origin},
-    input::{CoreId, Door},
-    keyspace::Keyspace,
-    limits::LOG_TAIL_ENTRIES,
-};
-use signal_hook::{
-    consts::{SIGINT, SIGTERM},
-    iterator::Signals,
-};
+use shard::config::{Config, Origin};
+use shard::input::{CoreId, Door};
+use shard::keyspace::Keyspace;
+use shard::limits::LOG_TAIL_ENTRIES;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
-use crate::{
-    bootstrap,
-    config::{ConfigError, IoDriver, Settings, member_id},
-    cores::{CoreError, KeyspacePlan, Plan, run_core},
-    data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random},
-    driver::{
-        affinity::CpuPlacement,
-        clock::Clock,
-        listener::{ListenOptions, Listener},
-        mesh::Mesh,
-        space_reserve::SpaceReserve,
-        tls::Acceptance,
-        token::TokenKeys,
-        uring,
-        waker::Waker,
-    },
-    error::{Fault, StartError},
-    identity::{Birth, Identity},
-    log::{Logger, quoted, quoted_list},
-    machine::{self, Cpus},
-    rendezvous::Rendezvous,
-    tls::TlsFiles,
-};
+use crate::bootstrap;
+use crate::config::{ConfigError, IoDriver, Settings, member_id};
+use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
+use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random};
+use crate::driver::affinity::CpuPlacement;
+use crate::driver::clock::Clock;
+use crate::driver::listener::{ListenOptions, Listener};
+use crate::driver::mesh::Mesh;
+use crate::driver::space_reserve::SpaceReserve;
+use crate::driver::tls::Acceptance;
+use crate::driver::token::TokenKeys;
+use crate::driver::uring;
+use crate::driver::waker::Waker;
+use crate::error::{Fault, StartError};
+use crate::identity::{Birth, Identity};
+use crate::log::{Logger, quoted, quoted_list};
+use crate::machine::{self, Cpus};
+use crate::rendezvous::Rendezvous;
+use crate::tls::TlsFiles;
 
 /// Version of etcd whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";

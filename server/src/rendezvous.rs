@@ -7,7 +7,8 @@
 
 use std::sync::Barrier;
 
-use crate::{data_directory::IdentityChange, error::DirectoryError};
+use crate::data_directory::IdentityChange;
+use crate::error::DirectoryError;
 
 /// See the file's head.
 #[derive(Debug)]

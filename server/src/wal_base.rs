@@ -4,15 +4,15 @@
 //! there, and no other one writes into it; a log that was begun is never begun again because its directory
 //! is not there. Source: `docs/format/directory.md`.
 
-use std::{fs::File, io, path::Path};
+use std::fs::File;
+use std::io;
+use std::path::Path;
 
-use crate::{
-    data_directory::{
-        IDENTITY_NAME, failed, make_directory, page_file_name, replace_file, take_lock, wal_name,
-    },
-    error::DirectoryError,
-    segment_files::is_segment,
+use crate::data_directory::{
+    IDENTITY_NAME, failed, make_directory, page_file_name, replace_file, take_lock, wal_name,
 };
+use crate::error::DirectoryError;
+use crate::segment_files::is_segment;
 
 /// Refuses a directory where another member's log lies, for a member that has none yet; writes nothing.
 pub(crate) fn check_unused(base: &Path, data: &Path) -> Result<(), DirectoryError> {

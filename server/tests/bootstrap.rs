@@ -4,12 +4,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
-use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-    path::Path,
-    process::{Child, ChildStderr, Command, Stdio},
-};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, ChildStderr, Command, Stdio};
 
 /// Two ports that nobody has: for clients and for peers.
 fn ports() -> [u16; 2] {

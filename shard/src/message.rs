@@ -8,13 +8,14 @@ mod auth;
 
 use std::sync::Arc;
 
-use api;
-use api::{AlarmType, Charge, ClusterVersion, Event, EventList, MemoryBudget, ResponseSize};
+use api::{
+    AlarmType, Charge, ClusterVersion, Event, EventList, Member, MemoryBudget, ResponseSize,
+};
+pub use auth::{AuthAnswer, AuthCall, Claim, Login};
 use bytes::BytesMut;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::input::{ConnectionId, CoreId};
-pub use auth::{AuthAnswer, AuthCall, Claim, Login};
 
 /// One message between a front and a replica.
 #[derive(Debug)]
@@ -718,19 +719,6 @@ pub struct HealthReport {
     pub is_learner: bool,
     /// Why the read that was asked for failed.
     pub read_failure: Option<Unavailable>,
-}
-
-/// A member of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct Member {
-    pub id: u64,
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub client_urls: Vec<String>,
-    /// Told by the binary protocol alone.
-    pub binary_urls: Vec<String>,
-    pub is_learner: bool,
 }
 
 /// Events for watches of one core: they cross once, with the list of who gets which.

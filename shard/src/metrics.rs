@@ -7,10 +7,9 @@
 use std::fmt::Write;
 
 use crate::cells::Cells;
-use crate::client_metrics;
-use crate::histogram;
 use crate::method_metrics::{self, MethodCells, MethodLabels, PER_METHOD, Tally};
 use crate::peer_metrics::{self, PeerHistogram, PeerScalar, PeerTable};
+use crate::{client_metrics, histogram};
 
 /// How the figures of several cores become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

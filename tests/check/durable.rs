@@ -236,9 +236,10 @@ pub(super) fn is_key_value(answer: &Answer) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use api::{KeyValue, KvList};
+
     use super::*;
     use crate::model::{Delete, Put};
-    use api::{KeyValue, KvList};
 
     pub fn put(key: &str, value: &str, times: (u64, u64), revision: Option<i64>) -> Call {
         let request = Request::Put(Put { key: key.into(), value: value.into(), ..Put::default() });

@@ -212,12 +212,13 @@ fn verify_connections(history: &History) -> Result<(), Complaint> {
 
 #[cfg(test)]
 mod tests {
+    use api::KeyValue;
+
     use super::*;
     use crate::check::durable::replay;
     use crate::check::durable::tests::{heard, put};
     use crate::model::failure::FUTURE_REVISION;
     use crate::model::{Range, RangeAnswer};
-    use api::KeyValue;
 
     fn read(times: (u64, u64), revision: i64, version: i64) -> Call {
         let value = version.to_string();

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use api::wire::ClusterMember;
+use api::Member;
 
 use super::history::Complaint;
 
@@ -71,7 +71,7 @@ impl Ledger {
     }
 
     /// Whether a list is older than a removal that was confirmed.
-    pub fn is_overtaken(&self, members: &[ClusterMember]) -> bool {
+    pub fn is_overtaken(&self, members: &[Member]) -> bool {
         members.iter().any(|member| self.removed.contains(&member.id))
     }
 
@@ -79,7 +79,7 @@ impl Ledger {
     ///
     /// # Panics
     /// It names who is removed.
-    pub fn check_told(&self, members: &[ClusterMember]) {
+    pub fn check_told(&self, members: &[Member]) {
         let is_overtaken = self.is_overtaken(members);
         assert!(!is_overtaken, "a list that follows a change names who was removed: {members:?}");
     }

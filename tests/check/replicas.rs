@@ -58,10 +58,11 @@ impl Checkpoints {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use engine::page::layout::PageRef;
     use engine::page::limits::META_INDEXES_MAX;
     use engine::page::meta::{Meta, Tree};
+
+    use super::*;
 
     fn meta(applied_index: u64) -> Vec<u8> {
         let meta = Meta {

@@ -68,12 +68,13 @@ pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Complaint> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::sim::client::SimClient;
-    use crate::sim::member::{SimMember, Storage, config};
     use api::PutRequest;
     use api::wire::Request;
     use engine::page::map::PAGE_SIZE_BYTES;
+
+    use super::*;
+    use crate::sim::client::SimClient;
+    use crate::sim::member::{SimMember, Storage, config};
 
     fn written() -> HeapPages {
         let mut member = SimMember::start(config(), Storage::default(), 1).expect("a fresh start");

@@ -185,10 +185,10 @@ impl Judge<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::Op;
-    use crate::model::{Put, Request, Txn};
     use api;
+
+    use super::*;
+    use crate::model::{Op, Put, Request, Txn};
 
     /// Revisions 2 to 5: a, then a and b together, then c, then a.
     fn store() -> Store {

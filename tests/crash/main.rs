@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use ::tests::process::{IoDriver, Member, Program, StartError};
 use corestone_client::Client;
-
 use load::{Round, Start};
 use operation::Weight;
 use random::Random;

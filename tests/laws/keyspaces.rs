@@ -3,8 +3,8 @@
 //! Each member is two cores here, one for each keyspace, and the wires between members are held apart: a
 //! member may be cut off in one keyspace and not in the other.
 
-use api::wire::{Answer, ClusterMember, ClusterRequest, Request};
-use api::{PutRequest, RangeRequest};
+use api::wire::{Answer, ClusterRequest, Request};
+use api::{Member, PutRequest, RangeRequest};
 use net::peer::{Hello, PeerConnection};
 use shard::config::{Config, Origin};
 use shard::input::{CoreId, Door};
@@ -271,7 +271,7 @@ fn members(group: &mut Group, slot: usize) -> Vec<(u64, Vec<String>)> {
     let request = ClusterRequest::MemberList { is_linearizable: false };
     let (_, answer) = group.call(slot, &mut client, &request).expect("it is local");
     let Answer::MemberList(members) = answer else { panic!("{answer:?}") };
-    let known = |member: &ClusterMember| (member.id, member.peer_urls.clone());
+    let known = |member: &Member| (member.id, member.peer_urls.clone());
     members.iter().map(known).collect()
 }
 

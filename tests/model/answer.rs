@@ -2,9 +2,7 @@
 //!
 //! Key-values stay packed as they came: a run keeps those of every answer to its end.
 
-use api;
-use api::wire;
-use api::{KeyValue, KvList, ResponseOp};
+use api::{self, KeyValue, KvList, ResponseOp, wire};
 
 /// A key's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

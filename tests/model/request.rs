@@ -1,10 +1,8 @@
 //! What a client may ask, owned: a history outlives the buffers that its requests were sent from.
 
-use api;
-use api::wire;
 use api::{
-    CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    self, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, wire,
 };
 
 /// A read of `[key, range_end)`.

@@ -4,8 +4,7 @@
 
 use std::sync::Arc;
 
-use api;
-use api::{EventType, KeyValue, range_contains};
+use api::{self, EventType, KeyValue, range_contains};
 
 use super::answer::Kv;
 use super::store::{Event, Store};

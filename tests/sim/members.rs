@@ -8,7 +8,7 @@
 //! again as a new member.
 //! Source: replication.md, Membership 2 and 4; issue 5.
 
-use api::wire::ClusterMember;
+use api::Member;
 use engine::wal::recovery::recover;
 use raft::{Configuration, Role};
 use shard::config::{InitialMember, Origin};
@@ -32,7 +32,7 @@ impl World {
     }
 
     /// The members of a list are to run: who is new among them gets an empty directory.
-    pub(super) fn enroll(&mut self, list: &[ClusterMember]) {
+    pub(super) fn enroll(&mut self, list: &[Member]) {
         for new in list {
             if self.members.iter().any(|member| member.config.member_id == new.id) {
                 continue;
@@ -197,7 +197,7 @@ impl World {
     }
 }
 
-fn named(member: &ClusterMember) -> InitialMember {
+fn named(member: &Member) -> InitialMember {
     let peer_urls = member.peer_urls.clone();
     let host = host_of(&peer_urls[0]).expect("URLs are the world's");
     InitialMember { id: member.id, name: format!("m{host}"), peer_urls }

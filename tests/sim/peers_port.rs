@@ -5,13 +5,13 @@
 //! Invariant: an answer that is not whole, to the byte, says nothing.
 //! Source: etcd, GET /members at a peer URL; RFC 9112 sections 3 and 6.
 
-use api::wire::ClusterMember;
+use api::Member;
 
 /// The question.
 pub const QUESTION: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
 
 /// The members that an answer lists; `None` while it is not whole.
-pub fn members_of(answer: &[u8]) -> Option<Vec<ClusterMember>> {
+pub fn members_of(answer: &[u8]) -> Option<Vec<Member>> {
     let text = std::str::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
     if !head.starts_with("HTTP/1.1 200") || body.len() != content_length(head)? {
@@ -27,11 +27,11 @@ fn content_length(head: &str) -> Option<usize> {
 }
 
 /// One member, from behind the name of its first field.
-fn member_of(json: &str) -> Option<ClusterMember> {
+fn member_of(json: &str) -> Option<Member> {
     let (id, _) = json.split_once(',')?;
     let (_, urls) = json.split_once("\"peerURLs\":[\"")?;
     let (url, _) = urls.split_once('"')?;
-    Some(ClusterMember {
+    Some(Member {
         id: id.parse().ok()?,
         name: String::new(),
         peer_urls: vec![url.to_string()],

@@ -2,7 +2,8 @@
 //!
 //! Invariant: what a client does is a function of what it was told and its own randomness.
 
-use api::wire::{ClientSession, ClusterMember, Message};
+use api::Member;
+use api::wire::{ClientSession, Message};
 use shard::input::Door;
 
 use super::coverage::Coverage;
@@ -62,7 +63,7 @@ pub enum Wish {
     /// To be woken at this time.
     Wake(u64),
     /// Processes for all members of a list.
-    Enroll(Vec<ClusterMember>),
+    Enroll(Vec<Member>),
     /// The directory of a member wiped, if these are the members and nobody else needs it.
     Wipe {
         /// Whose.

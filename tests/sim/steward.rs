@@ -7,7 +7,8 @@
 //! that one takes effect later.
 //! Source: etcd, Runtime reconfiguration; replication.md, Membership; issue 5.
 
-use api::wire::{Answer, ClusterMember, ClusterRequest, Message};
+use api::Member;
+use api::wire::{Answer, ClusterRequest, Message};
 use shard::input::Door;
 
 use super::coverage::Sight;
@@ -40,7 +41,7 @@ pub struct Steward {
     /// What it waits for, and since when.
     waits: Option<(Question, u64)>,
     /// As told last; empty when it has to be asked for.
-    list: Vec<ClusterMember>,
+    list: Vec<Member>,
     /// A member whose directory is gone, and that is to be removed.
     wiped: Option<u64>,
     /// Where a directory was wiped and the old member is no more.
@@ -124,7 +125,7 @@ impl Steward {
         }
     }
 
-    fn draw_change(&mut self, list: &[ClusterMember], wishes: &mut Vec<Wish>) -> Option<Question> {
+    fn draw_change(&mut self, list: &[Member], wishes: &mut Vec<Wish>) -> Option<Question> {
         if let Some(id) = self.wiped {
             return Some(Question::Remove { id });
         }
@@ -151,12 +152,12 @@ impl Steward {
 
     /// Whether nobody on the list is removed, or may be: then all of them count, as does the quorum
     /// that is left without one.
-    fn knows_removals(&self, list: &[ClusterMember]) -> bool {
+    fn knows_removals(&self, list: &[Member]) -> bool {
         !self.ledger.has_open_removals() && !self.ledger.is_overtaken(list)
     }
 
     /// What is left to do before a cluster is at rest.
-    fn draw_repair(&mut self, list: &[ClusterMember]) -> Option<Question> {
+    fn draw_repair(&mut self, list: &[Member]) -> Option<Question> {
         if let Some(id) = self.wiped {
             return Some(Question::Remove { id });
         }
@@ -259,7 +260,7 @@ impl Steward {
         wishes.push(Wish::Wake(soon_us(scene.now_us, &mut self.random)));
     }
 
-    fn find_hoped(&mut self, members: &[ClusterMember]) {
+    fn find_hoped(&mut self, members: &[Member]) {
         let url = self.hoped_host.map(peer_url);
         if members.iter().any(|member| member.peer_urls.first() == url.as_ref()) {
             self.hoped_host = None;

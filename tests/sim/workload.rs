@@ -235,9 +235,10 @@ impl Workload {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::model::store::check;
-    use std::collections::BTreeSet;
 
     #[test]
     fn only_mistakes_are_refused_by_their_form_and_values_are_never_repeated() {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use shard::input::{DialFailure, Door, Input};
+use shard::input::{ConnectionId, DialFailure, Door, Input};
 
 use super::ambush::Ambush;
 use super::clients::{ClientSlot, Program, make_clients};
@@ -25,7 +25,6 @@ use crate::check::raft_log::LogBook;
 use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
 use crate::check::{Complaint, History};
-use shard::input::ConnectionId;
 
 /// See the file's head.
 pub struct World {

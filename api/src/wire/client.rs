@@ -4,6 +4,10 @@
 //! Invariants: hello is the first frame out; an answer cut into chunks is handed over whole; what
 //! belongs to which call is the caller's to know.
 
+use std::collections::BTreeMap;
+
+use zerocopy::little_endian::{U32, U64};
+
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
 use super::frame::{Frame, begin_frame, check_frame, end_frame};
@@ -15,8 +19,6 @@ use super::reply::ReplyHeader;
 use super::request::Request;
 use super::watch::{WatchCanceled, decode_events};
 use crate::EventList;
-use std::collections::BTreeMap;
-use zerocopy::little_endian::{U32, U64};
 
 /// What a server says.
 #[derive(Debug)]

@@ -4,12 +4,14 @@
 //! has nothing to say to them need not know them ([`super::WireApplication::on_cluster_request`]).
 //! Source: docs/format/wire.md; the meanings are those of etcd's services Cluster and Maintenance.
 
+use zerocopy::little_endian::{I64, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::Malformed;
 use super::limits::MEMBER_URLS_MAX;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text};
-use zerocopy::little_endian::{I64, U32, U64};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+use crate::Member;
 
 /// A request about the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,21 +50,6 @@ pub enum ClusterRequest<'a> {
         /// Who.
         target_id: u64,
     },
-}
-
-/// A member of the cluster, as the wire tells it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct ClusterMember {
-    pub id: u64,
-    /// Empty before its first start.
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    /// Empty before its first start.
-    pub client_urls: Vec<String>,
-    /// Where it speaks this protocol; empty before its first start, or if it does not.
-    pub binary_urls: Vec<String>,
-    pub is_learner: bool,
 }
 
 impl<'a> ClusterRequest<'a> {
@@ -188,7 +175,7 @@ const MEMBER_SIZE_BYTES_MIN: usize = size_of::<MemberFields>() + 4;
 /// The size of an empty text.
 const TEXT_SIZE_BYTES_MIN: usize = 4;
 
-pub(super) fn encode_members(members: &[ClusterMember], output: &mut Vec<u8>) {
+pub(super) fn encode_members(members: &[Member], output: &mut Vec<u8>) {
     let count = |urls: &[String]| U32::new(urls.len().min(MEMBER_URLS_MAX) as u32);
     for member in members {
         let fields = MemberFields {
@@ -207,7 +194,7 @@ pub(super) fn encode_members(members: &[ClusterMember], output: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn decode_members(reader: &mut Reader<'_>) -> Result<Vec<ClusterMember>, Malformed> {
+pub(super) fn decode_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
     let mut members = Vec::new();
     while !reader.is_empty() {
         reader.check_count(1, MEMBER_SIZE_BYTES_MIN)?;
@@ -219,7 +206,7 @@ pub(super) fn decode_members(reader: &mut Reader<'_>) -> Result<Vec<ClusterMembe
         let client_urls = urls(reader, fields.client_urls.get())?;
         let binary_urls = urls(reader, fields.binary_urls.get())?;
         let id = fields.id.get();
-        members.push(ClusterMember { id, name, peer_urls, client_urls, binary_urls, is_learner });
+        members.push(Member { id, name, peer_urls, client_urls, binary_urls, is_learner });
     }
     Ok(members)
 }
@@ -264,7 +251,7 @@ mod tests {
     #[test]
     fn a_count_of_urls_that_cannot_be_there_reserves_nothing() {
         let mut body = Vec::new();
-        encode_members(&[ClusterMember { id: 3, ..ClusterMember::default() }], &mut body);
+        encode_members(&[Member { id: 3, ..Member::default() }], &mut body);
         body[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(decode_members(&mut Reader::new(&body)), Err(Malformed::Truncated));
     }

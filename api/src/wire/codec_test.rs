@@ -1,5 +1,7 @@
 //! What is encoded comes back; what is not whole or not meant is refused, never a panic.
 
+use proptest::prelude::*;
+
 use super::client::ClientRequest;
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
@@ -12,7 +14,6 @@ use super::request::Request;
 use super::sample::Sample;
 use super::watch::{WatchCanceled, decode_events, encode_events};
 use crate::{RequestOp, TxnRequest};
-use proptest::prelude::*;
 
 fn encoded(request: &impl ClientRequest) -> Vec<u8> {
     let mut body = Vec::new();

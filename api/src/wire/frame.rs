@@ -5,12 +5,13 @@
 //! bytes. The header stays the same in every version of the protocol.
 //! Source: docs/format/wire.md; xxh3 as in the write-ahead log.
 
-use super::error::Malformed;
-use super::limits::FRAME_HEADER_SIZE_BYTES;
-use super::opcode::Opcode;
 use xxhash_rust::xxh3::xxh3_64;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use super::error::Malformed;
+use super::limits::FRAME_HEADER_SIZE_BYTES;
+use super::opcode::Opcode;
 
 /// The first 32 bytes of every frame.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]

@@ -1,7 +1,9 @@
 //! Bytes of version 1, written down: whoever changes one of these breaks clients in the field.
 
+use std::fmt::Write;
+
 use super::client::ClientSession;
-use super::cluster::{ClusterMember, ClusterRequest};
+use super::cluster::ClusterRequest;
 use super::frame::check_frame;
 use super::hello::{ClientHello, ServerIdentity, ServerLimits};
 use super::opcode::Opcode;
@@ -13,10 +15,9 @@ use super::watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
 use crate::status::{NO_LEADER, STOPPED};
 use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,
-    EventList, EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest,
+    EventList, EventType, KeyValue, KvList, Member, Operand, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
-use std::fmt::Write;
 
 /// One line a frame: opcode, then the bytes.
 const GOLDEN: &str = include_str!("../../testdata/wire-v1.txt");
@@ -175,7 +176,7 @@ fn cluster_requests() -> Vec<ClusterRequest<'static>> {
 }
 
 fn answer_cluster_requests(outbox: &mut Outbox) {
-    let started = ClusterMember {
+    let started = Member {
         id: 2,
         name: "m1".to_owned(),
         peer_urls: vec!["http://a:2380".to_owned()],
@@ -183,7 +184,7 @@ fn answer_cluster_requests(outbox: &mut Outbox) {
         binary_urls: vec!["http://a:2378".to_owned()],
         is_learner: false,
     };
-    let added = ClusterMember { id: 0x1f, is_learner: true, ..ClusterMember::default() };
+    let added = Member { id: 0x1f, is_learner: true, ..Member::default() };
     let members = [started, added];
     outbox.reply(1, 2, Reply::MemberList { members: &members });
     outbox.reply(2, 2, Reply::MemberAdd { id: 0x1f, members: &members });

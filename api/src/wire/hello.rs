@@ -3,11 +3,12 @@
 //! Invariant: the bytes before `version_max` in the client's hello, and the frame around it, never
 //! change: an old server must be able to tell a new client that it is too new.
 
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_reserved, push_text};
-use zerocopy::little_endian::{U16, U32, U64};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// First eight bytes of both hellos, little-endian: `corestne`.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"corestne");

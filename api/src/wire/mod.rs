@@ -26,7 +26,7 @@ mod versions;
 mod watch;
 
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
-pub use cluster::{ClusterMember, ClusterRequest};
+pub use cluster::ClusterRequest;
 pub use error::Malformed;
 pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
 pub use hello::{

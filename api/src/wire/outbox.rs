@@ -5,6 +5,8 @@
 //! a watch's credit falls by what it sends and may be overdrawn by one message only, else an event
 //! larger than the window could never be sent.
 
+use std::collections::BTreeMap;
+
 use super::frame::{begin_frame, end_frames, push_frame};
 use super::limits;
 use super::opcode::Opcode;
@@ -13,7 +15,6 @@ use super::reply::{Reply, ReplyHeader, plain_put_body};
 use super::watch::{WatchCanceled, encode_events};
 use crate::status::{Status, from_reject};
 use crate::{EventList, Response};
-use std::collections::BTreeMap;
 
 /// What became of events handed to a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

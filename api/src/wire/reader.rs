@@ -1,9 +1,10 @@
 //! A walk over a message's body: each step takes what it names or says that it is not there.
 
-use super::error::Malformed;
-use super::limits::TEXT_SIZE_BYTES_MAX;
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
+
+use super::error::Malformed;
+use super::limits::TEXT_SIZE_BYTES_MAX;
 
 /// What is left of a body.
 pub(super) struct Reader<'a> {

@@ -4,15 +4,18 @@
 //! Key-values go out as they are packed in memory (`crate::KvList`): one copy, no field by
 //! field work. Source: docs/format/wire.md.
 
-use super::cluster::{ClusterMember, decode_members, encode_members};
+use zerocopy::little_endian::{I64, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use super::cluster::{decode_members, encode_members};
 use super::error::Malformed;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
 use super::versions::{VersionRequest, Versions};
-use crate::{DeleteRangeResponse, KvList, PutResponse, RangeResponse, Response, TxnResponse};
-use zerocopy::little_endian::{I64, U32, U64};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+use crate::{
+    DeleteRangeResponse, KvList, Member, PutResponse, RangeResponse, Response, TxnResponse,
+};
 
 /// What every answer and every message of a watch begins with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,11 +80,11 @@ pub enum Reply<'a> {
     LeaseTimeToLive { revision: i64, lease: &'a LeaseTimeToLive },
     Leases { revision: i64, ids: &'a [i64] },
     Status { revision: i64, status: &'a MemberStatus },
-    MemberList { members: &'a [ClusterMember] },
-    MemberAdd { id: u64, members: &'a [ClusterMember] },
-    MemberRemove { members: &'a [ClusterMember] },
-    MemberUpdate { members: &'a [ClusterMember] },
-    MemberPromote { members: &'a [ClusterMember] },
+    MemberList { members: &'a [Member] },
+    MemberAdd { id: u64, members: &'a [Member] },
+    MemberRemove { members: &'a [Member] },
+    MemberUpdate { members: &'a [Member] },
+    MemberPromote { members: &'a [Member] },
     MoveLeader,
     Versions(VersionRequest, &'a Versions),
 }
@@ -219,11 +222,11 @@ pub enum Answer {
     LeaseTimeToLive(LeaseTimeToLive),
     Leases(Vec<i64>),
     Status(MemberStatus),
-    MemberList(Vec<ClusterMember>),
-    MemberAdd { id: u64, members: Vec<ClusterMember> },
-    MemberRemove(Vec<ClusterMember>),
-    MemberUpdate(Vec<ClusterMember>),
-    MemberPromote(Vec<ClusterMember>),
+    MemberList(Vec<Member>),
+    MemberAdd { id: u64, members: Vec<Member> },
+    MemberRemove(Vec<Member>),
+    MemberUpdate(Vec<Member>),
+    MemberPromote(Vec<Member>),
     MoveLeader,
 }
 

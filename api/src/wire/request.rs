@@ -2,6 +2,11 @@
 //! decoded borrows from the received bytes; only a transaction's lists are allocated.
 //! Source: docs/format/wire.md; the fields are etcd's (`crate`).
 
+use std::fmt;
+
+use zerocopy::little_endian::{I64, U32};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::Malformed;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
@@ -10,9 +15,6 @@ use super::watch::WatchCreateRequest;
 use crate::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
-use std::fmt;
-use zerocopy::little_endian::{I64, U32};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// A password on its way. It is never printed.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Requests and answers of every kind from a seed, for the tests beside.
 
-use super::cluster::{ClusterMember, ClusterRequest};
+use super::cluster::ClusterRequest;
 use super::reply::{LeaseTimeToLive, MemberStatus};
 use super::request::{Password, Request};
 use super::watch::{WatchCreateRequest, WatchFilter};
 use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,
-    EventList, EventType, KeyValue, KvList, Operand, PutRequest, PutResponse, RangeRequest,
+    EventList, EventType, KeyValue, KvList, Member, Operand, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 
@@ -194,9 +194,9 @@ impl Sample {
         }
     }
 
-    pub(super) fn members(&mut self) -> Vec<ClusterMember> {
+    pub(super) fn members(&mut self) -> Vec<Member> {
         (0..self.below(4))
-            .map(|_| ClusterMember {
+            .map(|_| Member {
                 id: self.next(),
                 name: self.url().to_owned(),
                 peer_urls: (0..self.below(3)).map(|_| self.url().to_owned()).collect(),

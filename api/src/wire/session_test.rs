@@ -1,5 +1,7 @@
 //! The server's session against the client's, without a socket between them.
 
+use proptest::prelude::*;
+
 use super::client::{ClientSession, Message};
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
@@ -15,7 +17,6 @@ use super::session::{FeedOutcome, Flow, WireApplication, WireSession};
 use super::watch::{WatchCanceled, WatchCreateRequest};
 use crate::status::{COMPACTED, Code, STOPPED};
 use crate::{Event, EventList, EventType, KeyValue, PutResponse, RangeResponse, Reject, Response};
-use proptest::prelude::*;
 
 /// Writes down what it is asked, answers what it is told to.
 #[derive(Default)]

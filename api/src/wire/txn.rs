@@ -3,6 +3,9 @@
 //! Invariants: depth is bounded, and a list's memory is reserved only for items that the body can
 //! still hold.
 
+use zerocopy::little_endian::{I64, U32};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::Malformed;
 use super::limits::TXN_DEPTH_MAX;
 use super::reader::{Reader, check_reserved, size_field};
@@ -13,8 +16,6 @@ use super::request::{
 use crate::{
     Compare, CompareResult, CompareTarget, Operand, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use zerocopy::little_endian::{I64, U32};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]

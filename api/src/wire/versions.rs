@@ -2,13 +2,14 @@
 //!
 //! A client sends them only to a server that has [`FEATURE_VERSIONS`]. Source: docs/format/wire.md.
 
+use zerocopy::little_endian::U16;
+
 use super::client::ClientRequest;
 use super::error::Malformed;
 use super::hello::FEATURE_VERSIONS;
 use super::opcode::Opcode;
 use super::reader::{Reader, push_text};
 use super::reply::ReplyHeader;
-use zerocopy::little_endian::U16;
 
 /// A request that is answered with [`Versions`]. It has no body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

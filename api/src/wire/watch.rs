@@ -3,13 +3,14 @@
 //! Invariants: created comes before any event; the events of one revision are in one message
 //! (which may be cut into frames); canceled is the last message of an id.
 
+use zerocopy::little_endian::{I64, U32};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::reply::ReplyHeader;
 use crate::{EventList, KvList};
-use zerocopy::little_endian::{I64, U32};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// Which events a watch leaves out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,21 +1,22 @@
 //! A server for tests: the real session over real sockets, and a store of a few lines behind it.
 //! Tests hold its answers back, turn their order round, cut its connections.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
 use api::status::{
     AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, STOPPED,
     Status, USER_EMPTY,
 };
 use api::wire::{
-    ClusterMember, ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus,
-    Outbox, Reply, ReplyHeader, Request, ServerIdentity, ServerLimits, WatchCanceled,
-    WireApplication, WireSession,
+    ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
+    ReplyHeader, Request, ServerIdentity, ServerLimits, WatchCanceled, WireApplication,
+    WireSession,
 };
 use api::{
-    DeleteRangeResponse, Event, EventList, EventType, KeyValue, PutResponse, RangeResponse,
+    DeleteRangeResponse, Event, EventList, EventType, KeyValue, Member, PutResponse, RangeResponse,
     TxnResponse, range_contains,
 };
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
@@ -38,7 +39,7 @@ pub struct World {
     pub hint: Option<String>,
     pub going_away: bool,
     /// The members of its cluster.
-    pub members: Vec<ClusterMember>,
+    pub members: Vec<Member>,
     /// Each lease's time to live; a renewal of any other answers 0.
     pub leases: BTreeMap<i64, i64>,
     /// Callers have to give it, whatever their names.
@@ -134,11 +135,11 @@ enum Answered {
     TimeToLive(LeaseTimeToLive),
     Leases(Vec<i64>),
     Status(Box<MemberStatus>),
-    MemberList(Vec<ClusterMember>),
-    MemberAdd(u64, Vec<ClusterMember>),
-    MemberRemove(Vec<ClusterMember>),
-    MemberUpdate(Vec<ClusterMember>),
-    MemberPromote(Vec<ClusterMember>),
+    MemberList(Vec<Member>),
+    MemberAdd(u64, Vec<Member>),
+    MemberRemove(Vec<Member>),
+    MemberUpdate(Vec<Member>),
+    MemberPromote(Vec<Member>),
     MoveLeader,
     Failed(Status),
 }
@@ -236,8 +237,8 @@ impl WireApplication for App {
     fn on_watch_credit(&mut self, _: &mut Outbox, _: u64, _: i64) {}
 }
 
-fn answer_of_cluster(members: &mut Vec<ClusterMember>, request: ClusterRequest<'_>) -> Answered {
-    let mut change = |id, change: &dyn Fn(&mut ClusterMember)| {
+fn answer_of_cluster(members: &mut Vec<Member>, request: ClusterRequest<'_>) -> Answered {
+    let mut change = |id, change: &dyn Fn(&mut Member)| {
         let found = members.iter_mut().find(|member| member.id == id);
         let is_found = found.map(change).is_some();
         is_found.then(|| members.clone())
@@ -248,7 +249,7 @@ fn answer_of_cluster(members: &mut Vec<ClusterMember>, request: ClusterRequest<'
         ClusterRequest::MemberAdd { is_learner, peer_urls } => {
             let id = 0x100 + members.len() as u64;
             let peer_urls = owned(peer_urls);
-            members.push(ClusterMember { id, peer_urls, is_learner, ..ClusterMember::default() });
+            members.push(Member { id, peer_urls, is_learner, ..Member::default() });
             Some(Answered::MemberAdd(id, members.clone()))
         }
         ClusterRequest::MemberRemove { id } => {

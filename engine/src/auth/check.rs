@@ -6,11 +6,12 @@
 
 use std::cell::OnceCell;
 
-use super::{Auth, ROOT, User};
 use api::{
     Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp,
     RevokeCause, TxnRequest,
 };
+
+use super::{Auth, ROOT, User};
 
 /// The first key from one on that a lease holds.
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;

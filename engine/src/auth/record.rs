@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use api::Access;
+
 use super::{Auth, KeyRange, ROOT, User};
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Mark, Tree};
-use api::Access;
 
 const _: () = assert!(AUTH_CHANGE_SIZE_BYTES_MAX + 16 <= KEY_SIZE_BYTES_MAX);
 

@@ -1,8 +1,9 @@
 //! The bytes of a change of users and roles: what it is, then its fields.
 
+use api::{Access, AuthChange};
+
 use super::{Malformed, Reader, check_key, put_bytes};
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
-use api::{Access, AuthChange};
 
 /// Longest hash of a password; those of bcrypt have 60 bytes.
 const PASSWORD_HASH_SIZE_BYTES_MAX: usize = 256;

@@ -4,6 +4,12 @@
 //! its last slice; nothing here depends on how an entry is cut into slices, or on who answers.
 //! Source: fact sheet of etcd's behaviour, sections 1, 2, 4, 6, 7 and 11.
 
+use api::{
+    AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
+    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
+    ResponseOp, TxnResponse,
+};
+
 use super::changed_ranges::changed_ranges;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
 use crate::command;
@@ -12,24 +18,17 @@ use crate::limits::{
     LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL,
 };
 use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::compaction;
-use crate::mvcc::members;
 use crate::mvcc::metered::ResponseMeter;
 use crate::mvcc::open_txn::OpenTxn;
 use crate::mvcc::prefetch::{Outlook, Prefetch};
 use crate::mvcc::range::check_in_txn;
 use crate::mvcc::run::{EventFeed, OpRun, RunContext, put_at};
-use crate::mvcc::system;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::txn::{PathRun, assemble, flatten, has_put};
 use crate::mvcc::version::Position;
+use crate::mvcc::{compaction, members, system};
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::tree::APPROACH_KEYS_MAX;
-use api::{
-    AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
-    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
-    ResponseOp, TxnResponse,
-};
 
 /// Who calls, if the entry says so, and what for.
 fn parted<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {

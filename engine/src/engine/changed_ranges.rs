@@ -3,9 +3,10 @@
 //!
 //! Invariant: every key that the entry changed lies in one of the ranges; not every key in them changed.
 
+use api::{Command, KeyRange, RequestOp};
+
 use crate::limits::CHANGED_RANGES_MAX;
 use crate::mvcc::txn::flatten;
-use api::{Command, KeyRange, RequestOp};
 
 /// The ranges that `command` names for its changes, if it does and they are few. `path` is the one that
 /// was taken through a transaction.
@@ -30,8 +31,9 @@ fn changed_range(op: &RequestOp<'_>) -> Option<KeyRange> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+
+    use super::*;
 
     fn put(key: &[u8]) -> RequestOp<'_> {
         RequestOp::Put(PutRequest { key, ..PutRequest::default() })

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use api::KeyValue;
+
 use super::{Engine, Genesis};
 use crate::auth::Auth;
 use crate::lease::{self, Lease};
@@ -14,7 +16,6 @@ use crate::mvcc::trees::{Change, Trees, Unheard};
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Mark;
-use api::KeyValue;
 
 impl<M: PageMap> Engine<M> {
     /// Writes a version as another store kept it: a put or a deletion. A deletion becomes an event even

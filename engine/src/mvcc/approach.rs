@@ -5,12 +5,13 @@
 //! Invariant: nothing is changed, and what is applied does not depend on it.
 //! Source: `docs/format/versions.md`.
 
+use std::cell::RefCell;
+
 use super::trees::Trees;
 use super::version::{POSITION_SIZE_BYTES, Version};
 use crate::limits::CHAIN_JUMP_DEPTH_MIN;
 use crate::page::map::{PageMap, checksum};
 use crate::tree::{APPROACH_KEYS_MAX, Trail};
-use std::cell::RefCell;
 
 /// Trails to the keys of the puts that are applied next, in their order.
 #[derive(Debug, Default)]
@@ -113,12 +114,13 @@ const WAYS: usize = 2_048;
 
 #[cfg(test)]
 mod tests {
+    use api::{Command, Form, ProposalId, PutRequest};
+
     use super::*;
     use crate::command;
     use crate::engine::Engine;
     use crate::mvcc::budget::WorkBudget;
     use crate::page::heap::HeapPages;
-    use api::{Command, Form, ProposalId, PutRequest};
 
     /// Puts with chains long enough to jump, and a compaction in between: what is applied
     /// with its way prepared, looked at before or not, has the pages of what is applied without.

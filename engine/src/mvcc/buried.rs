@@ -11,6 +11,8 @@
 //! the lease.
 //! Source: `docs/decisions/2026-12-18-deletions-bury-trees.md`.
 
+use api::DeleteRangeRequest;
+
 use super::range::upper_bound;
 use super::trees::Trees;
 use super::version::{Position, Version};
@@ -19,7 +21,6 @@ use crate::limits::COMPACT_STEP_PAGES_MAX;
 use crate::page::limits::{BURIED_TREES_MAX, CUT_HEIGHT_MAX};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Tree;
-use api::DeleteRangeRequest;
 
 /// What one deletion took away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

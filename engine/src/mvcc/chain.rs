@@ -8,11 +8,12 @@
 //! what is looked for, so never to what was compacted; no answer depends on which jumps there are.
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).
 
+use api::Form;
+
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
 use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
 use crate::page::map::{Corruption, PageMap};
-use api::Form;
 
 impl<M: PageMap> Trees<M> {
     /// The last version up to a position, starting from a newer one; `None` if the key was not live

@@ -7,6 +7,8 @@
 //! its revision have: they borrow from its entries.
 //! Source: `docs/decisions/` on history; the model in `tests/model.rs`.
 
+use api::Form;
+
 use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::{KeyRef, Position, Record};
@@ -14,7 +16,6 @@ use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Trimmed;
-use api::Form;
 
 /// What a removed event leaves to be done.
 enum Leftover {

@@ -5,6 +5,8 @@
 //! left), of the later ones all.
 //! Source: fact sheet of etcd's behaviour, section 12.
 
+use api::{KeyValue, Reject};
+
 use super::budget::WorkBudget;
 use super::history::{EVENT_UNITS, SinkState};
 use super::trees::Trees;
@@ -13,7 +15,6 @@ use super::versions_read::VersionsRead;
 use crate::engine::Step;
 use crate::limits::{HASH_WINDOW_KEYS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::map::{Corruption, PageMap};
-use api::{KeyValue, Reject};
 
 /// The answer of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,11 +230,12 @@ const BUCKET_NAME: &[u8] = b"key";
 
 #[cfg(test)]
 mod tests {
+    use api::{Command, Form, ProposalId, PutRequest};
+
     use super::*;
     use crate::command;
     use crate::engine::{Applied, Engine};
     use crate::page::heap::HeapPages;
-    use api::{Command, Form, ProposalId, PutRequest};
 
     fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
         let mut entry = Vec::new();

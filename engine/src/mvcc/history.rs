@@ -2,13 +2,14 @@
 //!
 //! Source: fact sheet of etcd's behaviour, section 5.4.
 
+use api::{Event, EventType, KeyValue};
+
 use super::budget::WorkBudget;
 use super::event_cursor::StoredEvent;
 use super::trees::Trees;
 use super::version::Position;
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::page::map::{Corruption, PageMap};
-use api::{Event, EventType, KeyValue};
 
 /// How far a scan of history came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,11 +4,12 @@
 //! and today's keys last: the first of them that has a key at all knows its state then.
 //! Source: [`super::buried`].
 
+use std::cmp::Ordering;
+
 use super::trees::Trees;
 use super::version::{Position, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::cursor::Cursor;
-use std::cmp::Ordering;
 
 /// A place among the keys of a revision. Nothing is allocated where nothing was buried since.
 #[derive(Debug)]

@@ -5,13 +5,13 @@
 //! Source: fact sheet of etcd's behaviour, section 11; replication.md, Membership;
 //! `docs/format/versions.md`.
 
-use crate::engine::Member;
+use api::{Founder, Member, Reject};
+
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Mark, Tree};
-use api::{Founder, Reject};
 
 const MEMBER_PREFIX: u8 = b'M';
 const REMOVED_PREFIX: u8 = b'R';

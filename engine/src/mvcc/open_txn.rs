@@ -7,12 +7,13 @@
 
 use std::collections::VecDeque;
 
+use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
+
 use super::budget::WorkBudget;
 use super::range::RangeRead;
 use super::trees::Trees;
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
-use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 
 /// The ranges that are still to be read, and the rest of the answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

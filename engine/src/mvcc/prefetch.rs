@@ -5,6 +5,8 @@
 //! is read covers what apply reads of the state as it is now (what is written later is not broken).
 //! Source: storage.md, "Reading through the map" 1 and 4.
 
+use api::{Command, RangeRequest, RequestOp, TxnRequest};
+
 use super::budget::WorkBudget;
 use super::compaction::Part;
 use super::range::{RangeRead, resolve_revision, upper_bound};
@@ -14,7 +16,6 @@ use crate::lease;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::{Corruption, PageMap};
-use api::{Command, RangeRequest, RequestOp, TxnRequest};
 
 /// How far the look ahead of one command came.
 #[derive(Clone, Debug, Default)]

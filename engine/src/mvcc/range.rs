@@ -5,16 +5,17 @@
 //! limit alone.
 //! Source: fact sheet of etcd's behaviour, section 3.
 
+use api::{
+    KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
+    range_contains,
+};
+
 use super::budget::WorkBudget;
 use super::sort::{Order, Sorter};
 use super::trees::Trees;
 use super::version::{Position, Record, Version};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
-use api::{
-    KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
-    range_contains,
-};
 
 /// A range read under way.
 #[derive(Clone, Debug, PartialEq, Eq)]

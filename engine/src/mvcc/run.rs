@@ -4,6 +4,14 @@
 //! published one, so that reads of published revisions do not see it; the order of changes does not
 //! depend on how they are cut into slices.
 
+use std::collections::VecDeque;
+
+use api::{
+    DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
+    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
+    ResponseSize,
+};
+
 use super::budget::WorkBudget;
 use super::metered::ResponseMeter;
 use super::range::{RangeRead, upper_bound};
@@ -13,12 +21,6 @@ use crate::engine::Step;
 use crate::lease;
 use crate::limits::{ENTRY_EVENTS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::map::{Corruption, PageMap};
-use api::{
-    DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
-    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
-    ResponseSize,
-};
-use std::collections::VecDeque;
 
 /// Where the events of an entry go.
 #[derive(Debug)]

@@ -7,8 +7,9 @@
 
 use std::cmp::Ordering;
 
-use super::budget::WorkBudget;
 use api::{KeyValue, KvList, ResponseSize, SortTarget};
+
+use super::budget::WorkBudget;
 
 /// The order of a sorted response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

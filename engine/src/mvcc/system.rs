@@ -2,12 +2,13 @@
 //!
 //! Source: fact sheet of etcd's behaviour, section 13; `docs/format/versions.md`.
 
+use api::{AlarmType, ClusterVersion, Form};
+
 use super::version::Position;
 use crate::engine::Genesis;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Mark, Tree};
-use api::{AlarmType, ClusterVersion, Form};
 
 const ALARM_PREFIX: u8 = b'A';
 

@@ -5,6 +5,8 @@
 //! entries weigh 1, tombstones 0.
 //! Source: the model in `tests/model.rs`.
 
+use api::{Form, KeyValue, MemoryBudget};
+
 use super::approach::{Trails, Ways};
 use super::buried::Buried;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
@@ -15,7 +17,6 @@ use crate::page::cells::CellList;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, Mark, Place, Trail, Tree};
-use api::{Form, KeyValue, MemoryBudget};
 
 /// The trees of a group with the store of their pages, and what bounds the versions in them.
 #[derive(Debug)]

@@ -1,7 +1,8 @@
+use api::DeleteRangeRequest;
+
 use super::*;
 use crate::page::heap::HeapPages;
 use crate::page::limits::CUT_HEIGHT_MAX;
-use api::DeleteRangeRequest;
 
 fn put(trees: &mut Trees<HeapPages>, key: &[u8], main: i64) {
     let value = main.to_le_bytes();

@@ -6,15 +6,17 @@
 //! they are met.
 //! Source: fact sheet of etcd's behaviour, sections 4.1 and 4.2.
 
-use super::budget::WorkBudget;
-use super::trees::Trees;
-use super::version::Version;
-use crate::page::map::{Corruption, PageMap};
+use std::cmp::Ordering;
+
 use api::{
     Compare, CompareResult, CompareTarget, KeyValue, Operand, RequestOp, ResponseOp, TxnRequest,
     TxnResponse, range_contains,
 };
-use std::cmp::Ordering;
+
+use super::budget::WorkBudget;
+use super::trees::Trees;
+use super::version::Version;
+use crate::page::map::{Corruption, PageMap};
 
 /// The evaluation of all guards on the path, in slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,13 +2,14 @@
 //!
 //! Source: fact sheet of etcd's behaviour, sections 4.1 and 4.4.
 
+use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
+
 use super::budget::WorkBudget;
 use super::range::{RangeRead, check_in_txn};
 use super::trees::Trees;
 use super::txn::{PathRun, assemble, flatten};
 use crate::engine::Step;
 use crate::page::map::{Corruption, PageMap};
-use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 
 /// A read-only transaction under way.
 #[derive(Clone, Debug)]

@@ -3,6 +3,10 @@
 //! Invariants checked: every page is reached once, so every run has one owner; what events borrow is
 //! owned; marks, attachments and positions agree with the versions.
 
+use std::collections::BTreeMap;
+
+use api::Form;
+
 use super::members;
 use super::trees::Trees;
 use super::version::{
@@ -13,8 +17,6 @@ use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::{Tree, verify};
-use api::Form;
-use std::collections::BTreeMap;
 
 /// Runs by their first page.
 type Runs = BTreeMap<u64, RunRef>;

@@ -6,6 +6,10 @@
 //! Invariants: every version is shown once, at its position; after a broken page the read goes on where it
 //! stood.
 
+use std::collections::BTreeMap;
+
+use api::KeyValue;
+
 use super::budget::WorkBudget;
 use super::history::SinkState;
 use super::range::successor;
@@ -13,8 +17,6 @@ use super::trees::Trees;
 use super::version::Position;
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::page::map::{Corruption, PageMap};
-use api::KeyValue;
-use std::collections::BTreeMap;
 
 /// A read under way.
 #[derive(Clone, Debug)]

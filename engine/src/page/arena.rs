@@ -7,12 +7,13 @@
 //! changed, which opens it again; one of an earlier interval is shared with its checkpoint's plan and never
 //! changes.
 
+use std::hint::black_box;
+
 use super::cache::{fetch, fetch_at};
 use super::checkpoint::PageBytes;
 use super::layout::PAGE_HEADER_BYTES;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use super::table::PageTable;
-use std::hint::black_box;
 
 /// Images by the number of their first page.
 #[derive(Debug, Default)]

@@ -109,6 +109,8 @@ fn checked_key(bytes: &[u8], key_size: usize, is_long: bool) -> Option<(&[u8], u
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::page::layout::{header_mut, start_page};
     use crate::page::map::{Checksum, PageNumber};
@@ -116,7 +118,6 @@ mod tests {
         BranchCell, LeafCell, Mark, StoredKey, Summary, insert_first_child, maybe_insert_bytes,
         maybe_insert_leaf, remove_cell,
     };
-    use proptest::prelude::*;
 
     fn page(kind: PageKind, level: u8) -> Vec<u8> {
         let mut page = vec![0; PAGE_SIZE_BYTES];

@@ -1,9 +1,10 @@
 //! The freelist against a plain model of its laws, over files of several bitmap and index pages.
 
+use std::collections::BTreeMap;
+
 use super::freelist::{Extent, Freelist};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, PUNCH_PAGES_MIN, RUN_PAGES_MAX};
 use super::map::PageNumber;
-use std::collections::BTreeMap;
 
 /// Ends an interval as sealing does: what was touched has its place now.
 fn end_interval(freelist: &mut Freelist) {

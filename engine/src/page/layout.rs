@@ -3,10 +3,11 @@
 //! Invariants: integers are little-endian; reserved bytes are zero; a page's own checksum covers
 //! everything after itself, a reference's checksum covers whole pages.
 
-use super::limits::RUN_SIZE_BYTES_MAX;
-use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use super::limits::RUN_SIZE_BYTES_MAX;
+use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 
 /// Size of the header of a tree or freelist page.
 pub const PAGE_HEADER_BYTES: usize = 72;

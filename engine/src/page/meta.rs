@@ -4,14 +4,16 @@
 //! other; a meta page is written after every page it reaches is synced.
 //! Source: `docs/format/page.md`.
 
+use std::fmt;
+
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::layout::PageRef;
 use super::limits::{
     BURIED_TREES_MAX, META_INDEXES_MAX, META_STATE_BYTES_MAX, PAGE_FORMAT_VERSION, PAGES_MAX, TREES,
 };
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
-use std::fmt;
-use zerocopy::little_endian::{U16, U32, U64};
-use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// A tree of a group: its root and what is below it. A small value that its owner keeps and the
 /// meta page stores; the operations are in [`crate::tree`].

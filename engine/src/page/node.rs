@@ -9,6 +9,8 @@
 //! offsets are trusted; count, `heap_start` and `garbage` say exactly what is free.
 //! Source: `docs/format/page.md`.
 
+use zerocopy::little_endian::U16;
+
 use super::cache::{fetch, fetch_at};
 use super::cells::CellList;
 use super::layout::{
@@ -17,7 +19,6 @@ use super::layout::{
 };
 use super::limits::PREFIX_BYTES_MAX;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
-use zerocopy::little_endian::U16;
 
 /// Where the key of a cell ends, mostly.
 const CELL_FRONT_BYTES: usize = 48;

@@ -7,6 +7,9 @@
 //! Invariants: every page of the interval is reached exactly once from the trees, or is a run; a
 //! sealed page names only sealed pages; only leaves are sealed ahead.
 
+use zerocopy::little_endian::{U16, U64};
+use zerocopy::{FromBytes, IntoBytes};
+
 use super::checkpoint::{CheckpointPlan, PageBytes, PageWrite};
 use super::freelist::{BITMAP_WORDS, Bitmap, Extent, Freelist, Index, PENDING_ENTRIES};
 use super::layout::{
@@ -19,8 +22,6 @@ use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
 use super::meta::{Meta, Tree};
 use super::node::{Node, clear_room, seal_child};
 use super::store::Store;
-use zerocopy::little_endian::{U16, U64};
-use zerocopy::{FromBytes, IntoBytes};
 
 /// Seals a tree's page. Between its slots and its cells there may be bytes of a page that had the
 /// memory before: they are cleared here, when little room is left, and not when it is allocated.

@@ -83,8 +83,9 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
+
+    use super::*;
 
     #[test]
     fn it_is_a_map_and_keeps_no_empty_chunk() {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use api::{Command, PutRequest, RequestOp, TxnRequest};
+
 use super::{ATTACHMENT_PREFIX, Gap};
 use crate::command;
 use crate::mvcc::range::upper_bound;
-use api::{Command, PutRequest, RequestOp, TxnRequest};
 
 /// A kind of record in the system tree, by the first byte of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

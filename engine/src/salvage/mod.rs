@@ -10,8 +10,10 @@ mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::KeyValue;
 pub use losses::{Losses, LostRecords, RecordKind};
 pub use walk::Gap;
+use walk::{CellPlace, read_run, walk};
 
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
@@ -19,8 +21,6 @@ use crate::mvcc::version::{Position, ValueRef, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
-use api::KeyValue;
-use walk::{CellPlace, read_run, walk};
 
 /// TTL of a lease that is granted again because its record is lost and keys still name it: long
 /// enough for its holder to return, and finite, so that a dead holder does not keep a lock.

@@ -8,12 +8,13 @@
 //! begin it again. Invariants: integers are little-endian; what is read back was checked as a whole.
 //! Source: storage.md, State transfer 1.
 
+use zerocopy::little_endian::U64;
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use crate::page::checkpoint::PageBytes;
 use crate::page::map::{PAGE_SIZE_BYTES, checksum};
 use crate::page::meta::{Meta, check_meta};
 use crate::wal::record::{EntryId, Install};
-use zerocopy::little_endian::U64;
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// A side file's own description.
 #[derive(Clone, Debug, PartialEq, Eq)]

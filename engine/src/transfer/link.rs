@@ -5,6 +5,8 @@
 //! level and the number that its parent needs, to be readable, and to name what lies within the
 //! file. Source: `docs/format/{page,versions}.md`.
 
+use zerocopy::FromBytes;
+
 use crate::mvcc::verify::check_owned_run;
 use crate::page::check::{Malformed, check_node};
 use crate::page::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, header};
@@ -12,7 +14,6 @@ use crate::page::limits::{BITMAP_PAGES, INDEX_BITMAPS, RUN_PAGES_MAX, TREE_HEIGH
 use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use crate::page::meta::Meta;
 use crate::page::node::{Node, StoredKey};
-use zerocopy::FromBytes;
 
 /// A page, or a run of them, with the content that its parent names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,10 +182,11 @@ const PAGE_REF_BYTES: usize = size_of::<PageRef>();
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::page::layout::start_page;
     use crate::page::node::{LeafCell, Mark, maybe_insert_leaf};
-    use proptest::prelude::*;
 
     fn link(place: Place) -> Link {
         Link::page(PageNumber(9), Checksum(0), place)

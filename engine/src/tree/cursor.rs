@@ -4,6 +4,8 @@
 //! holds the pages from the root to its leaf and allocates nothing. A long key is borrowed from its
 //! run.
 
+use std::cmp::Ordering;
+
 use super::search::{compare, search_branch, search_leaf, whole_key};
 use super::{Mark, Tree};
 use crate::page::layout::RunRef;
@@ -11,7 +13,6 @@ use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
 use crate::page::node::{LeafCell, Node};
 use crate::page::store::Store;
-use std::cmp::Ordering;
 
 /// A place in a tree: on an entry, or off the tree.
 #[derive(Debug)]

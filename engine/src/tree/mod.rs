@@ -20,18 +20,18 @@ mod search;
 mod trim;
 pub mod verify;
 
-pub use crate::page::meta::Tree;
-pub use crate::page::node::{Mark, Summary};
 pub(crate) use append::Edge;
 pub use approach::APPROACH_KEYS_MAX;
 pub(crate) use approach::Trail;
+use cursor::Cursor;
 pub(crate) use scrub::Piece;
 pub use search::Place;
 pub use trim::Trimmed;
 
 use crate::page::map::{Checksum, PageMap, PageNumber};
+pub use crate::page::meta::Tree;
+pub use crate::page::node::{Mark, Summary};
 use crate::page::store::Store;
-use cursor::Cursor;
 
 impl Tree {
     /// A tree without entries.

@@ -2,14 +2,15 @@
 //!
 //! Invariant: a long key's prefix decides unless it ties; only then is its run read.
 
+use std::cmp::Ordering;
+use std::hint::select_unpredictable;
+
 use super::{Summary, Trail, Tree};
 use crate::page::layout::SLOT_BYTES;
 use crate::page::limits::{LONG_KEY_PREFIX_BYTES, TREE_HEIGHT_MAX};
 use crate::page::map::{Corruption, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, word_of};
 use crate::page::store::Store;
-use std::cmp::Ordering;
-use std::hint::select_unpredictable;
 
 /// One page of a way down.
 #[derive(Clone, Copy, Debug, Default)]

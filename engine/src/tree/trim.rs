@@ -5,6 +5,8 @@
 //! Invariant: everything a round needs is read, and flagged entries are shown, before its first
 //! change (but for neighbours that a shrunken page joins).
 
+use std::cmp::Ordering;
+
 use super::change::Delta;
 use super::regroup::Edit;
 use super::search::{Path, Step, compare, search_branch, search_leaf, whole_key};
@@ -15,7 +17,6 @@ use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
 use crate::page::node::{Node, remove_cell};
 use crate::page::store::Store;
-use std::cmp::Ordering;
 
 /// How far a bounded removal came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,6 +4,10 @@
 //! frame may have displaced is not handed on. By Raft only entries above the commit index can have
 //! been, so that is how much an unreadable frame costs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
 use super::frame::{DirectoryLine, FLAG_NOTES, FLAG_SEGMENT_HEAD, GroupDirectory};
 use super::group::Span;
 use super::limits::{GROUPS_MAX, NOTES_MAX};
@@ -11,8 +15,6 @@ use super::position::{GroupId, RunNumber, SegmentId, WalPosition};
 use super::record::{EntryId, EntryRecord, Install, Record, check_record};
 use super::recovered::{RecoverError, RecoveredEntry, RecoveredGroup};
 use super::scan::Frame;
-use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The log's meaning as of the frames seen so far.
 #[derive(Default)]

@@ -3,8 +3,9 @@
 //! Invariants: what lies between the length and the capacity is never handed out; the memory is
 //! kept when the buffer is cleared, so a running log allocates nothing.
 
-use super::limits::BLOCK_SIZE_BYTES;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
+
+use super::limits::BLOCK_SIZE_BYTES;
 
 /// One block; its alignment is what makes a `Vec` of them fit for O_DIRECT.
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout)]

@@ -9,12 +9,13 @@
 //! lies in the chain.
 //! Source: storage.md, WAL rules 1, 2, 3 and 5; replication.md, Damage.
 
-use super::limits::{BLOCK_SIZE_BYTES, GROUPS_MAX, INDEX_MAX, SEGMENT_SIZE_BYTES_MAX};
-use super::position::{GroupId, LogId, RunNumber, WalPosition};
-use super::record::{EntryId, HardState, Install};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use super::limits::{BLOCK_SIZE_BYTES, GROUPS_MAX, INDEX_MAX, SEGMENT_SIZE_BYTES_MAX};
+use super::position::{GroupId, LogId, RunNumber, WalPosition};
+use super::record::{EntryId, HardState, Install};
 
 /// Stands at both ends of a frame.
 #[derive(

@@ -4,8 +4,10 @@
 //! that the directory needs more room.
 
 use super::buffer::WalBuffer;
-use super::frame::{FLAG_NOTES, FrameBinding, GroupDirectory, PAYLOAD_OFFSET_BYTES};
-use super::frame::{frame_size_bytes, payload_offset_bytes, seal_frame};
+use super::frame::{
+    FLAG_NOTES, FrameBinding, GroupDirectory, PAYLOAD_OFFSET_BYTES, frame_size_bytes,
+    payload_offset_bytes, seal_frame,
+};
 use super::position::GroupId;
 use super::record::{EntryId, EntryRecord, Record};
 

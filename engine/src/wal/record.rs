@@ -4,12 +4,14 @@
 //! size are little-endian `u64`s. Invariants: what the writer lays out is what `check_record`
 //! accepts; anything else is [`Malformed`], never a panic.
 
+use std::fmt;
+
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::buffer::WalBuffer;
 use super::limits::{ENTRY_DATA_BYTES_MAX, INDEX_MAX, NOTE_BYTES_MAX};
 use super::position::GroupId;
-use std::fmt;
-use zerocopy::little_endian::{U16, U32, U64};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// The durable state of a voter, beside its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -308,8 +310,9 @@ fn check_words<const N: usize>(body: &[u8]) -> Result<[u64; N], Malformed> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const ENTRY: EntryRecord<'static> =
         EntryRecord { group: GroupId(3), index: 9, term: 2, kind: 5, data: b"abc" };

@@ -4,14 +4,16 @@
 //! Rule for the caller (storage.md, WAL rule 4): what was read may not be durable yet. Every
 //! segment is synced before anything recovered is counted, answered, or written behind.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use bytes::Bytes;
+
 use super::group::GroupState;
 use super::limits::{REWRITTEN_BYTES_MAX, SEGMENTS_AT_REST_MAX};
 use super::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
 use super::record::{EntryId, Malformed};
 use super::writer::{SegmentFile, SegmentSizes, Start};
-use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 /// An entry read from the log; `data` shares the memory of its frame.
 #[derive(Clone, Debug, PartialEq, Eq)]

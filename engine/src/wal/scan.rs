@@ -5,14 +5,15 @@
 //! log; whether it belongs to the chain is for the caller to decide. A block that the device cannot
 //! read counts as zeros, so it is damage and not an error.
 
+use bytes::Bytes;
+use zerocopy::FromBytes;
+
 use super::frame::{DirectoryLine, FLAG_SEGMENT_HEAD, FrameHeader, HEADER_SIZE_BYTES, NoFrame};
 use super::limits::*;
 use super::position::{LogId, SEGMENT_ID_RECOVERED_MAX, SegmentId, WalPosition};
 use super::recovered::RecoverError;
 use super::source::SegmentSource;
 use super::writer::SegmentFile;
-use bytes::Bytes;
-use zerocopy::FromBytes;
 
 /// A frame of the chain, as much of it as can be read.
 pub(crate) struct Frame {

@@ -1,8 +1,9 @@
 //! Where recovery reads segments from: files in the server, memory in tests.
 
+use std::fmt;
+
 use super::position::SegmentId;
 use super::writer::SegmentFile;
-use std::fmt;
 
 /// Reading access to the segment files of one WAL.
 pub trait SegmentSource {

@@ -10,6 +10,8 @@
 //! whole state of each group, so a released segment never takes a vote with it.
 //! Source: storage.md, WAL rules 1 to 6.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use super::buffer::WalBuffer;
 use super::frame::{FLAG_SEGMENT_HEAD, FrameBinding, GroupDirectory};
 use super::group::GroupState;
@@ -18,7 +20,6 @@ use super::pending::PendingFrame;
 use super::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
 use super::record::{EntryId, EntryRecord, HardState, Install, Record};
 use super::recovered::RecoveredEntry;
-use std::collections::{BTreeMap, VecDeque};
 
 /// A segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

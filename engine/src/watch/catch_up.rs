@@ -9,12 +9,13 @@
 //! whose own events of one revision exceed that bound is canceled for it.
 //! Source: fact sheet of etcd's behaviour, section 5.4.
 
+use api::{Event, EventList, EventListMark, EventType};
+
 use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
 use crate::mvcc::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
-use api::{Event, EventList, EventListMark, EventType};
 
 /// A watcher that takes part in a scan.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,10 @@
 //! Invariants: a target has at least one watcher; a watcher is in one target, at the place it was
 //! told.
 
-use super::intervals::Intervals;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+
+use super::intervals::Intervals;
 
 /// A range that is watched, and by whom.
 #[derive(Clone, Debug)]

@@ -224,8 +224,9 @@ impl Intervals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     type Bounds = (Vec<u8>, Option<Vec<u8>>);
 

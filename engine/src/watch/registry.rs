@@ -6,11 +6,13 @@
 //! kept for it; the events of one revision are delivered together or not at all.
 //! Source: fact sheet of etcd's behaviour, sections 5.2, 5.4, 5.5.
 
-use super::index::Index;
-use super::watcher::*;
-use api::{EventList, KeyRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+
+use api::{EventList, KeyRange};
+
+use super::index::Index;
+use super::watcher::*;
 
 /// Memory for matching the events of one revision to overlapping ranges. Beyond it the watchers read the
 /// revision from history, a group at a time.

@@ -1,7 +1,8 @@
 //! The store as its meaning: every state of every revision kept whole, every event in a list.
 
-use api::*;
 use std::collections::BTreeMap;
+
+use api::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kv {

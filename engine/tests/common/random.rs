@@ -1,8 +1,9 @@
 //! Random commands and reads over a few keys, so that everything meets everything.
 
+use api::*;
+
 use super::Random;
 use super::naive::Naive;
-use api::*;
 
 /// What commands borrow from.
 pub struct Pool {

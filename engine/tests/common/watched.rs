@@ -1,10 +1,11 @@
 //! Pages that tell what was read, and can refuse what was not.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 
 /// A heap map that knows what was read and may refuse what was not.
 #[derive(Debug, Default)]

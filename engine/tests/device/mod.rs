@@ -4,13 +4,14 @@
 //! Truth: for each sealed frame, the state of the log behind it. A recovery is right if it finds
 //! exactly the state behind one of the frames, and none older than the last synced one.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
 use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
 use engine::wal::record::{EntryId, EntryRecord, HardState, Install};
 use engine::wal::recovered::Recovered;
 use engine::wal::recovery::recover;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, SegmentSizes, Start, WalWrite, Writer};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub const SECTOR_SIZE_BYTES: usize = 512;
 pub const BLOCK_SIZE_BYTES: usize = 4096;

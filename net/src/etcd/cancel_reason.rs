@@ -36,8 +36,9 @@ pub const REVISION_TOO_LARGE: &str = "corestone: the events of one revision exce
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api::status;
+
+    use super::*;
 
     #[test]
     fn reasons_repeat_the_table_of_errors() {

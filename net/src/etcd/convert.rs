@@ -1,10 +1,10 @@
 //! From the generated types to those of [`api`] and back, for the cold paths.
 
+use api::status::{Code, Status};
 use api::{AlarmAction, AlarmType, KeyValue};
 
 use super::encode::{AlarmMember, Header, Ids};
 use super::proto::{etcdserverpb, mvccpb};
-use api::status::{Code, Status};
 
 impl From<Header> for etcdserverpb::ResponseHeader {
     fn from(header: Header) -> Self {

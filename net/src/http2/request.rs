@@ -8,11 +8,10 @@ use super::application::{Application, HttpRequest};
 use super::frame::{ConnectionError, ErrorCode};
 use super::hpack::{DecodeError, Decoder, Tag};
 use super::stream::{Encoding, Exchange};
-use crate::grpc::Metadata;
 use crate::grpc::metadata::{
     GATEWAY_TOKEN_FIELDS, MalformedTimeout, decode_client_version, decode_timeout, strip_bearer,
 };
-use crate::grpc::status;
+use crate::grpc::{Metadata, status};
 
 /// Meanings of fields; [`TAG_ROUTE`] and above is the path of a known method.
 mod tag {

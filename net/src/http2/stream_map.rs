@@ -198,8 +198,9 @@ impl<T> StreamMap<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
+
+    use super::*;
 
     /// Streams come and go as `is_over` says of each that is open, `open_max` of them at a time; the
     /// map must say what an ordinary one does.

@@ -1,6 +1,11 @@
 //! What is encoded comes back; what is not whole, not meant or not in bounds is refused. No bytes,
 //! whatever their checksum says, make a panic or a second form of a message.
 
+use bytes::Bytes;
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+use proptest::prelude::*;
+use raft::{Body, Configuration, EntryId, INDEX_MAX, Index, ReplicaId, TERM_MAX, Term};
+
 use super::decode::decode;
 use super::encode::{check_size_bytes, encode};
 use super::error::PeerError;
@@ -10,10 +15,6 @@ use super::limits;
 use super::message::{Lane, PageRun, PageWanted, PeerMessage};
 use super::reader::Reader;
 use super::sample::{FROM, Sample, TO, hello};
-use bytes::Bytes;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
-use proptest::prelude::*;
-use raft::{Body, Configuration, EntryId, INDEX_MAX, Index, ReplicaId, TERM_MAX, Term};
 
 fn encoded(group: u64, message: &PeerMessage) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -6,6 +6,9 @@
 //! how the stream was cut into pieces changes nothing.
 //! Source: docs/format/peer.md; replication.md, "Proposals from any member", rule 2.
 
+use bytes::Bytes;
+use raft::ReplicaId;
+
 use super::assembly::{Assembled, Assembly};
 use super::decode::decode;
 use super::error::{PeerError, SendError};
@@ -18,8 +21,6 @@ use super::limits::{
 use super::message::{Lane, PeerMessage};
 use super::outbox::Outbox;
 use super::reader::Reader;
-use bytes::Bytes;
-use raft::ReplicaId;
 
 /// What came in.
 #[derive(Clone, Debug, PartialEq, Eq)]

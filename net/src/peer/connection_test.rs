@@ -1,14 +1,15 @@
 //! Two ends of a connection, and what happens to the bytes between them.
 
+use bytes::Bytes;
+use proptest::prelude::*;
+use raft::{Body, Entry, EntryId, EntryKind, Index, LeaseReads, ReplicaId, Term};
+
 use super::connection::{Event, PeerConnection};
 use super::error::{PeerError, SendError};
 use super::hello::{Hello, MAGIC, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello};
 use super::limits;
 use super::message::{Answer, Lane, NotAppended, PeerMessage};
 use super::sample::{FROM, Sample, TO, hello};
-use bytes::Bytes;
-use proptest::prelude::*;
-use raft::{Body, Entry, EntryId, EntryKind, Index, LeaseReads, ReplicaId, Term};
 
 fn output(connection: &mut PeerConnection) -> Vec<u8> {
     std::iter::from_fn(|| connection.take_frame(Vec::new())).flatten().collect()

@@ -4,6 +4,13 @@
 //! What is checked here are bounds; whether a message makes sense is for Raft and the shard.
 //! Invariant: a number that the encoder never writes is an error, so each message has one form.
 
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+use raft::{
+    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
+    EntryKind, Index, LeaseReads, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
+};
+use zerocopy::little_endian::{U16, U32, U64};
+
 use super::error::PeerError;
 use super::kind::MessageKind;
 use super::layout::*;
@@ -13,12 +20,6 @@ use super::message::{
 };
 use super::reader::{Reader, check_index, check_reserved, check_term};
 use super::watermark::Watermark;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
-use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    EntryKind, Index, LeaseReads, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
-};
-use zerocopy::little_endian::{U16, U32, U64};
 
 /// The next message in a frame's body, and its group.
 pub(super) fn decode(body: &mut Reader<'_>, version: u16) -> Result<(u64, PeerMessage), PeerError> {

@@ -3,12 +3,6 @@
 //! Invariant: `check_size_bytes` says what `encode` appends, so that a message too large is refused
 //! before a byte of it is copied, and the output grows once.
 
-use super::kind::MessageKind;
-use super::layout::*;
-use super::limits::{MESSAGE_SIZE_BYTES_MAX, PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
-use super::message::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
-};
 use engine::page::map::PAGE_SIZE_BYTES;
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
@@ -16,6 +10,13 @@ use raft::{
 };
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{Immutable, IntoBytes};
+
+use super::kind::MessageKind;
+use super::layout::*;
+use super::limits::{MESSAGE_SIZE_BYTES_MAX, PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
+use super::message::{
+    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
+};
 
 /// Bytes that a message takes in a frame, or `None` if it exceeds a bound of the protocol.
 pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {

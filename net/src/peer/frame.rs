@@ -5,11 +5,12 @@
 //! missed at once; a frame is taken whole or not at all. The header is the same in every version.
 //! Source: docs/format/peer.md.
 
-use super::error::PeerError;
-use super::limits::FRAME_HEADER_SIZE_BYTES;
 use xxhash_rust::xxh3::xxh3_64;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use super::error::PeerError;
+use super::limits::FRAME_HEADER_SIZE_BYTES;
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]

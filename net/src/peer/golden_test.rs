@@ -1,6 +1,15 @@
 //! Bytes of every version, written down: whoever changes one of these breaks clusters whose members
 //! are of different age.
 
+use std::fmt::Write;
+
+use bytes::Bytes;
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+use raft::{
+    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
+    EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+};
+
 use super::connection::PeerConnection;
 use super::encode::{check_size_bytes, encode};
 use super::hello::Refusal;
@@ -10,13 +19,6 @@ use super::sample::{FROM, TO, hello};
 use super::{
     Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, Question, VERSION_MAX,
 };
-use bytes::Bytes;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
-use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
-};
-use std::fmt::Write;
 
 /// One line a message or handshake: its name, then the bytes.
 const GOLDEN: [&str; 4] = [

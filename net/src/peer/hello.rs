@@ -7,13 +7,15 @@
 //! is skipped.
 //! Source: replication.md, "Membership", rules 2, 4 and 5, and "Cores".
 
+use std::mem::offset_of;
+
+use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
 use super::error::PeerError;
 use super::limits::{FRAME_HEADER_SIZE_BYTES, PEER_URLS_MAX, TEXT_SIZE_BYTES_MAX};
 use super::reader::{Reader, check_reserved};
 use super::watermark::Watermark;
-use std::mem::offset_of;
-use zerocopy::little_endian::{U16, U32, U64};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// What both sides send before anything else: the port is shared with HTTP/1.1.
 pub const MAGIC: [u8; 8] = *b"corepeer";

@@ -1,8 +1,9 @@
 //! The numbers of the messages, and since which version of the protocol each is spoken.
 
+use raft::Body;
+
 use super::error::PeerError;
 use super::message::PeerMessage;
-use raft::Body;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal since $version:literal,)*) => {

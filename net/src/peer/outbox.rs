@@ -5,6 +5,8 @@
 //! number is its place in the stream, so it gets it last; a lane that is full takes nothing, and a
 //! single message may overdraw it, else a large one could never be sent.
 
+use std::collections::VecDeque;
+
 use super::encode;
 use super::error::SendError;
 use super::frame::{FrameKind, begin_frame, seal_frame};
@@ -14,7 +16,6 @@ use super::limits::{
     SPARE_FRAMES_MAX,
 };
 use super::message::{Lane, PeerMessage};
-use std::collections::VecDeque;
 
 /// See the file's head.
 #[derive(Debug)]

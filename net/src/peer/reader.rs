@@ -4,10 +4,11 @@
 //! Invariant: bytes that outlive the frame are slices of one shared copy of it, made when the first
 //! such piece is met and never for frames without any.
 
-use super::error::PeerError;
 use bytes::Bytes;
 use raft::{INDEX_MAX, Index, TERM_MAX, Term};
 use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
+
+use super::error::PeerError;
 
 /// See the file's head.
 pub(super) struct Reader<'a> {

@@ -1,15 +1,16 @@
 //! Messages of every kind from a seed, for the tests beside.
 
-use super::hello::{Hello, Purpose};
-use super::kind::MessageKind;
-use super::message::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
-};
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
     EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+};
+
+use super::hello::{Hello, Purpose};
+use super::kind::MessageKind;
+use super::message::{
+    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
 };
 
 /// Who sends in the tests, and who receives.

@@ -1,11 +1,10 @@
 //! The file of a backup, with the checksum at its end.
 
-use std::fmt;
 use std::fs::File;
-use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
 

@@ -24,15 +24,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
+use contents::{Contents, REVISION_MAX};
 use engine::engine::ApplyError;
 use engine::page::map::Corruption;
+use file::BackupFile;
+use site::Site;
 
 use crate::config::{self, Asked, ConfigError, Settings};
 use crate::ctl::human_size;
 use crate::error::{Fault, StartError};
-use contents::{Contents, REVISION_MAX};
-use file::BackupFile;
-use site::Site;
 
 /// Examines a backup, restores one, or makes one from a stopped member.
 #[derive(Debug, Parser)]

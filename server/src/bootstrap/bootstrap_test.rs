@@ -1,12 +1,11 @@
 //! Births among other members, which are played by threads that answer as etcd does.
 
-use std::{
-    io::{self, Read, Write},
-    net::TcpListener,
-    thread::JoinHandle,
-};
+use std::io::{self, Read, Write};
+use std::net::TcpListener;
+use std::thread::JoinHandle;
 
-use super::{members::FetchError, *};
+use super::members::FetchError;
+use super::*;
 use crate::config::{Asked, read};
 
 /// Answers this many requests with these bytes, one connection each.

@@ -4,12 +4,10 @@
 //! members with distinct ids.
 //! Source: RFC 9112 sections 4 to 6 for the answer's form; the JSON is that of etcd 3.7.
 
-use std::{
-    fmt,
-    io::{self, Read, Write},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;

@@ -11,15 +11,15 @@ pub mod members;
 
 use std::time::{Duration, Instant};
 
-use crate::{
-    config::{ClusterState, Settings, cluster_id, initial_cluster::InitialCluster},
-    data_directory::draw_random,
-    error::StartError,
-    identity::{Birth, FORMAT_VERSION, Identity, KnownMember},
-    log::{Logger, quoted},
-    tls::TlsFiles,
-};
 use members::{RemoteCluster, fetch};
+
+use crate::config::initial_cluster::InitialCluster;
+use crate::config::{ClusterState, Settings, cluster_id};
+use crate::data_directory::draw_random;
+use crate::error::StartError;
+use crate::identity::{Birth, FORMAT_VERSION, Identity, KnownMember};
+use crate::log::{Logger, quoted};
+use crate::tls::TlsFiles;
 
 /// Makes the identity of a new member.
 pub fn birth(settings: &Settings, cores: u16, logger: &Logger) -> Result<Identity, StartError> {

@@ -2,7 +2,8 @@
 //!
 //! Source: fact sheet of etcd's command line, section 1.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily};
 

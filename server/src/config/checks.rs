@@ -3,18 +3,16 @@
 //!
 //! Source: fact sheet of etcd's command line, section 1.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
 use net::http2::Limits;
 use shard::config::AutoCompaction;
 
-use super::{
-    ClusterState, ConfigError, duration,
-    flags::{self, FLAGS, Standing},
-    url,
-    values::{Values, parse_switch},
-};
+use super::flags::{self, FLAGS, Standing};
+use super::values::{Values, parse_switch};
+use super::{ClusterState, ConfigError, duration, url};
 use crate::driver::wal_faults::WalFaults;
 
 /// Answers why nobody can be born with these flags, if so.

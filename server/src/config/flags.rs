@@ -279,8 +279,9 @@ const LOG_ROTATION: &str =
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn names_are_unique_and_aliases_lead_somewhere() {

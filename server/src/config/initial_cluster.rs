@@ -5,7 +5,9 @@
 //! cluster that was checked.
 //! Source: fact sheet of etcd's command line, start-up checks; the texts are those of etcd 3.7.
 
-use std::{collections::BTreeMap, fmt, net::ToSocketAddrs};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::ToSocketAddrs;
 
 use shard::config::InitialMember;
 

@@ -8,11 +8,9 @@ use std::collections::BTreeMap;
 
 use shard::keyspace::{NAME_SIZE_BYTES_MAX, is_name};
 
-use super::{
-    ConfigError,
-    url::{self, ListenAddress},
-    values::Values,
-};
+use super::ConfigError;
+use super::url::{self, ListenAddress};
+use super::values::Values;
 
 /// Where a member's clients find one of its keyspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

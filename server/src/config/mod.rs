@@ -19,26 +19,26 @@ pub mod values;
 
 use std::path::PathBuf;
 
-use net::http2::Limits;
-use shard::config::AutoCompaction;
-
 use auth_token::TokenFiles;
 use checks::{
     check_auto_compaction, check_cluster_state, check_gates, check_http2, check_intervals,
     check_one_of, check_progress_interval, check_standing, check_wal_faults, max_request_bytes,
     number, parse_duration,
 };
-use initial_cluster::InitialCluster;
-use keyspaces::KeyspaceSettings;
-use tls::Side;
-use url::ListenAddress;
-use values::{Values, parse_switch};
-
-use crate::{driver::wal_faults::WalFaults, log_file::Rotation, tls::TlsFiles};
-
 pub use error::ConfigError;
 pub use identity::{cluster_id, member_id};
+use initial_cluster::InitialCluster;
+use keyspaces::KeyspaceSettings;
+use net::http2::Limits;
+use shard::config::AutoCompaction;
+use tls::Side;
+use url::ListenAddress;
 pub use values::{Asked, read};
+use values::{Values, parse_switch};
+
+use crate::driver::wal_faults::WalFaults;
+use crate::log_file::Rotation;
+use crate::tls::TlsFiles;
 
 /// Which driver runs the shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 //! Messages leave out the values that are known to be secret. [`redact`] is applied to every log line and
 //! configuration error as well, for secrets inside values that are normally shown.
 
-use std::{borrow::Cow, path::Path};
+use std::borrow::Cow;
+use std::path::Path;
 
 /// Stands in for a secret.
 pub const REDACTED: &str = "[redacted]";

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use super::{
-    flags::{FLAGS, Standing},
-    *,
-};
+use super::flags::{FLAGS, Standing};
+use super::*;
 
 fn settings(arguments: &[&str]) -> Result<Settings, ConfigError> {
     let arguments: Vec<_> = arguments.iter().map(|s| (*s).to_owned()).collect();

@@ -3,21 +3,15 @@
 //! Invariant: who asks for TLS gets it, or the member does not start. Source: fact sheet of etcd's
 //! command line, section 1.
 
-use std::{
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
 use rustls::pki_types::ServerName;
 
-use super::{
-    ConfigError, Values, parse_switch,
-    url::{ListenAddress, split},
-};
-use crate::{
-    data_directory::CERTIFICATES_NAME,
-    tls::{AddressPolicy, Choice, DemandFiles, KeyFiles, SelfMade, TlsFiles},
-};
+use super::url::{ListenAddress, split};
+use super::{ConfigError, Values, parse_switch};
+use crate::data_directory::CERTIFICATES_NAME;
+use crate::tls::{AddressPolicy, Choice, DemandFiles, KeyFiles, SelfMade, TlsFiles};
 
 /// Whose connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,9 @@
 //! Invariant: a listen address names an IP address, `localhost` or a socket path; a domain name is
 //! refused, because what it resolves to may change under a running member.
 
-use std::{fmt, net::IpAddr, net::Ipv4Addr, net::SocketAddr, path::PathBuf};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
 use super::ConfigError;
 

@@ -7,16 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use clap::{
-    Arg, ArgAction, Command,
-    builder::Str,
-    error::{ContextKind, ContextValue},
-};
+use clap::builder::Str;
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, ArgAction, Command};
 
-use super::{
-    ConfigError,
-    flags::{self, ALIASES, FLAGS, Form, HIDDEN_PREFIX},
-};
+use super::ConfigError;
+use super::flags::{self, ALIASES, FLAGS, Form, HIDDEN_PREFIX};
 
 /// Who set a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

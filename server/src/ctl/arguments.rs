@@ -1,9 +1,11 @@
 //! The words of the command line. What etcdctl checks after parsing is checked in `commands`.
 
-use super::caller::CallerArguments;
-use clap::{Args, Parser, Subcommand};
 use std::ffi::OsString;
 use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+
+use super::caller::CallerArguments;
 
 /// A command line client, in etcdctl's words.
 #[derive(Debug, Parser)]

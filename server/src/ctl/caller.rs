@@ -1,14 +1,16 @@
 //! Who calls, and whom it trusts: etcdctl's flags for users and TLS.
 
-use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
-use crate::config::ConfigError;
-use crate::tls::{KeyFiles, client_config};
-use clap::Args;
-use corestone_client::{Credentials, Options};
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
+
+use clap::Args;
+use corestone_client::{Credentials, Options};
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::config::ConfigError;
+use crate::tls::{KeyFiles, client_config};
 
 #[derive(Debug, Args)]
 pub(super) struct CallerArguments {
@@ -102,8 +104,9 @@ fn ask_password() -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     #[derive(Debug, Parser)]
     struct Words {

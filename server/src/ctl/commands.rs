@@ -1,5 +1,14 @@
 //! What the commands do: arguments to requests, requests to the server, answers to the printer.
 
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStringExt;
+
+use corestone_client::{
+    Client, DeleteRangeRequest, Options, PutRequest, RangeRequest, SortOrder, SortTarget, Txn,
+    prefix_end,
+};
+
 use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, DelArguments, GetArguments,
     MemberCommand, PutArguments, TxnArguments,
@@ -9,13 +18,6 @@ use super::txn_text::TxnText;
 use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, lease, member, status, watch,
 };
-use corestone_client::{
-    Client, DeleteRangeRequest, Options, PutRequest, RangeRequest, SortOrder, SortTarget, Txn,
-    prefix_end,
-};
-use std::ffi::OsString;
-use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStringExt;
 
 /// Runs a command to its end; what it shows goes to `out`.
 pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Failure> {
@@ -327,8 +329,9 @@ const KEEP_ALIVE_MIN: std::time::Duration = std::time::Duration::from_millis(100
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     fn range(words: &[&str]) -> Result<OwnedRange, u8> {
         let words = ["ctl", "get"].iter().chain(words);

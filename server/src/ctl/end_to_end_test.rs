@@ -1,13 +1,14 @@
 //! Commands from their words to what they print, against a server made of the real session.
 
+use clap::Parser;
+use corestone_client::ClusterMember;
+
 use super::arguments::CtlArguments;
 use super::fake::FakeServer;
 use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INTERRUPTED,
     Failure, commands, exit_code_of,
 };
-use clap::Parser;
-use corestone_client::ClusterMember;
 
 async fn run(server: &FakeServer, words: &[&str]) -> Result<String, Failure> {
     let endpoint = format!("--endpoints={}", server.address);

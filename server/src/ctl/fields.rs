@@ -1,13 +1,15 @@
 //! The fields format: one `"Name" : value` a line, every field.
 
-use super::printer::{EndpointHealth, Shown, Style};
-use super::quoted::quote;
+use std::fmt::Display;
+use std::io::{self, Write};
+
 use corestone_client::{
     ClusterMember, EventType, Granted, KeyValue, LeaseTimeToLive, MemberStatus, ResponseHeader,
     ResponseOp, TxnResponse,
 };
-use std::fmt::Display;
-use std::io::{self, Write};
+
+use super::printer::{EndpointHealth, Shown, Style};
+use super::quoted::quote;
 
 pub(super) fn show(
     out: &mut Vec<u8>,

@@ -1,13 +1,15 @@
 //! The JSON format: field names and their order are those of etcd's Go structures, byte strings
 //! are base64, zeros are left out where Go leaves them out.
 
-use super::printer::{EndpointHealth, EndpointStatus, Shown, Style};
+use std::io;
+
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, EventType, KeyValue, KvList, MemberStatus, PutResponse,
     RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchMessage,
 };
 use serde::{Serialize, Serializer};
-use std::io;
+
+use super::printer::{EndpointHealth, EndpointStatus, Shown, Style};
 
 pub(super) fn show(
     out: &mut Vec<u8>,

@@ -1,13 +1,15 @@
 //! The lease commands.
 
+use std::io::Write;
+use std::time::Duration;
+
+use corestone_client::{Client, Options};
+use tokio::time::sleep;
+
 use super::arguments::LeaseCommand;
 use super::commands::{connect, parse_lease_id};
 use super::printer::{Printer, Shown};
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
-use corestone_client::{Client, Options};
-use std::io::Write;
-use std::time::Duration;
-use tokio::time::sleep;
 
 pub(super) async fn run<W: Write>(
     command: LeaseCommand,

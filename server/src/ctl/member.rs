@@ -1,13 +1,15 @@
 //! The member commands, and the one that moves leadership.
 
+use std::io::Write;
+
+use corestone_client::{MemberAdded, Options};
+
 use super::arguments::MemberCommand;
 use super::commands::connect;
 use super::printer::{Format, MemberChange, Printer, Shown};
 use super::quoted::quote;
 use super::status::{ask_all, only};
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
-use corestone_client::{MemberAdded, Options};
-use std::io::Write;
 
 pub(super) async fn run<W: Write>(
     command: MemberCommand,

@@ -19,15 +19,15 @@ mod table;
 mod txn_text;
 mod watch;
 
-pub use arguments::CtlArguments;
-pub(crate) use simple::human_size;
-
-use clap::Parser;
-use clap::error::ErrorKind;
-use corestone_client::Error;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
+
+pub use arguments::CtlArguments;
+use clap::Parser;
+use clap::error::ErrorKind;
+use corestone_client::Error;
+pub(crate) use simple::human_size;
 
 /// What ends a command: etcdctl's exit code and the text behind `Error: `.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,12 +1,14 @@
 //! Answers on standard output, in the format asked for.
 
-use super::{EXIT_BAD_FEATURE, Failure, fields, json, simple, table};
+use std::io::{self, Write};
+use std::time::Duration;
+
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, Granted, LeaseTimeToLive, MemberAdded, MemberStatus,
     PutResponse, RangeResponse, ResponseHeader, TxnResponse, Versions, WatchMessage,
 };
-use std::io::{self, Write};
-use std::time::Duration;
+
+use super::{EXIT_BAD_FEATURE, Failure, fields, json, simple, table};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {

@@ -1,12 +1,14 @@
 //! The three formats against what etcdctl 3.7.1 printed for the same answers.
 
-use super::printer::{EndpointHealth, EndpointStatus, Format, MemberChange, Printer, Shown};
+use std::time::Duration;
+
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, Event, EventList, EventType, Granted, KeyValue, KvList,
     LeaseTimeToLive, MemberAdded, MemberStatus, PutResponse, RangeResponse, ResponseHeader,
     ResponseOp, TxnResponse, WatchMessage,
 };
-use std::time::Duration;
+
+use super::printer::{EndpointHealth, EndpointStatus, Format, MemberChange, Printer, Shown};
 
 const HEADER: ResponseHeader = ResponseHeader {
     cluster_id: 13_455_796_455_940_752_355,

@@ -1,11 +1,13 @@
 //! The simple format: for people, and for scripts that match etcdctl's words.
 
-use super::printer::{MemberChange, Shown, Style};
-use super::table::{member_row, status_row};
+use std::io::{self, Write};
+
 use corestone_client::{
     EventType, KeyValue, LeaseTimeToLive, ResponseHeader, ResponseOp, TxnResponse,
 };
-use std::io::{self, Write};
+
+use super::printer::{MemberChange, Shown, Style};
+use super::table::{member_row, status_row};
 
 pub(super) fn show(
     out: &mut Vec<u8>,

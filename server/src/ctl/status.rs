@@ -1,13 +1,15 @@
 //! Status and health of each endpoint, asked on a connection of its own.
 
+use std::io::{self, Write};
+use std::time::Instant;
+
+use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
+
 use super::arguments::{EndpointArguments, EndpointCommand};
 use super::caller::seal;
 use super::commands::connect;
 use super::printer::{EndpointHealth, EndpointStatus, Format, Printer, Shown};
 use super::{EXIT_ERROR, Failure};
-use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
-use std::io::{self, Write};
-use std::time::Instant;
 
 pub(super) async fn run<W: Write>(
     arguments: EndpointArguments,

@@ -2,10 +2,12 @@
 //!
 //! Source: outputs of etcdctl 3.7.1.
 
+use std::io::{self, Write};
+
+use corestone_client::ClusterMember;
+
 use super::printer::{EndpointStatus, Shown};
 use super::simple::human_size;
-use corestone_client::ClusterMember;
-use std::io::{self, Write};
 
 pub(super) fn show(out: &mut Vec<u8>, shown: &Shown<'_>) -> io::Result<()> {
     match shown {

@@ -12,15 +12,17 @@
 //! A compare is `target("key") op "value"`: targets c/create, m/mod, ver/version, val/value and
 //! lease (its value in hexadecimal, as everywhere else), ops =, !=, <, >.
 
+use std::ffi::OsString;
+use std::io::{BufRead, Write};
+use std::os::unix::ffi::OsStringExt;
+
+use clap::Parser;
+use corestone_client::{CompareResult, CompareTarget, Guard, Operand, RequestOp, TxnRequest};
+
 use super::arguments::{TxnLine, TxnOp};
 use super::commands::{OwnedDelete, OwnedPut, OwnedRange};
 use super::quoted::{unquote, words};
 use super::{EXIT_INVALID_INPUT, Failure};
-use clap::Parser;
-use corestone_client::{CompareResult, CompareTarget, Guard, Operand, RequestOp, TxnRequest};
-use std::ffi::OsString;
-use std::io::{BufRead, Write};
-use std::os::unix::ffi::OsStringExt;
 
 /// A transaction as it was read.
 #[derive(Debug, Default)]

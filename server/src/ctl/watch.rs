@@ -1,17 +1,19 @@
 //! The watch command: shows events until it is stopped, or runs a command for each.
 
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::process::Command;
+
+use corestone_client::{
+    Client, Error, Event, EventType, ResponseHeader, WatchMessage, WatchRequest,
+};
+
 use super::arguments::WatchArguments;
 use super::commands::key_range;
 use super::printer::{Printer, Shown};
 use super::quoted::quote;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
-use corestone_client::{
-    Client, Error, Event, EventType, ResponseHeader, WatchMessage, WatchRequest,
-};
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::process::Command;
 
 pub(super) async fn run<W: Write>(
     arguments: WatchArguments,

@@ -3,12 +3,14 @@
 //! Invariants: every check ends in exactly one verdict; lookups run on their own threads; lookups,
 //! waiting connections and cached matches are bounded, and a check beyond a bound fails at once.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use shard::input::ConnectionId;
 
-use super::{affinity::spawn_worker, waker::Waker};
+use super::affinity::spawn_worker;
+use super::waker::Waker;
 use crate::tls::{AddressClaim, AddressPolicy};
 
 /// A peer's connection whose handshake is complete.
@@ -113,8 +115,9 @@ const MATCH_KEPT_US: u64 = 30_000_000;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::Mutex;
+
+    use super::*;
 
     fn begin(checks: &mut AddressChecks, host: u8, now_us: u64) -> Option<Result<(), String>> {
         let certificate =

@@ -4,14 +4,10 @@
 //! it inherits the mask of the core that starts it; members on one host begin on different CPUs.
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 
-use std::{
-    io,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixDatagram},
-    },
-    thread::JoinHandle,
-};
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::thread::JoinHandle;
 
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
@@ -102,7 +98,8 @@ const CLAIMS_PER_CPU_MAX: usize = 16;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{data_directory::draw_random, identity::KnownMember};
+    use crate::data_directory::draw_random;
+    use crate::identity::KnownMember;
 
     fn namespace() -> String {
         format!("corestone-test-{:x}", draw_random().unwrap())

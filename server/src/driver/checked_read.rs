@@ -6,11 +6,9 @@
 //! Invariant: the zeros are never visible outside [`checksum_mapped`].
 //! Source: mmap(2), signal-safety(7).
 
-use std::{
-    fs::File,
-    os::fd::AsRawFd,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence},
-};
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence};
 
 use engine::page::map::{Checksum, checksum};
 

@@ -6,32 +6,24 @@
 //! `Transmitted` when the kernel took it, sealed bytes as the plain ones they were. How much may be unsent is decided in shard, which counts.
 //! Readiness is level-triggered: what is not read now is reported again.
 
-use std::{
-    collections::VecDeque,
-    io::{self, IoSlice},
-    net::Shutdown,
-    os::fd::{AsFd, OwnedFd},
-};
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, OwnedFd};
 
-use rustix::{
-    event::{
-        PollFd, PollFlags,
-        epoll::{self, EventData, EventFlags},
-    },
-    io::Errno,
-    net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg},
-};
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg};
 use shard::input::{ConnectionId, DialFailure, Door, Input};
 use socket2::Socket;
 
-use super::{
-    address_check::Check,
-    dialer::Connected,
-    mesh::Arrival,
-    rejections::Rejected,
-    seats::Seat,
-    tls::{Acceptance, Seal, Tls, begins_sealed},
-};
+use super::address_check::Check;
+use super::dialer::Connected;
+use super::mesh::Arrival;
+use super::rejections::Rejected;
+use super::seats::Seat;
+use super::tls::{Acceptance, Seal, Tls, begins_sealed};
 use crate::tls::{AddressClaim, AddressPolicy};
 
 /// All connections of a core.

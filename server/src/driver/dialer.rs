@@ -8,24 +8,24 @@
 //! way are bounded, and what is beyond the bound fails at once.
 //! Source: connect(2), EINPROGRESS; getaddrinfo(3), which knows no time-out.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs},
-    os::fd::OwnedFd,
-    sync::Arc,
-};
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::event::epoll::{self, EventData, EventFlags};
-use rustls::{ClientConfig, pki_types::ServerName};
-use shard::{
-    input::{DialFailure, DialId, Input},
-    limits::DIAL_TIMEOUT_US,
-};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use shard::input::{DialFailure, DialId, Input};
+use shard::limits::DIAL_TIMEOUT_US;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{affinity::spawn_worker, listener::miss_silent_peer, tls::Seal, waker::Waker};
+use super::affinity::spawn_worker;
+use super::listener::miss_silent_peer;
+use super::tls::Seal;
+use super::waker::Waker;
 
 /// The dials of one core.
 #[derive(Debug)]

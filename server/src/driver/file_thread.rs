@@ -6,20 +6,17 @@
 //! bounds are merged there. The core is woken for a report, for room that its backlog waits for, and for the
 //! end of all work once it has asked for that: for nothing else.
 
-use std::{
-    collections::VecDeque,
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    thread::JoinHandle,
-    time::{Duration, Instant},
-};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 
-use super::{affinity::spawn_worker, waker::Waker};
+use super::affinity::spawn_worker;
+use super::waker::Waker;
 use crate::error::Fault;
 
 /// Work for a thread: what an order does, and what is reported.

@@ -6,30 +6,23 @@
 //! out all the same accepting pauses for a while instead of spinning;
 //! which core serves a client's connection is decided by shard::placement.
 
-use std::{
-    io,
-    net::{Shutdown, SocketAddr},
-    os::{fd::OwnedFd, unix::fs::FileTypeExt},
-    sync::Arc,
-    time::Duration,
-};
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileTypeExt;
+use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
-use shard::{
-    input::{CoreId, Door},
-    placement::Placement,
-};
+use shard::input::{CoreId, Door};
+use shard::placement::Placement;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
-use super::{
-    mesh::{Arrival, Mesh},
-    seats::Seat,
-    tls::{Acceptance, Seal},
-};
-use crate::{
-    config::url::ListenAddress,
-    log::{Logger, quoted},
-};
+use super::mesh::{Arrival, Mesh};
+use super::seats::Seat;
+use super::tls::{Acceptance, Seal};
+use crate::config::url::ListenAddress;
+use crate::log::{Logger, quoted};
 
 /// A bound socket that does not listen yet.
 #[derive(Debug)]
@@ -368,9 +361,10 @@ const TURNED_AWAY_DISTANCE_US: u64 = 10_000_000;
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+
     use super::*;
     use crate::driver::waker::Waker;
-    use std::net::{TcpListener, TcpStream};
 
     #[test]
     fn peers_that_come_are_given_up_as_those_that_are_dialed() {

@@ -4,7 +4,9 @@
 //! waits until the store takes it, and the one before it until the worker ends it: neither is lost
 //! on its way. Source: page_file.rs, the argument for the map, 3.
 
-use std::{fs::File, io, sync::Mutex};
+use std::fs::File;
+use std::io;
+use std::sync::Mutex;
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};

@@ -4,25 +4,19 @@
 //! Invariants: a queue may be full. A message then waits with its sender, which reads nothing more
 //! from its connections until there is room, and a connection stays where it was accepted.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
-use shard::{
-    cells::Cells,
-    input::{CoreId, Door, Input},
-    message::Message,
-};
+use shard::cells::Cells;
+use shard::input::{CoreId, Door, Input};
+use shard::message::Message;
 use socket2::Socket;
 
-use super::{
-    connection::Moved,
-    seats::{Seat, Seats},
-    tls::Seal,
-    waker::Waker,
-};
+use super::connection::Moved;
+use super::seats::{Seat, Seats};
+use super::tls::Seal;
+use super::waker::Waker;
 
 /// A connection on its way to the core that will serve it.
 #[derive(Debug)]

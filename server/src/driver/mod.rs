@@ -37,23 +37,17 @@ pub mod wal_files;
 pub mod wal_writer;
 pub mod write_back;
 
-use std::{collections::VecDeque, io, os::fd::OwnedFd, sync::Arc};
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use engine::{page::checkpoint::PageBytes, wal::writer::WalWrite};
-use rustix::event::epoll::{self, Event, EventData, EventFlags};
-use rustls::ClientConfig;
-use shard::{
-    cells::Cells,
-    effect::{Effect, Effects, PasswordOrder, TokenOrder, WriteWay},
-    input::{ConnectionId, CoreId, Input},
-    message::Message,
-};
-
-use crate::{error::Fault, log::Logger};
 use address_check::{AddressChecks, Verdict};
 use clock::Clock;
 use connection::Connections;
 use dialer::Dialer;
+use engine::page::checkpoint::PageBytes;
+use engine::wal::writer::WalWrite;
 use file_thread::FileThread;
 use listener::Acceptor;
 use mesh::Mesh;
@@ -61,6 +55,12 @@ use open_segments::OpenSegment;
 use page_file::{PageOrder, PageReport, PageWorker};
 use password::PasswordWorker;
 use rejections::Rejections;
+use rustix::event::epoll::{self, Event, EventData, EventFlags};
+use rustls::ClientConfig;
+use shard::cells::Cells;
+use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder, WriteWay};
+use shard::input::{ConnectionId, CoreId, Input};
+use shard::message::Message;
 use space_reserve::{SpaceReserve, SpaceWatch};
 use token::{TokenKeys, TokenWorker};
 use turns::Turns;
@@ -68,6 +68,9 @@ use waker::Waker;
 use wal_faults::{FaultyWalWriter, WalFaults};
 use wal_files::{SegmentOrder, SegmentWorker};
 use wal_writer::WalWriter;
+
+use crate::error::Fault;
+use crate::log::Logger;
 
 /// What a core runs: the shard, or a script in a test.
 pub trait Program {

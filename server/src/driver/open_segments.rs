@@ -7,20 +7,17 @@
 //! only when it ran out of disk space, and then in full; a failed sync is never repeated.
 //! Source: open(2), O_DSYNC; the kernel's documentation of block queues (fua, write_cache).
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::{self, IoSlice},
-    os::unix::fs::FileExt,
-    path::Path,
-    sync::Arc,
-};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
 
-use engine::wal::{position::SegmentId, writer::WalWrite};
-use rustix::{
-    fs::{FsWord, OFlags, fcntl_getfl, fstat, fstatfs, major, minor},
-    io::{ReadWriteFlags, pwritev2, retry_on_intr},
-};
+use engine::wal::position::SegmentId;
+use engine::wal::writer::WalWrite;
+use rustix::fs::{FsWord, OFlags, fcntl_getfl, fstat, fstatfs, major, minor};
+use rustix::io::{ReadWriteFlags, pwritev2, retry_on_intr};
 
 use super::space_reserve::SpaceReserve;
 use crate::error::{Fault, is_disk_full};
@@ -212,7 +209,8 @@ mod tests {
 
     #[test]
     fn only_a_write_that_ran_out_of_space_is_repeated() {
-        use engine::wal::{buffer::WalBuffer, position::WalPosition};
+        use engine::wal::buffer::WalBuffer;
+        use engine::wal::position::WalPosition;
         let directory = tempfile::tempdir().unwrap();
         let reserve = Arc::new(SpaceReserve::open(directory.path(), Some(4096)).unwrap());
         let (segment, mut buffer) = (SegmentId(1), WalBuffer::new());

@@ -20,17 +20,13 @@
 //! its use in the same step, and the disk then fails to give it back.
 //! Source: style rules, section on mapped memory; mmap(2), open(2).
 
-use std::{
-    fs::{File, OpenOptions},
-    io::{self, IoSlice},
-    num::NonZeroU64,
-    os::unix::fs::{FileExt, OpenOptionsExt},
-    path::Path,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::fs::{File, OpenOptions};
+use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard};
 
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
@@ -39,15 +35,13 @@ use engine::wal::record::Install;
 use memmap2::UncheckedAdvice;
 use rustix::fs::{Advice, fadvise};
 
-use super::{
-    checked_read::checksum_mapped,
-    fault_signal,
-    file_thread::Worker,
-    mapped_file::{Exchange, Installs, MappedFile},
-    side_file::{Placed, Received, SideFile},
-    space_reserve::{SpaceReserve, with_room},
-    write_back::WriteBack,
-};
+use super::checked_read::checksum_mapped;
+use super::fault_signal;
+use super::file_thread::Worker;
+use super::mapped_file::{Exchange, Installs, MappedFile};
+use super::side_file::{Placed, Received, SideFile};
+use super::space_reserve::{SpaceReserve, with_room};
+use super::write_back::WriteBack;
 use crate::error::Fault;
 
 /// A page file's map, its worker, and its two meta pages; one beyond the end of the file is

@@ -1,7 +1,8 @@
 //! The portable driver: a thread a core, epoll, and the WAL written by a thread of its own. It runs
 //! wherever Linux does, without io_uring.
 
-use super::{CoreParts, Program, run_until_stopped, wal_writer::ThreadWalWriter};
+use super::wal_writer::ThreadWalWriter;
+use super::{CoreParts, Program, run_until_stopped};
 use crate::error::Fault;
 
 /// Runs one core on the calling thread until its program has stopped.

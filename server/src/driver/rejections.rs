@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 
 use rustls::{AlertDescription, CertificateError, Error};
-use shard::{input::Door, line_budget::LineBudget};
+use shard::input::Door;
+use shard::line_budget::LineBudget;
 
 use super::address_check::Check;
-use crate::{
-    log::{Logger, quoted},
-    tls::AddressPolicy,
-};
+use crate::log::{Logger, quoted};
+use crate::tls::AddressPolicy;
 
 /// A connection that its TLS ended.
 #[derive(Debug)]

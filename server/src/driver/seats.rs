@@ -4,10 +4,8 @@
 //! Invariant: a seat is free again when its connection's socket is closed, wherever that happens. Peers
 //! need none.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::machine;
 

@@ -10,28 +10,23 @@
 //! another time takes nothing of the space reserve, and a full disk ends it, not the process.
 //! Source: storage.md, State transfer 1.
 
-use std::{
-    fs::{File, OpenOptions},
-    io,
-    ops::Range,
-    os::unix::fs::{FileExt, OpenOptionsExt},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::{
-    space_reserve::{SpaceReserve, with_room},
-    write_back::WriteBack,
-};
-use crate::{
-    data_directory::sync_directory,
-    error::{Fault, is_disk_full},
-};
-use engine::{page::map::PAGE_SIZE_BYTES, transfer::directory::Directory, wal::record::Install};
-use rustix::{
-    fs::{FallocateFlags, SeekFrom, fallocate, fstatvfs, seek},
-    io::Errno,
-};
+use engine::page::map::PAGE_SIZE_BYTES;
+use engine::transfer::directory::Directory;
+use engine::wal::record::Install;
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate, fstatvfs, seek};
+use rustix::io::Errno;
+
+use super::space_reserve::{SpaceReserve, with_room};
+use super::write_back::WriteBack;
+use crate::data_directory::sync_directory;
+use crate::error::{Fault, is_disk_full};
 
 /// The file beside a page file; there may be none on the disk.
 #[derive(Debug)]

@@ -1,14 +1,11 @@
 //! Tests of the side file: what an install puts where, after a crash at any moment, and on a full disk.
 
+use engine::page::layout::PageRef;
+use engine::page::limits::META_INDEXES_MAX;
+use engine::page::meta::{Meta, check_meta};
+use engine::wal::record::EntryId;
+
 use super::*;
-use engine::{
-    page::{
-        layout::PageRef,
-        limits::META_INDEXES_MAX,
-        meta::{Meta, check_meta},
-    },
-    wal::record::EntryId,
-};
 
 fn page(fill: u8, count: usize) -> Vec<u8> {
     vec![fill; count * PAGE_SIZE_BYTES]

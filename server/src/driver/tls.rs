@@ -5,18 +5,16 @@
 //! connection after its alert. Certificates come as a configuration, which looks at its files in each handshake.
 //! Source: RFC 8446; etcd's flags, fact sheet of operations, section 1.
 
-use std::{collections::VecDeque, io::Read, io::Write, sync::Arc};
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::sync::Arc;
 
-use rustls::{
-    ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
-    pki_types::{CertificateDer, ServerName},
-};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
-use crate::{
-    config::ConfigError,
-    identity::Identity,
-    tls::{AddressPolicy, TlsFiles, common_name_of},
-};
+use crate::config::ConfigError;
+use crate::identity::Identity;
+use crate::tls::{AddressPolicy, TlsFiles, common_name_of};
 
 /// What a connection is sealed with, and which end of it this is.
 #[derive(Clone, Debug)]

@@ -5,23 +5,20 @@
 //! time; without a private key none is signed.
 //! Source: RFC 7519; claims as etcd writes them.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use jsonwebtoken::{
-    Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, jwk::Jwk,
-};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
-use shard::{effect::TokenOrder, input::TokenOutcome};
+use shard::effect::TokenOrder;
+use shard::input::TokenOutcome;
 
 use super::file_thread::Worker;
-use crate::{
-    config::{ConfigError, auth_token::TokenFiles},
-    error::Fault,
-};
+use crate::config::ConfigError;
+use crate::config::auth_token::TokenFiles;
+use crate::error::Fault;
 
 /// Signs and reads tokens.
 pub struct TokenKeys {

@@ -50,8 +50,9 @@ pub const HANDSHAKES_PER_TURN_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rustix::event::epoll::{EventData, EventFlags};
+
+    use super::*;
 
     #[test]
     fn all_get_their_turn_though_the_same_are_always_ready() {

@@ -5,12 +5,14 @@
 //! level-triggered.
 //! Source: runtime.md; docs/decisions/2026-12-21-fewer-wake-ups.md.
 
-use std::{os::fd::AsFd, time::Duration};
+use std::os::fd::AsFd;
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use shard::input::ConnectionId;
 
-use super::{Core, KEY_WAL, Next, Program, wal_writer::WalWriter};
+use super::wal_writer::WalWriter;
+use super::{Core, KEY_WAL, Next, Program};
 use crate::error::Fault;
 
 impl<P: Program, W: WalWriter> Core<P, W> {

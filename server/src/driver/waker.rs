@@ -5,14 +5,10 @@
 //! looks for word once more. With sequentially consistent accesses on both sides one of the two sees the
 //! other, so no item is left behind in the queue of a sleeping core, and without word none is looked for.
 
-use std::{
-    io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{EventfdFlags, eventfd};
 
@@ -92,9 +88,10 @@ impl AsFd for Waker {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crossbeam::queue::ArrayQueue;
     use rustix::event::{PollFd, PollFlags, poll};
+
+    use super::*;
 
     /// A million hand-overs, each of which may meet the receiver on its way to sleep. A lost
     /// wake-up would leave the receiver asleep with an item in its queue, for ever.

@@ -5,12 +5,18 @@
 //! and the core never waits. Invariants: completions keep their order; each is told once; without
 //! the flags nothing of this stands between the core and its writer.
 
-use std::{collections::VecDeque, os::fd::BorrowedFd, path::PathBuf, time::Duration};
+use std::collections::VecDeque;
+use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use engine::wal::{position::SegmentId, writer::WalWrite};
+use engine::wal::position::SegmentId;
+use engine::wal::writer::WalWrite;
 use shard::input::Input;
 
-use super::{clock::Clock, open_segments::OpenSegment, wal_writer::WalWriter};
+use super::clock::Clock;
+use super::open_segments::OpenSegment;
+use super::wal_writer::WalWriter;
 use crate::error::Fault;
 
 /// What is wrong with the disk.

@@ -8,32 +8,26 @@
 //! Source: storage.md, WAL 4 and 8; runtime-facts.md, WAL writes (why every byte is written
 //! before).
 
-use std::{
-    fs::{File, OpenOptions},
-    io,
-    os::unix::fs::{FileExt, OpenOptionsExt},
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use engine::wal::{
-    buffer::WalBuffer,
-    position::SegmentId,
-    source::{ReadFailed, SegmentSource},
-    writer::SegmentFile,
-};
-use rustix::{
-    fs::{FallocateFlags, fallocate},
-    io::{Errno, retry_on_intr},
-};
+use engine::wal::buffer::WalBuffer;
+use engine::wal::position::SegmentId;
+use engine::wal::source::{ReadFailed, SegmentSource};
+use engine::wal::writer::SegmentFile;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::{Errno, retry_on_intr};
 use shard::effect::SegmentOrigin;
 
-use super::{
-    file_thread::Worker,
-    space_reserve::{SpaceReserve, with_room},
-};
-use crate::{data_directory::sync_directory, error::Fault, segment_files::SegmentFiles};
+use super::file_thread::Worker;
+use super::space_reserve::{SpaceReserve, with_room};
+use crate::data_directory::sync_directory;
+use crate::error::Fault;
+use crate::segment_files::SegmentFiles;
 
 /// How segment files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

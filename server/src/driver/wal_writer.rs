@@ -5,16 +5,17 @@
 //! write or sync ends the process, unless the space reserve makes room for the write.
 //! Source: architecture.md section 5; runtime-facts.md, WAL writes.
 
-use std::{io, os::fd::BorrowedFd, sync::Arc};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 
-use engine::wal::{position::SegmentId, writer::WalWrite};
+use engine::wal::position::SegmentId;
+use engine::wal::writer::WalWrite;
 use shard::input::Input;
 
-use super::{
-    file_thread::{FileThread, Worker},
-    open_segments::{OpenSegment, OpenSegments},
-    waker::Waker,
-};
+use super::file_thread::{FileThread, Worker};
+use super::open_segments::{OpenSegment, OpenSegments};
+use super::waker::Waker;
 use crate::error::Fault;
 
 /// Writes and syncs for one shard.

@@ -7,7 +7,9 @@
 //! is what a sync is for.
 //! Source: sync_file_range(2).
 
-use std::{fs::File, io, os::fd::AsRawFd};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
 
 /// How much of a file has not begun to be written back; one writer, one file at a time.
 #[derive(Debug, Default)]
@@ -64,8 +66,9 @@ const PIECE_SIZE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::os::unix::fs::FileExt;
+
+    use super::*;
 
     #[test]
     fn what_was_written_begins_to_leave_piece_by_piece() {

@@ -17,17 +17,18 @@ mod place;
 mod segments;
 mod wal;
 
-use clap::{Args, Parser, Subcommand};
 use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::data_directory::DEFAULT_KEYSPACE;
+use clap::{Args, Parser, Subcommand};
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
 pub(crate) use place::Place;
 pub(crate) use segments::is_cut;
+
+use crate::data_directory::DEFAULT_KEYSPACE;
 
 /// Looks at the data of a member without touching it.
 #[derive(Debug, Parser)]

@@ -5,6 +5,8 @@
 //! order of keys, the owners of runs, and runs that a record of the system tree owns.
 //! Source: docs/format/{page,versions}.md.
 
+use std::fmt;
+
 use engine::mvcc::version::{Record, Version, check_record, check_version};
 use engine::page::check::check_node;
 use engine::page::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, header};
@@ -12,7 +14,6 @@ use engine::page::limits::{BITMAP_PAGES, INDEX_BITMAPS, TREES};
 use engine::page::map::{Checksum, Corruption, PageNumber};
 use engine::page::meta::Meta;
 use engine::page::node::{Node, Summary};
-use std::fmt;
 
 use super::page_reader::PageReader;
 

@@ -6,24 +6,20 @@
 //! certificate in it that is no CA vouches only for itself.
 //! Source: RFC 5280, sections 4.2.1 and 6.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use rustls::{
-    CertificateError, DistinguishedName, Error, OtherError, RootCertStore,
-    crypto::WebPkiSupportedAlgorithms,
-    pki_types::{CertificateDer, UnixTime},
-};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
 use webpki::{EndEntityCert, VerifiedPath};
-use x509_cert::{
-    certificate::Version,
-    der::asn1::ObjectIdentifier,
-    ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage},
-};
+use x509_cert::certificate::Version;
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
 
-use super::{
-    certificate::{certificates_of, parsed},
-    unusable,
-};
+use super::certificate::{certificates_of, parsed};
+use super::unusable;
 use crate::config::ConfigError;
 
 /// Which end of a connection a certificate is presented by.
@@ -211,10 +207,11 @@ const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0"
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rcgen::{
         CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     };
+
+    use super::*;
 
     type Der = CertificateDer<'static>;
     const ALWAYS: (i32, i32) = (2000, 2100);

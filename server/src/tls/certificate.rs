@@ -2,26 +2,22 @@
 //!
 //! Invariant: a certificate is shown with its own key.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls::{
-    CertificateError, Error, SignatureScheme,
-    client::ResolvesClientCert,
-    crypto::aws_lc_rs,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{ClientHello, ResolvesServerCert},
-    sign::CertifiedKey,
-};
+use rustls::client::ResolvesClientCert;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, Error, SignatureScheme};
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::name::DirectoryString;
 
-use x509_cert::{
-    der::{Decode, asn1::ObjectIdentifier},
-    ext::pkix::name::DirectoryString,
-};
-
-use super::{KeyFiles, unusable, unusable_pem, watched::Watched};
+use super::watched::Watched;
+use super::{KeyFiles, unusable, unusable_pem};
 use crate::config::ConfigError;
 
 /// A certificate and its key, in files.
@@ -98,8 +94,9 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+
+    use super::*;
 
     #[test]
     fn the_last_common_name_is_the_bearers() {

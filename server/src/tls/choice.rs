@@ -5,11 +5,9 @@
 
 use std::sync::Arc;
 
-use rustls::{
-    SupportedCipherSuite, SupportedProtocolVersion,
-    crypto::{CryptoProvider, aws_lc_rs},
-    version::{TLS12, TLS13},
-};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::version::{TLS12, TLS13};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::config::ConfigError;
 

@@ -5,21 +5,21 @@
 //! every certificate is refused.
 //! Source: fact sheet of etcd's command line, section 1; RFC 5280, section 5.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use rustls::{
-    CertificateError, Error, OtherError,
-    client::verify_server_name,
-    pki_types::{CertificateDer, ServerName},
-    server::ParsedCertificate,
-};
-use x509_cert::{certificate::Rfc5280, crl::CertificateList, der::Decode};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, Error, OtherError};
+use x509_cert::certificate::Rfc5280;
+use x509_cert::crl::CertificateList;
+use x509_cert::der::Decode;
 
-use super::{
-    certificate::{common_name_of, parsed},
-    unusable,
-    watched::Watched,
-};
+use super::certificate::{common_name_of, parsed};
+use super::unusable;
+use super::watched::Watched;
 use crate::config::ConfigError;
 
 /// As the flags say it.
@@ -106,8 +106,9 @@ impl Demands {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rcgen::{CertificateParams, DnType, KeyPair, SerialNumber};
+
+    use super::*;
 
     fn certificate(name: &str) -> CertificateDer<'static> {
         let mut params = CertificateParams::new(vec![format!("{name}.example")]).unwrap();

@@ -13,20 +13,9 @@ mod self_made;
 mod verifier;
 mod watched;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls::{
-    ClientConfig, ServerConfig,
-    client::{Resumption, danger::ServerCertVerifier},
-    crypto::CryptoProvider,
-    pki_types::pem,
-    server::NoServerSessionStorage,
-};
-
-use crate::config::{ConfigError, secrets::shown_path};
 use authorities::Authorities;
 use certificate::Certificate;
 pub use certificate::common_name_of;
@@ -34,9 +23,18 @@ pub use choice::Choice;
 pub use demands::DemandFiles;
 use demands::Demands;
 pub use peer_address::{AddressClaim, AddressPolicy};
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem;
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, ServerConfig};
 use self_made::Anybody;
 pub use self_made::SelfMade;
 use verifier::Verifier;
+
+use crate::config::ConfigError;
+use crate::config::secrets::shown_path;
 
 /// What connections of one side, clients or peers, are sealed with: files of PEM, and what the flags say
 /// besides.

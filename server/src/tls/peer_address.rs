@@ -4,14 +4,13 @@
 //! must list the address, a name that resolves to it, or a name or wildcard that covers one of the
 //! address's reverse DNS names.
 
-use std::{
-    ffi::CStr,
-    net::{IpAddr, SocketAddr, ToSocketAddrs},
-};
+use std::ffi::CStr;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use rustls::pki_types::CertificateDer;
 use socket2::SockAddr;
-use x509_cert::ext::pkix::{SubjectAltName, name::GeneralName};
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
 use super::certificate::parsed;
 
@@ -121,8 +120,9 @@ fn reverse_lookup(address: IpAddr) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
 
     fn claim(source: &str, listed: &[&str]) -> AddressClaim {
         let listed: Vec<_> = listed.iter().map(ToString::to_string).collect();

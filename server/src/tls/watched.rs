@@ -3,11 +3,9 @@
 //! Invariant: files that cannot be read are tried again at the next handshake.
 //! Source: fact sheet of etcd's command line, section 1: etcd reads them at each handshake.
 
-use std::{
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::config::ConfigError;
 

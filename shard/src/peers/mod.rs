@@ -15,10 +15,12 @@ mod traffic;
 use std::collections::BTreeMap;
 
 use api::ClusterVersion;
+use link::{Link, Phase};
 use net::peer::{
     Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark,
     cluster_meant, is_hello,
 };
+use traffic::{Timed, Traffic};
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects, LogLevel};
@@ -27,8 +29,6 @@ use crate::limits::UNSENT_BYTES_MAX;
 use crate::line_budget::LineBudget;
 use crate::random::Random;
 use crate::wal::ShardWal;
-use link::{Link, Phase};
-use traffic::{Timed, Traffic};
 
 /// Members known here that the configuration does not name; more are refused until it does.
 const STRANGERS_MAX: usize = 16;

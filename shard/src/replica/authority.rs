@@ -10,8 +10,7 @@
 //! nobody is removed there while another keyspace would be left without its members.
 //! Source: replication.md, Membership 3.
 
-use api::{ClusterVersion, Command};
-use engine::engine::Member;
+use api::{ClusterVersion, Command, Member};
 use engine::page::map::PageMap;
 
 use super::Replica;
@@ -20,7 +19,7 @@ use super::propose::encoded;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
 use crate::input::CoreId;
-use crate::message::{self, Answer, Call, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
+use crate::message::{Answer, Call, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
 use crate::peers::Peers;
 
 /// The next question comes so long after the last one at the earliest.
@@ -130,7 +129,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Does the first thing that can be done now to have the same members.
-    fn follow(&mut self, members: &[message::Member], peers: &Peers) {
+    fn follow(&mut self, members: &[Member], peers: &Peers) {
         let newcomers = members.iter().filter(|member| !self.has_member(member.id));
         let newcomers: Vec<_> =
             newcomers.map(|member| (member.id, member.peer_urls.clone())).collect();
@@ -246,8 +245,8 @@ impl<M: PageMap> Replica<M> {
 
 /// What makes `own` the same as `others`, in the order in which it is to be tried: who left, who changed,
 /// who came.
-fn differences<'a>(own: &[Member], others: &'a [message::Member]) -> Vec<Command<'a>> {
-    let urls = |member: &'a message::Member| member.peer_urls.iter().map(String::as_str).collect();
+fn differences<'a>(own: &[Member], others: &'a [Member]) -> Vec<Command<'a>> {
+    let urls = |member: &'a Member| member.peer_urls.iter().map(String::as_str).collect();
     let is_there = |id: u64| others.iter().any(|other| other.id == id);
     let gone = own.iter().filter(|member| !is_there(member.id));
     let mut changes: Vec<_> =
@@ -296,9 +295,9 @@ mod tests {
         Member { id, peer_urls, is_learner, ..Member::default() }
     }
 
-    fn other(id: u64, url: &str, is_learner: bool) -> message::Member {
+    fn other(id: u64, url: &str, is_learner: bool) -> Member {
         let peer_urls = vec![url.to_string()];
-        message::Member { id, peer_urls, is_learner, ..message::Member::default() }
+        Member { id, peer_urls, is_learner, ..Member::default() }
     }
 
     #[test]

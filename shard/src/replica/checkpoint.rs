@@ -12,7 +12,6 @@ use engine::page::limits::PUNCH_PAGES_MIN;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
 use engine::page::meta::{Meta, check_meta};
 use engine::wal::record::EntryId;
-
 use raft::{Configuration, Index, Snapshot, Term};
 
 use super::Replica;

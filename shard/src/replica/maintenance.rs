@@ -3,14 +3,14 @@
 //! Invariant: answered from published state; what depends on time is answered by the leader, after
 //! a read-index round. Source: fact sheet of semantics, sections 7, 9 and 14.
 
-use api::AlarmType;
+use api::{AlarmType, Member};
 use engine::page::map::{Corruption, PageMap};
 
 use super::Replica;
 use super::auth::Identity;
 use super::damage::page_repair::Need;
 use crate::limits::LEASE_GRACE_TIMEOUTS;
-use crate::message::{Call, LeaseTimeToLive, Member, Origin, Outcome, Status};
+use crate::message::{Call, LeaseTimeToLive, Origin, Outcome, Status};
 use crate::metrics::{Metrics, Scalar};
 
 impl<M: PageMap> Replica<M> {
@@ -41,7 +41,7 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     pub(super) fn member_list(&self) -> Vec<Member> {
-        self.members.iter().map(member).collect()
+        self.members.clone()
     }
 
     /// A new leader keeps the leases from when it has applied the first entry of its term.
@@ -142,16 +142,5 @@ impl<M: PageMap> Replica<M> {
             is_learner: self.is_learner(),
         };
         self.answer(origin, Outcome::Status(Box::new(status)));
-    }
-}
-
-fn member(member: &engine::engine::Member) -> Member {
-    Member {
-        id: member.id,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        binary_urls: member.binary_urls.clone(),
-        is_learner: member.is_learner,
     }
 }

@@ -4,22 +4,20 @@
 //! index; before the founders are applied the configuration is the one the member was born with.
 //! Source: replication.md, Membership; fact sheet of semantics, section 11.
 
-use api::Command;
+use api::{Command, Member};
 use bytes::Bytes;
 use engine::command;
-use engine::engine::Member;
 use engine::page::map::PageMap;
 use raft::{
     ChangeError, ChangeStep, Configuration, ConfigurationChange, MEMBERS_COUNT_MAX, ProposeError,
     ReplicaId, TransferError, Transition,
 };
 
-use super::Replica;
-use super::StartError;
 use super::auth::Identity;
 use super::growth::NotInLog;
 use super::pending::Waiter;
 use super::propose::encoded;
+use super::{Replica, StartError};
 use crate::config::{Config, InitialMember, Origin as Birth};
 use crate::effect::{Effects, LogLevel};
 use crate::founding;

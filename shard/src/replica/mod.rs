@@ -46,21 +46,7 @@ mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::{ClusterVersion, EventList};
-use engine::engine::{Engine, Member};
-use engine::page::map::PageMap;
-use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
-
-use crate::config::Config;
-use crate::effect::{Effects, LogLevel};
-use crate::input::{CoreId, Input};
-use crate::message::{
-    AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
-};
-use crate::metrics::{Metrics, Scalar};
-use crate::peers::Peers;
-use crate::random::Random;
-use crate::wal::ShardWal;
+use api::{ClusterVersion, EventList, Member};
 use auth::{Gate, Identity};
 use authority::Following;
 use background::Background;
@@ -76,6 +62,8 @@ use damage::page_repair::PageRepair;
 use damage::rewind::Rewind;
 use damage::scrub::PageScrub;
 use damage::telling::EntriesAnswered;
+use engine::engine::Engine;
+use engine::page::map::PageMap;
 use figures::Figures;
 use forward::Forwarding;
 pub(crate) use forward::reply_of;
@@ -88,16 +76,27 @@ use look_ahead::LookAhead;
 use messages::Messages;
 use overlap::Overlap;
 use pending::{PendingProposals, Waiter};
+use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
 use reads::Reads;
+pub(crate) use recovery::{CheckpointChoice, choose_checkpoint};
 use rollback::Rollback;
+pub use start_error::StartError;
 use transfer::install::Installing;
 use transfer::receiving::Receiving;
 use transfer::send::Sending;
+pub(crate) use wal_recovery::WalFiles;
 use watches::Watches;
 
-pub(crate) use recovery::{CheckpointChoice, choose_checkpoint};
-pub use start_error::StartError;
-pub(crate) use wal_recovery::WalFiles;
+use crate::config::Config;
+use crate::effect::{Effects, LogLevel};
+use crate::input::{CoreId, Input};
+use crate::message::{
+    AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
+};
+use crate::metrics::{Metrics, Scalar};
+use crate::peers::Peers;
+use crate::random::Random;
+use crate::wal::ShardWal;
 
 /// The default keyspace's group.
 pub const DEFAULT_GROUP: u64 = 1;

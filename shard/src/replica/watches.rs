@@ -10,6 +10,7 @@ mod batches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{Charge, KeyRange, MemoryBudget};
+use batches::Batches;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
@@ -24,7 +25,6 @@ use crate::effect::{Effects, LogLevel};
 use crate::limits::WATCH_CREDIT_BYTES;
 use crate::message::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::metrics::{Metrics, Scalar};
-use batches::Batches;
 
 /// Units of engine work that catching up gets in a step.
 const CATCH_UP_WORK_UNITS: u32 = 1_000;

@@ -5,11 +5,10 @@
 //! (fact sheet of semantics, sections 2 to 4 and 7); whatever apply needs (ids, clamped TTLs) is in
 //! the command.
 
-use api::status;
 use api::status::Status;
 use api::{
     AlarmAction, AlarmType, AuthChange, Command, DeleteRangeRequest, ProposalId, PutRequest,
-    RangeRequest, RequestOp, RevokeCause, TxnRequest,
+    RangeRequest, RequestOp, RevokeCause, TxnRequest, status,
 };
 use bytes::{Bytes, BytesMut};
 use engine::command;

@@ -2,9 +2,8 @@
 //!
 //! Source: fact sheet of the etcd v3 API, section 1 and package authpb.
 
-use api::status;
 use api::status::Status;
-use api::{Access, AuthChange};
+use api::{Access, AuthChange, status};
 use engine::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use net::etcd::decode;
 use net::etcd::encode::{self, Responder};

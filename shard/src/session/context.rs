@@ -7,7 +7,8 @@ use api::MemoryBudget;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
-use super::{entries::Entries, slow_calls::SlowCalls};
+use super::entries::Entries;
+use super::slow_calls::SlowCalls;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};

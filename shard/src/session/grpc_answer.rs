@@ -3,9 +3,8 @@
 //! Invariants: headers as etcd fills them (fact sheet of semantics, section 9); an outcome is
 //! encoded straight into the connection's output, a big one piece by piece as the peer takes it.
 
-use api::Response;
-use api::status;
 use api::status::Status;
+use api::{Member, Response, status};
 use net::etcd::cancel_reason;
 use net::etcd::decode::WatchFilters;
 use net::etcd::encode::{self, AlarmMember, Header, Responder, WatchFragments, WatchHead};
@@ -13,14 +12,12 @@ use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb;
 use net::http2::{StreamId, Transmit};
 
-use super::auth;
 use super::grpc::{OK, Stream, finish, reply, responder};
 use super::rest::{self, Rest};
 use super::shared_events::SharedEvents;
-use super::{Context, backup, status_of};
+use super::{Context, auth, backup, status_of};
 use crate::message::{
-    Answer, Member, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
-    WatchNoticeKind,
+    Answer, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 
 /// Sends an answer, or as much of a big one as has room. True when the stream is over.

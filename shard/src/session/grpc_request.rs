@@ -5,15 +5,13 @@
 
 use api::status;
 use api::status::Status;
-use net::etcd::check;
 use net::etcd::convert::AlarmRequest;
 use net::etcd::decode::{self, WatchRequest};
-use net::etcd::encode;
 use net::etcd::method::Method;
-use net::etcd::proto::{
-    etcdserverpb::{self, downgrade_request::DowngradeAction},
-    health,
-};
+use net::etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use net::etcd::proto::etcdserverpb::{self};
+use net::etcd::proto::health;
+use net::etcd::{check, encode};
 
 use super::recipe::Recipe;
 use super::{Context, admission, auth};

@@ -26,10 +26,16 @@ mod slow_calls;
 
 use std::collections::VecDeque;
 
-use api::OverBudget;
-use api::status;
 use api::status::{Code, Status};
+use api::{OverBudget, status};
+use binary::BinarySession;
+use by_connection::{ByConnection, connections_of};
+pub(crate) use context::Context;
+use grpc::GrpcSession;
+use http::HttpSession;
 use net::http1::{self, Protocol};
+use output_meter::OutputMeter;
+use shared_events::SharedEvents;
 
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, Door};
@@ -38,13 +44,6 @@ use crate::message::{
     Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
 };
 use crate::metrics::Scalar;
-use binary::BinarySession;
-use by_connection::{ByConnection, connections_of};
-pub(crate) use context::Context;
-use grpc::GrpcSession;
-use http::HttpSession;
-use output_meter::OutputMeter;
-use shared_events::SharedEvents;
 
 /// A connection that has not said by then what it speaks is closed. TLS shakes hands before.
 const SILENCE_US_MAX: u64 = 1_000 * net::http2::limits::PREFACE_MS_MAX;

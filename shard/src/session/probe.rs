@@ -4,11 +4,11 @@
 //! Invariant: what is healthy is the replica's to say.
 //! Source: fact sheet of operations, section 3.
 
-use api::AlarmType;
+use api::{AlarmType, Member};
 
 use super::Context;
 use crate::input::ConnectionId;
-use crate::message::{Answer, Call, Claim, HealthReport, Member, Outcome, Status, Unavailable};
+use crate::message::{Answer, Call, Claim, HealthReport, Outcome, Status, Unavailable};
 use crate::metrics::Scalar;
 
 /// A question on the client port.

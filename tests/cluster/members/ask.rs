@@ -4,10 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use ::tests::process::Cluster;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
-
-use ::tests::process::Cluster;
 
 use crate::client::Client;
 use crate::read::{id, number, value};

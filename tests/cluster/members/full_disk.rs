@@ -5,10 +5,9 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use tonic::Code;
-
 use ::tests::process::wal_frames::flip;
 use ::tests::process::{Cluster, Mount};
+use tonic::Code;
 
 use crate::ask::{ask, assert_equal, insist, member_id, metric, wait_for_metric};
 use crate::{PATIENCE, alone, corestone};

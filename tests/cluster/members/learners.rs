@@ -1,8 +1,7 @@
 //! Learners: how many there may be, what it takes to promote one, and what a member counts of it.
 
-use tonic::Code;
-
 use ::tests::process::Cluster;
+use tonic::Code;
 
 use crate::ask::{RETRY_INTERVAL, ask, insist, wait_for_metric};
 use crate::read::id;

@@ -23,10 +23,9 @@ mod run;
 
 use std::path::PathBuf;
 
-use tests::process::{Cluster, Member, Program};
-
 pub use parse::{Case, Script, Step};
 pub use run::Runner;
+use tests::process::{Cluster, Member, Program};
 
 /// Where a script lies.
 pub fn script_path(name: &str) -> PathBuf {

@@ -73,8 +73,9 @@ fn size_bytes(name: &str, value: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use net::http2::hpack::Decoder;
+
+    use super::*;
 
     #[test]
     fn blocks_are_what_a_decoder_reads_while_its_table_turns_over() {

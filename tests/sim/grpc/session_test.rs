@@ -1,12 +1,11 @@
 //! The client's side against the shipped one: one member, no world.
 
 use api::{EventType, KvList};
-use shard::input::Door;
+use shard::input::{ConnectionId, Door};
 
 use super::*;
 use crate::model::{Answer, Delete, Put, Range};
 use crate::sim::member::{SimMember, Storage, config};
-use shard::input::ConnectionId;
 
 struct Talk {
     member: SimMember,

@@ -292,8 +292,9 @@ fn run(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn the_switch_replaces_whole_words_only() {

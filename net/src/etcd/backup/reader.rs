@@ -236,10 +236,11 @@ const OVERFLOW_SIZE_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::Writer;
     use super::super::page::PAGE_SIZE_BYTES;
     use super::*;
-    use proptest::prelude::*;
 
     impl Source for &[u8] {
         type Error = &'static str;

@@ -3,12 +3,11 @@
 //!
 //! Source: fact sheet of etcd's behaviour, sections 2, 3 and 4.3.
 
+use api::status::Status;
 use api::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
+    status,
 };
-
-use api::status;
-use api::status::Status;
 
 mod overlap;
 

@@ -17,10 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::Bound;
 
-use api::{DeleteRangeRequest, RequestOp, TxnRequest, range_contains};
-
-use api::status;
 use api::status::Status;
+use api::{DeleteRangeRequest, RequestOp, TxnRequest, range_contains, status};
 
 /// Operations of a branch that are compared each with each.
 const SHORT_OPS_MAX: usize = 16;

@@ -1,8 +1,7 @@
 //! The borrowing readers against the generated types: the same bytes, the same meaning, the same
 //! verdict on bytes that are no message.
 
-use api;
-use api::{Compare, Operand, SortOrder, SortTarget};
+use api::{self, Compare, Operand, SortOrder, SortTarget, status};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -12,7 +11,6 @@ use crate::etcd::check;
 use crate::etcd::proto::etcdserverpb as pb;
 use crate::etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::etcd::testing::{DELETE_RANGE, PUT, RANGE, TWO_INTEGERS, TXN, WATCH, damaged};
-use api::status;
 
 fn range_of(range: &pb::RangeRequest) -> Option<api::RangeRequest<'_>> {
     Some(api::RangeRequest {
@@ -105,9 +103,10 @@ fn txn_of(txn: &pb::TxnRequest) -> api::TxnRequest<'_> {
 
 /// etcd's static checks, written down a second time and plainly, on the generated types.
 mod plainly {
+    use pb::request_op::Request;
+
     use super::pb;
     use super::status::{self, Status};
-    use pb::request_op::Request;
 
     pub fn check(txn: &pb::TxnRequest, ops_max: usize) -> Result<(), Status> {
         ops(txn, ops_max)?;

@@ -3,11 +3,10 @@
 //! Each `merge_x` reads the fields of one message into a request that may have some already:
 //! protobuf merges a message that comes twice, and a default one is the empty message.
 
-use api::{DeleteRangeRequest, PutRequest, RangeRequest, SortOrder, SortTarget};
+use api::status::Status;
+use api::{DeleteRangeRequest, PutRequest, RangeRequest, SortOrder, SortTarget, status};
 
 use crate::etcd::protobuf::reader::{Fields, Malformed, leading_bytes};
-use api::status;
-use api::status::Status;
 
 /// A compaction asked for by a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Reading the requests of the service Lease.
 
-use crate::etcd::protobuf::reader::{Fields, Malformed};
 use api::status::Status;
+
+use crate::etcd::protobuf::reader::{Fields, Malformed};
 
 /// A lease asked for by a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

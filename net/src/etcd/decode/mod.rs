@@ -15,6 +15,7 @@ mod watch;
 #[cfg(test)]
 mod differential_test;
 
+use api::status::{Code, Status};
 pub use kv::{CompactionRequest, decode_compaction, decode_delete_range, decode_put, decode_range};
 pub use lease::{
     LeaseGrantRequest, LeaseTimeToLiveRequest, decode_lease_grant, decode_lease_keep_alive,
@@ -22,8 +23,6 @@ pub use lease::{
 };
 pub use txn::{TXN_DEPTH_MAX, decode_txn};
 pub use watch::{WatchCreateRequest, WatchFilters, WatchRequest, decode_watch};
-
-use api::status::{Code, Status};
 
 /// Reads a request of a cold path into its generated type.
 pub fn decode_message<M: prost::Message + Default>(message: &[u8]) -> Result<M, Status> {

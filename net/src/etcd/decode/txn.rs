@@ -7,21 +7,19 @@
 //! So is a list that is too long anyway: one operation more than allowed is kept of it, so that a
 //! message of empty operations does not take fifty times its size.
 
+use api::status::Status;
 use api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RequestOp,
-    TxnRequest,
+    TxnRequest, status,
 };
-
-use super::kv::{RangeDraft, merge_delete_range, merge_put, merge_range};
-use crate::etcd::check;
-use crate::etcd::protobuf::reader::{Fields, Malformed};
-use api::status;
-use api::status::Status;
-
 /// Transactions within transactions, the outermost counted: as many as a log entry may have. Each level
 /// that has another in it takes an operation of the budget, so at etcd's default of 128 operations this
 /// refuses one thing more: an empty transaction within 128 others.
 pub use engine::limits::TXN_DEPTH_MAX;
+
+use super::kv::{RangeDraft, merge_delete_range, merge_put, merge_range};
+use crate::etcd::check;
+use crate::etcd::protobuf::reader::{Fields, Malformed};
 
 /// Guards and operations that a transaction may have in all, nested ones within; more where the
 /// operations limit alone allows more. etcd's limit is one of a level: four bytes a nested

@@ -1,7 +1,8 @@
 //! Reading what a client says on a watch stream.
 
-use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 use api::status::Status;
+
+use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 
 /// Events a watch does not want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,16 +1,14 @@
 //! The direct writers against the generated types: the same answer, the same bytes.
 
-use api;
-use api::{Event, EventList, EventType, KeyValue, KvList};
+use api::{self, Event, EventList, EventType, KeyValue, KvList};
+use pb::response_op::Response;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
 use crate::etcd::decode::WatchFilters;
-use crate::etcd::proto::etcdserverpb as pb;
-use crate::etcd::proto::{health, mvccpb};
-use pb::response_op::Response;
+use crate::etcd::proto::{etcdserverpb as pb, health, mvccpb};
 
 const RESPONDER: Responder =
     Responder { ids: Ids::new(0xcdf8_181e_3277_8642, 0x8e9e_05c5_2164_694d), raft_term: 3 };

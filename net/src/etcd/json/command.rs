@@ -7,14 +7,16 @@
 //! value and lease of a put stand always. What etcd has no request for has no JSON.
 //! Source: proto3's mapping to JSON; fact sheet of the etcd v3 API.
 
-use super::base64;
-use super::response::write_string;
+use std::fmt::Display;
+use std::io::Write;
+
 use api::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
-use std::fmt::Display;
-use std::io::Write;
+
+use super::base64;
+use super::response::write_string;
 
 /// Writes `{"put":{...}}` or another request; `false`, and nothing, for a command that is no
 /// request of etcd's.

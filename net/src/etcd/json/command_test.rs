@@ -1,5 +1,10 @@
 //! What is written of a command, read again by the gateway's own reader, is the command.
 
+use api::{
+    Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
+    RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest,
+};
+
 use super::super::next_request;
 use super::write_command;
 use crate::etcd::decode::{
@@ -7,10 +12,6 @@ use crate::etcd::decode::{
     decode_txn,
 };
 use crate::etcd::method::Method;
-use api::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
-    RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest,
-};
 
 fn text(command: &Command<'_>) -> Option<String> {
     let mut out = Vec::new();

@@ -1,11 +1,12 @@
 //! A request's JSON to protobuf.
 
+use api::status;
+use api::status::Status;
+
 use super::reader::{DEPTH_MAX, Reader, Token, too_deep};
 use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::writer;
-use api::status;
-use api::status::Status;
 
 /// What most embedded messages take at most; a wrong guess costs a move.
 const MESSAGE_SIZE_GUESS_BYTES: usize = 64;

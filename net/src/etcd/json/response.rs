@@ -1,9 +1,10 @@
 //! An answer's protobuf to JSON, and errors.
 
+use api::status::Status;
+
 use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
-use api::status::Status;
 
 /// Writes an answer of `method` as one JSON object. The message is one that this crate wrote.
 ///

@@ -1,16 +1,15 @@
 //! The gateway's JSON: to protobuf and back, and the texts that clients have seen from etcd.
 
+use api::status;
+use api::status::{Code, Status};
 use proptest::prelude::*;
 use prost::Message as _;
 
 use super::reader::{DEPTH_MAX, Reader};
 use super::*;
-use crate::etcd::cancel_reason;
 use crate::etcd::encode::{self, Ids, Responder, WatchHead};
 use crate::etcd::proto::etcdserverpb as pb;
-use crate::etcd::testing;
-use api::status;
-use api::status::{Code, Status};
+use crate::etcd::{cancel_reason, testing};
 
 fn request<M: prost::Message + Default>(method: Method, json: &str) -> Result<M, Status> {
     let mut out = Vec::new();

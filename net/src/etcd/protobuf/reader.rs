@@ -7,11 +7,12 @@
 
 use std::fmt;
 
+use api::status::{Code, Status};
+
 use super::{
     VARINT_SIZE_BYTES_MAX, WIRE_FIXED32, WIRE_FIXED64, WIRE_GROUP_END, WIRE_GROUP_START,
     WIRE_LENGTH, WIRE_VARINT,
 };
-use api::status::{Code, Status};
 
 /// Groups within groups that an unknown field may hold.
 const GROUP_DEPTH_MAX: u32 = 64;

@@ -4,9 +4,9 @@
 //! so what is written is the canonical form that other implementations write too.
 //! Source: the protocol buffers encoding specification.
 
-use super::{WIRE_LENGTH, WIRE_VARINT};
-
 pub use api::varint_size_bytes;
+
+use super::{WIRE_LENGTH, WIRE_VARINT};
 
 /// Writes a bare varint.
 #[inline]

@@ -21,16 +21,16 @@ use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
 use engine::salvage::{Losses, Rebuild};
+use log::Log;
+use output::Output;
+use report::Report;
+use source::Source;
 
 use super::SnapshotError;
 use super::new_store::NewStore;
 use crate::data_directory::DEFAULT_KEYSPACE;
 use crate::driver::page_file::PageFileMap;
 use crate::inspect::{CopiedPages, PageReader};
-use log::Log;
-use output::Output;
-use report::Report;
-use source::Source;
 
 /// The backup was written, but data is missing from it.
 const EXIT_LOSSES: u8 = 1;

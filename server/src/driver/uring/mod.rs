@@ -15,10 +15,10 @@ pub mod ring;
 use std::io;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use ring::RingWalWriter;
 
 use super::{CoreParts, Program, run_until_stopped};
 use crate::error::Fault;
-use ring::RingWalWriter;
 
 /// What a core needs of io_uring, made on the thread that will use it.
 pub struct Rings {

@@ -4,27 +4,22 @@
 //! Containers' default seccomp profile answers EPERM, kernels before 6.1 EINVAL, gVisor ENOSYS, a
 //! low memlock limit ENOMEM.
 
-use std::{
-    fmt, fs, io,
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
 
-use engine::wal::{
-    buffer::WalBuffer,
-    limits::BLOCK_SIZE_BYTES,
-    position::{SegmentId, WalPosition},
-    writer::WalWrite,
-};
+use engine::wal::buffer::WalBuffer;
+use engine::wal::limits::BLOCK_SIZE_BYTES;
+use engine::wal::position::{SegmentId, WalPosition};
+use engine::wal::writer::WalWrite;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{executor, ring::RingWalWriter};
-use crate::driver::{
-    open_segments::OpenSegment,
-    space_reserve::{SpaceReserve, with_room},
-    wal_writer::WalWriter,
-};
+use super::executor;
+use super::ring::RingWalWriter;
+use crate::driver::open_segments::OpenSegment;
+use crate::driver::space_reserve::{SpaceReserve, with_room};
+use crate::driver::wal_writer::WalWriter;
 
 /// What was refused.
 #[derive(Debug)]

@@ -13,25 +13,20 @@
 //! while the kernel may use it: a ring is dropped only when it is idle.
 //! Source: runtime.md; io_uring_setup(2), io_uring_enter(2).
 
-use std::{
-    collections::VecDeque,
-    io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
-    sync::Arc,
-};
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 
-use engine::wal::{position::SegmentId, writer::WalWrite};
+use engine::wal::position::SegmentId;
+use engine::wal::writer::WalWrite;
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 use shard::input::Input;
 
-use crate::{
-    driver::{
-        open_segments::{OpenSegment, OpenSegments, SyncWay},
-        wal_writer::WalWriter,
-    },
-    error::Fault,
-};
+use crate::driver::open_segments::{OpenSegment, OpenSegments, SyncWay};
+use crate::driver::wal_writer::WalWriter;
+use crate::error::Fault;
 
 /// Writes and syncs one WAL.
 pub struct RingWalWriter {
@@ -261,10 +256,14 @@ const BACKLOG_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use engine::wal::{buffer::WalBuffer, limits::BLOCK_SIZE_BYTES, position::WalPosition};
-    use rustix::event::{PollFd, PollFlags, poll};
     use std::os::unix::fs::FileExt;
+
+    use engine::wal::buffer::WalBuffer;
+    use engine::wal::limits::BLOCK_SIZE_BYTES;
+    use engine::wal::position::WalPosition;
+    use rustix::event::{PollFd, PollFlags, poll};
+
+    use super::*;
 
     /// More writes than fit the ring, by either way: told in order, and all there.
     #[test]

@@ -18,10 +18,15 @@ use std::sync::Arc;
 
 use api::{Access, AuthChange, Caller, Command, ProposalId, Reject, Response};
 use bytes::{Bytes, BytesMut};
+use early::{Awaited, Early};
 use engine::auth::{Auth, ROOT};
 use engine::command;
 use engine::engine::Outcome as EntryOutcome;
 use engine::page::map::{Corruption, PageMap};
+use open_keyspace::OpenKeyspace;
+use passwords::{LoginFor, Passwords};
+use signed::{Signed, SignedTokens};
+use tokens::{Known, Tokens};
 
 use super::Replica;
 use super::pending::Waiter;
@@ -30,11 +35,6 @@ use crate::effect::{Effect, Effects};
 use crate::message::{
     AuthAnswer, AuthCall, Call, Claim, Origin, Outcome, ProposalClass, Unavailable, WatchNoticeKind,
 };
-use early::{Awaited, Early};
-use open_keyspace::OpenKeyspace;
-use passwords::{LoginFor, Passwords};
-use signed::{Signed, SignedTokens};
-use tokens::{Known, Tokens};
 
 /// Entries that a token may be ahead of what is known to be committed.
 const EARLY_ENTRIES_MAX: u64 = 1 << 16;

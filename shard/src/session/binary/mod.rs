@@ -9,23 +9,22 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::status;
 use api::status::Status;
 use api::wire::{
-    ClusterMember, ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
-    ReplyHeader, Request, ServerIdentity, ServerLimits, VersionRequest, Versions,
-    WatchCreateRequest, WatchFilter, WireApplication, WireSession,
+    ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply, ReplyHeader,
+    Request, ServerIdentity, ServerLimits, VersionRequest, Versions, WatchCreateRequest,
+    WatchFilter, WireApplication, WireSession,
 };
-use api::{ClusterVersion, EventList, Reject};
+use api::{ClusterVersion, EventList, Member, Reject, status};
+use watch::{Backlog, Watch, WatchState};
 
 use super::{Context, admission, status_of};
 use crate::input::ConnectionId;
 use crate::message::{
-    Answer, AuthAnswer, AuthCall, Call, Claim, Member, MemberChange, MemberChangeKind, Outcome,
-    PutAnswer, WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
+    Answer, AuthAnswer, AuthCall, Call, Claim, MemberChange, MemberChangeKind, Outcome, PutAnswer,
+    WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
 };
 use crate::metrics::Scalar;
-use watch::{Backlog, Watch, WatchState};
 
 /// A binary session.
 pub(super) struct BinarySession {
@@ -203,10 +202,10 @@ impl BinarySession {
             }
             Outcome::Failed(why) => outbox.error(id, &status_of(*why)),
             Outcome::MemberList(members) => {
-                outbox.reply(id, term, Reply::MemberList { members: &told(members) });
+                outbox.reply(id, term, Reply::MemberList { members: &members });
             }
             Outcome::MembersChanged { kind, members } => {
-                let members = &told(members)[..];
+                let members = &members[..];
                 let reply = match *kind {
                     MemberChangeKind::Added { id } => Reply::MemberAdd { id, members },
                     MemberChangeKind::Removed => Reply::MemberRemove { members },
@@ -450,18 +449,6 @@ fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {
         }
         ClusterRequest::MemberPromote { id } => MemberChange::Promote { id },
     }))
-}
-
-fn told(members: &[Member]) -> Vec<ClusterMember> {
-    let members = members.iter().map(|member| ClusterMember {
-        id: member.id,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        binary_urls: member.binary_urls.clone(),
-        is_learner: member.is_learner,
-    });
-    members.collect()
 }
 
 fn member_status(status: &crate::message::Status, context: &Context) -> MemberStatus {

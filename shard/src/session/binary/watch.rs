@@ -7,9 +7,8 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::status;
 use api::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
-use api::{Charge, EventList};
+use api::{Charge, EventList, status};
 use net::etcd::cancel_reason;
 
 use crate::input::ConnectionId;

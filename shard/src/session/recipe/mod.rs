@@ -10,19 +10,18 @@
 mod parts;
 mod request;
 
-use api::status;
 use api::status::{Code, Status};
 use api::{
     DeleteRangeRequest, Event, EventType, KeyValue, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, Response, SortOrder, TxnRequest, TxnResponse,
+    RequestOp, Response, SortOrder, TxnRequest, TxnResponse, status,
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{v3electionpb, v3lockpb};
+use parts::{end_of, first_of, header, is_created, oldest_of, told, unknown};
 
 use super::{Context, admission, grpc_answer};
 use crate::input::ConnectionId;
 use crate::message::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
-use parts::{end_of, first_of, header, is_created, oldest_of, told, unknown};
 
 /// Seconds that a lease lives which the server grants itself, as in etcd; nobody keeps it alive.
 const OWN_LEASE_TTL_S: i64 = 60;
