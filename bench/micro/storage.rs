@@ -8,7 +8,7 @@ use criterion::{Criterion, Throughput};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::{HistoryProgress, SinkState};
+use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 use engine::wal::position::{GroupId, LogId, RunNumber};

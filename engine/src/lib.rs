@@ -15,7 +15,7 @@ pub mod limits;
 pub mod mvcc;
 pub mod page;
 pub mod salvage;
-pub mod transfer;
+pub mod snapshot;
 pub mod tree;
 pub mod wal;
 pub mod watch;

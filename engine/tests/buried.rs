@@ -8,7 +8,7 @@ use api::*;
 use common::{Replica, genesis_that_buries};
 use engine::engine::{EventsState, Step};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::{HistoryProgress, SinkState};
+use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::page::limits::BURIED_TREES_MAX;
 use engine::watch::catch_up::{CatchUp, CatchUpState};

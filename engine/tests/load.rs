@@ -7,7 +7,7 @@ use api::{Command, KeyValue, PutRequest, RangeRequest};
 use common::Replica;
 use engine::engine::{Engine, Step};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::SinkState;
+use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 

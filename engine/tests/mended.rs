@@ -9,7 +9,7 @@ use common::Replica;
 use engine::command;
 use engine::engine::{Applied, ApplyError, Engine, Step};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::SinkState;
+use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Corruption, PAGE_SIZE_BYTES};

@@ -12,7 +12,7 @@ use common::{Random, Replica, genesis_that_buries, with_form};
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::{HistoryProgress, SinkState};
+use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 

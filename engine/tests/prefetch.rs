@@ -10,7 +10,7 @@ use common::{GENESIS, Random, Replica};
 use engine::command;
 use engine::engine::{Applied, ApplyError, CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::prefetch::Prefetch;
+use engine::mvcc::write::preflight::Prefetch;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::page::meta::{Meta, choose_meta};

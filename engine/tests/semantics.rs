@@ -11,7 +11,7 @@ use engine::command::Malformed;
 use engine::engine::{Applied, ApplyError, Step};
 use engine::lease::{Lease, LeaseChange};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::{HistoryProgress, SinkState};
+use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 
 fn put<'a>(key: &'a [u8], value: &'a [u8]) -> PutRequest<'a> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
-use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
+use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};
 use engine::watch::registry::{Registry, WATCHED_SIZE_BYTES_MAX, WatchReject};

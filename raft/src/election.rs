@@ -7,10 +7,10 @@
 //! disks", "Damage".
 
 use crate::error::{CampaignError, StepError};
+use crate::leader_transfer::DiskWatch;
 use crate::message::{Body, CampaignCause, LeaseReads, Message, Verdict};
 use crate::node::RaftNode;
 use crate::quorum::{VoteResult, joint_reached, joint_vote};
-use crate::transfer::DiskWatch;
 use crate::types::{EntryId, EntryKind, Index, ReplicaId, Role, Term};
 use crate::unstable::Ballot;
 

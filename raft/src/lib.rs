@@ -49,6 +49,7 @@ mod commit_news;
 mod config;
 mod election;
 mod error;
+mod leader_transfer;
 mod log;
 mod membership;
 mod message;
@@ -61,8 +62,7 @@ mod recovery;
 mod replication;
 mod snapshot;
 mod status;
-mod thrift;
-mod transfer;
+mod thrifty;
 mod types;
 mod unstable;
 

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use crate::config::{Config, Random};
 use crate::election::Hint;
 use crate::error::{LogError, ProposeError, StartError, StepError};
+use crate::leader_transfer::{DiskWatch, Transfer};
 use crate::log::RaftLog;
 use crate::message::{Body, LeaseReads, Message, Verdict};
 use crate::progress::Progress;
 use crate::read_index::ReadQueue;
 use crate::ready::Ready;
 use crate::recovery::Recovery;
-use crate::transfer::{DiskWatch, Transfer};
 use crate::types::{
     Configuration, Entry, EntryId, EntryKind, HardState, Index, LocalHealth, ReadyNumber,
     ReplicaId, Restored, Role, Snapshot, SoftState, Term,

@@ -12,7 +12,7 @@ const FILES: [(&str, &str); 14] = [
     ("safety", include_str!("safety.rs")),
     ("single_voter", include_str!("single_voter.rs")),
     ("snapshots", include_str!("snapshots.rs")),
-    ("transfer", include_str!("transfer.rs")),
+    ("leader_transfer", include_str!("leader_transfer.rs")),
     ("src/log_test", include_str!("../src/log_test.rs")),
     ("src/progress_test", include_str!("../src/progress_test.rs")),
     ("src/unstable", include_str!("../src/unstable.rs")),

@@ -18,16 +18,16 @@ use rustix::event::{PollFd, PollFlags};
 use rustix::time::{ClockId, clock_gettime};
 use server::config::url::ListenAddress;
 use server::driver::clock::Clock;
-use server::driver::listener::{Acceptor, ListenOptions, Listener};
 use server::driver::mesh::Mesh;
+use server::driver::net::listener::{Acceptor, ListenOptions, Listener};
 use server::driver::waker::Waker;
-use server::driver::wal_files::WalDirectory;
+use server::driver::wal::files::WalDirectory;
 use server::driver::{CoreParts, Program, portable, uring};
 use server::log::Logger;
 use server::machine::{Cpus, pin_thread};
-use shard::cells::Cells;
 use shard::effect::{Effect, Effects};
 use shard::input::{CoreId, Door, Input};
+use shard::metrics::counters::Cells;
 
 /// Sends back what comes.
 struct Echo {

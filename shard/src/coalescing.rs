@@ -9,8 +9,8 @@
 //! longer than [`PERIOD_US_MAX`].
 //! Source: Little's law; docs/decisions/2026-12-25-bulk-writes-are-coalesced.md.
 
+use crate::call::{Call, Need, Origin};
 use crate::input::ConnectionId;
-use crate::message::{Call, Need, Origin};
 
 /// What the calls of a core's own connections say of their callers.
 #[derive(Debug, Default)]

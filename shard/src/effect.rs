@@ -9,8 +9,8 @@ use engine::page::checkpoint::PageBytes;
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 
+use crate::call::Message;
 use crate::input::{ConnectionId, CoreId, DialId};
-use crate::message::Message;
 
 /// How bad a log line is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,7 @@
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
 
-use crate::message::Message;
+use crate::call::Message;
 
 /// A connection of this core, numbered by the driver, never reused in a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

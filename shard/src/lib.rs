@@ -6,21 +6,16 @@
 //! Invariants of absence: no clock, thread, async, OS call or unseeded randomness in here.
 #![forbid(unsafe_code)]
 
-pub mod cells;
-mod client_metrics;
+pub mod bootstrap;
+pub mod call;
 mod coalescing;
 pub mod config;
 pub mod effect;
-pub mod founding;
-mod histogram;
 pub mod input;
 pub mod keyspace;
 pub mod limits;
 pub mod line_budget;
-pub mod message;
-pub mod method_metrics;
 pub mod metrics;
-pub mod peer_metrics;
 mod peers;
 pub mod placement;
 mod random;

@@ -15,13 +15,13 @@ use engine::wal::writer::Writer;
 use net::etcd::method::Method;
 use net::peer::{self, AskFailure, PeerMessage, SendError};
 
+use crate::call::{Answer, LeaderNews, Message, PutAnswer, REMOTE_CORE, REPLICA_ITSELF};
 use crate::coalescing::Coalescing;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Door, Input};
 use crate::limits::MEMORY_POLL_US;
-use crate::message::{Answer, LeaderNews, Message, PutAnswer, REMOTE_CORE, REPLICA_ITSELF};
-use crate::method_metrics::MethodLabels;
+use crate::metrics::method::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::peers::{Peers, Roll};
 use crate::replica::{

@@ -73,7 +73,7 @@ mod tests {
     use engine::page::map::PAGE_SIZE_BYTES;
 
     use super::*;
-    use crate::sim::client::SimClient;
+    use crate::sim::clients::binary::SimClient;
     use crate::sim::member::{SimMember, Storage, config};
 
     fn written() -> HeapPages {

@@ -185,7 +185,6 @@ impl Judge<'_> {
 
 #[cfg(test)]
 mod tests {
-    use api;
 
     use super::*;
     use crate::model::{Op, Put, Request, Txn};

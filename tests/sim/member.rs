@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::transfer::directory::Directory;
+use engine::snapshot::directory::Directory;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
+use shard::call::Message;
 use shard::config::{AutoCompaction, Config, InitialMember, Origin};
 use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin, WriteWay};
 use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
 use shard::keyspace::Keyspace;
-use shard::message::Message;
 use shard::metrics::Scalar;
 use shard::{DEFAULT_GROUP, Shard, StartError};
 
-use super::disk::WalDisk;
+use super::world::disk::WalDisk;
 
 /// What survives a crash.
 #[derive(Clone, Debug, Default)]

@@ -3,10 +3,10 @@
 //! meets in every combination.
 //! Source: Groce et al., Swarm Testing (2012); issue 5.
 
-use super::clock::RATE_ONE;
-use super::network::Travel;
 use super::random::Random;
-use super::sectors::Survival;
+use super::world::clock::RATE_ONE;
+use super::world::network::Travel;
+use super::world::sectors::Survival;
 
 /// A kind of fault that happens again and again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

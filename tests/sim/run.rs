@@ -2,10 +2,10 @@
 //! whole history.
 
 use super::clients::Program;
+use super::clients::watcher::Watcher;
 use super::coverage::Coverage;
 use super::plan::Plan;
 use super::trace::{Level, Trace};
-use super::watcher::Watcher;
 use super::world::World;
 use crate::check::compaction::{self, Marks};
 use crate::check::durable::{self, Truth};

@@ -18,14 +18,14 @@ use crate::limits::{
     LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL,
 };
 use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::metered::ResponseMeter;
-use crate::mvcc::open_txn::OpenTxn;
-use crate::mvcc::prefetch::{Outlook, Prefetch};
-use crate::mvcc::range::check_in_txn;
-use crate::mvcc::run::{EventFeed, OpRun, RunContext, put_at};
+use crate::mvcc::read::open_txn::OpenTxn;
+use crate::mvcc::read::range::check_in_txn;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::txn::{PathRun, assemble, flatten, has_put};
 use crate::mvcc::version::Position;
+use crate::mvcc::write::metered::ResponseMeter;
+use crate::mvcc::write::preflight::{Outlook, Prefetch};
+use crate::mvcc::write::run::{EventFeed, OpRun, RunContext, put_at};
+use crate::mvcc::write::txn::{PathRun, assemble, flatten, has_put};
 use crate::mvcc::{compaction, members, system};
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::tree::APPROACH_KEYS_MAX;

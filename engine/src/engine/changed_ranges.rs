@@ -6,7 +6,7 @@
 use api::{Command, KeyRange, RequestOp};
 
 use crate::limits::CHANGED_RANGES_MAX;
-use crate::mvcc::txn::flatten;
+use crate::mvcc::write::txn::flatten;
 
 /// The ranges that `command` names for its changes, if it does and they are few. `path` is the one that
 /// was taken through a transaction.

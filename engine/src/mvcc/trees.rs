@@ -7,9 +7,9 @@
 
 use api::{Form, KeyValue, MemoryBudget};
 
-use super::approach::{Trails, Ways};
-use super::buried::Buried;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
+use super::write::prefetch::{Trails, Ways};
+use super::write::range_tombstone::Buried;
 use crate::engine::Genesis;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};

@@ -6,7 +6,7 @@ use api::{Command, PutRequest, RequestOp, TxnRequest};
 
 use super::{ATTACHMENT_PREFIX, Gap};
 use crate::command;
-use crate::mvcc::range::upper_bound;
+use crate::mvcc::read::range::upper_bound;
 
 /// A kind of record in the system tree, by the first byte of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

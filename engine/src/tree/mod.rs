@@ -10,10 +10,10 @@
 //! page; `regroup` moves cells between pages where one is too full or too empty.
 
 mod append;
-mod approach;
 mod change;
 pub mod cursor;
 mod cut;
+mod prefetch;
 mod regroup;
 mod scrub;
 mod search;
@@ -21,9 +21,9 @@ mod trim;
 pub mod verify;
 
 pub(crate) use append::Edge;
-pub use approach::APPROACH_KEYS_MAX;
-pub(crate) use approach::Trail;
 use cursor::Cursor;
+pub use prefetch::APPROACH_KEYS_MAX;
+pub(crate) use prefetch::Trail;
 pub(crate) use scrub::Piece;
 pub use search::Place;
 pub use trim::Trimmed;

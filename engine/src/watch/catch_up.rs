@@ -14,7 +14,7 @@ use api::{Event, EventList, EventListMark, EventType};
 use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
-use crate::mvcc::history::{EventSink, HistoryProgress, SinkState};
+use crate::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
 
 /// A watcher that takes part in a scan.

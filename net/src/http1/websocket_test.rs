@@ -1,5 +1,5 @@
 //! Handshakes, frames cut anywhere, and what ends a connection. Another implementation speaks to a real member
-//! in tests/etcd/websocket.rs.
+//! in tests/e2e/etcd/websocket.rs.
 
 use proptest::prelude::*;
 

@@ -12,9 +12,9 @@ use api::{ClusterVersion, Command};
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
+use shard::DEFAULT_GROUP;
 use shard::config::Origin;
 use shard::effect::SegmentOrigin;
-use shard::{DEFAULT_GROUP, founding};
 
 use super::contents::Contents;
 use super::file::BackupFile;
@@ -24,8 +24,8 @@ use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random};
-use crate::driver::file_thread::Worker;
-use crate::driver::wal_files::{SegmentOrder, WalDirectory};
+use crate::driver::wal::files::{SegmentOrder, WalDirectory};
+use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, StartError};
 use crate::machine::Cpus;
 use crate::member::shard_config;
@@ -60,9 +60,9 @@ pub(super) fn make_member(
     };
 
     let mut store = NewStore::create(&directory.page_file(DEFAULT_KEYSPACE))?;
-    store.apply(&founding::genesis(&config))?;
+    store.apply(&shard::bootstrap::genesis(&config))?;
     store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
-    store.apply(&founding::members(members))?;
+    store.apply(&shard::bootstrap::members(members))?;
     let restored = fill(&mut store, backup, contents, revision)?;
     // The one before would need a log that there is not.
     store.checkpoint()?;

@@ -10,8 +10,9 @@ use shard::DEFAULT_GROUP;
 
 use super::SnapshotError;
 use super::site::system;
-use crate::driver::file_thread::Worker;
-use crate::driver::page_file::{self, PageFileMap, PageOrder, PageWorker};
+use crate::driver::pages::page_file;
+use crate::driver::pages::page_file::{PageFileMap, PageOrder, PageWorker};
+use crate::driver::workers::thread::Worker;
 
 /// The term of everything that a backup brings: every leader has a higher one.
 pub(super) const TERM: u64 = 1;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::{Access, Caller, Command, Event, EventType, Form, KeyValue, Reject};
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::SinkState;
+use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::backup::record::{self, Place};

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use socket2::{Domain, Socket, Type};
 
-use crate::driver::dialer;
+use crate::driver::net::dialer;
 
 /// A cluster as one of its members describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use shard::config::AutoCompaction;
 use super::flags::{self, FLAGS, Standing};
 use super::values::{Values, parse_switch};
 use super::{ClusterState, ConfigError, duration, url};
-use crate::driver::wal_faults::WalFaults;
+use crate::driver::wal::faults::WalFaults;
 
 /// Answers why nobody can be born with these flags, if so.
 pub(super) fn check_standing(

@@ -36,7 +36,7 @@ use url::ListenAddress;
 pub use values::{Asked, read};
 use values::{Values, parse_switch};
 
-use crate::driver::wal_faults::WalFaults;
+use crate::driver::wal::faults::WalFaults;
 use crate::log_file::Rotation;
 use crate::tls::TlsFiles;
 

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
-use shard::cells::Cells;
+use shard::call::Message;
 use shard::input::{CoreId, Door, Input};
-use shard::message::Message;
+use shard::metrics::counters::Cells;
 use socket2::Socket;
 
-use super::connection::Moved;
-use super::seats::{Seat, Seats};
-use super::tls::Seal;
+use super::net::connection::Moved;
+use super::net::slots::{Seat, Seats};
+use super::net::tls::Seal;
 use super::waker::Waker;
 
 /// A connection on its way to the core that will serve it.

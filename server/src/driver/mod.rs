@@ -7,67 +7,49 @@
 //! come last; after a fault nothing more is done.
 //! Source: runtime.md.
 
-pub mod address_check;
 pub mod affinity;
-mod checked_read;
 pub mod clock;
-pub mod connection;
-pub mod dialer;
-mod fault_signal;
-pub mod file_thread;
-pub mod listener;
-pub mod mapped_file;
 pub mod mesh;
-pub mod open_segments;
-pub mod page_file;
-pub mod password;
+pub mod net;
+pub mod pages;
 pub mod portable;
-pub mod rejections;
-pub mod seats;
-pub mod side_file;
-pub mod space_reserve;
-pub mod tls;
-pub mod token;
-pub mod turns;
 pub mod uring;
 mod wait;
 pub mod waker;
-pub mod wal_faults;
-pub mod wal_files;
-pub mod wal_writer;
-pub mod write_back;
+pub mod wal;
+pub mod workers;
 
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use address_check::{AddressChecks, Verdict};
 use clock::Clock;
-use connection::Connections;
-use dialer::Dialer;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::writer::WalWrite;
-use file_thread::FileThread;
-use listener::Acceptor;
 use mesh::Mesh;
-use open_segments::OpenSegment;
-use page_file::{PageOrder, PageReport, PageWorker};
-use password::PasswordWorker;
-use rejections::Rejections;
+use net::address_check::{AddressChecks, Verdict};
+use net::connection::Connections;
+use net::dialer::Dialer;
+use net::fair_polling::Turns;
+use net::listener::Acceptor;
+use net::rejections::Rejections;
+use pages::page_file::{PageOrder, PageReport, PageWorker};
+use pages::space_reserve::{SpaceReserve, SpaceWatch};
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use rustls::ClientConfig;
-use shard::cells::Cells;
+use shard::call::Message;
 use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder, WriteWay};
 use shard::input::{ConnectionId, CoreId, Input};
-use shard::message::Message;
-use space_reserve::{SpaceReserve, SpaceWatch};
-use token::{TokenKeys, TokenWorker};
-use turns::Turns;
+use shard::metrics::counters::Cells;
 use waker::Waker;
-use wal_faults::{FaultyWalWriter, WalFaults};
-use wal_files::{SegmentOrder, SegmentWorker};
-use wal_writer::WalWriter;
+use wal::faults::{FaultyWalWriter, WalFaults};
+use wal::files::{SegmentOrder, SegmentWorker};
+use wal::open_segments::OpenSegment;
+use wal::writer::WalWriter;
+use workers::password::PasswordWorker;
+use workers::thread::FileThread;
+use workers::token::{TokenKeys, TokenWorker};
 
 use crate::error::Fault;
 use crate::log::Logger;
@@ -418,7 +400,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     fn gather_ready(&mut self) {
         // Who cannot hand on what was asked asks for nothing more. The peers' core goes on hearing
         // them: it hands on answers, and there are no more of these than questions.
-        let is_heard = self.unforwarded.is_empty() || self.parts.core == listener::PEERS_CORE;
+        let is_heard = self.unforwarded.is_empty() || self.parts.core == net::listener::PEERS_CORE;
         let mut budget = if is_heard { RECEIVE_PER_STEP_BYTES_MAX } else { 0 };
         let events = std::mem::take(&mut self.events);
         for event in self.turns.order(&events) {
@@ -426,8 +408,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 KEY_WAKER => self.waker.drain(),
                 // Told to the writer before.
                 KEY_WAL => {}
-                key if listener::KEY_FIRST <= key => self.accept(key),
-                key if dialer::KEY_FIRST <= key => self.connect(key),
+                key if net::listener::KEY_FIRST <= key => self.accept(key),
+                key if net::dialer::KEY_FIRST <= key => self.connect(key),
                 id => {
                     // What is left over is reported again: readiness is level-triggered.
                     let id = ConnectionId(id);

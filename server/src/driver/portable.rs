@@ -1,7 +1,7 @@
 //! The portable driver: a thread a core, epoll, and the WAL written by a thread of its own. It runs
 //! wherever Linux does, without io_uring.
 
-use super::wal_writer::ThreadWalWriter;
+use super::wal::writer::ThreadWalWriter;
 use super::{CoreParts, Program, run_until_stopped};
 use crate::error::Fault;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use shard::input::ConnectionId;
 
-use super::wal_writer::WalWriter;
+use super::wal::writer::WalWriter;
 use super::{Core, KEY_WAL, Next, Program};
 use crate::error::Fault;
 

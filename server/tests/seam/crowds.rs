@@ -9,8 +9,8 @@ use std::time::Instant;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
-use server::driver::tls::Acceptance;
-use server::driver::turns::HANDSHAKES_PER_TURN_MAX;
+use server::driver::net::fair_polling::HANDSHAKES_PER_TURN_MAX;
+use server::driver::net::tls::Acceptance;
 use shard::effect::Effects;
 use shard::input::{Door, Input};
 

@@ -2,9 +2,9 @@
 
 use std::sync::mpsc::channel;
 
+use shard::call::{LeaderNews, Message};
 use shard::effect::Effect;
 use shard::input::{CoreId, Input};
-use shard::message::{LeaderNews, Message};
 
 use crate::running::{Driver, PATIENCE, Running, keep_house};
 

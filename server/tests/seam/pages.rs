@@ -5,8 +5,8 @@ use std::sync::mpsc::channel;
 
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
-use server::driver::page_file;
-use server::driver::page_file::PageFileMap;
+use server::driver::pages::page_file;
+use server::driver::pages::page_file::PageFileMap;
 use server::error::Fault;
 use shard::effect::{Effect, Effects};
 use shard::input::Input;

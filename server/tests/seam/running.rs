@@ -9,21 +9,22 @@ use std::time::Duration;
 
 use server::config::url::ListenAddress;
 use server::driver::clock::Clock;
-use server::driver::listener::{Acceptor, ListenOptions, Listener};
 use server::driver::mesh::Mesh;
-use server::driver::page_file::PageFileMap;
-use server::driver::seats::Seats;
-use server::driver::tls::Acceptance;
+use server::driver::net::listener::{Acceptor, ListenOptions, Listener};
+use server::driver::net::slots::Seats;
+use server::driver::net::tls::Acceptance;
+use server::driver::pages::page_file;
+use server::driver::pages::page_file::PageFileMap;
 use server::driver::uring::probe::probe;
 use server::driver::waker::Waker;
-use server::driver::wal_faults::WalFaults;
-use server::driver::wal_files::WalDirectory;
-use server::driver::{CoreParts, Program, page_file, portable, uring};
+use server::driver::wal::faults::WalFaults;
+use server::driver::wal::files::WalDirectory;
+use server::driver::{CoreParts, Program, portable, uring};
 use server::error::Fault;
 use server::log::Logger;
-use shard::cells::Cells;
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Door, Input};
+use shard::metrics::counters::Cells;
 
 /// Which driver turns the loop.
 #[derive(Clone, Copy, Debug)]

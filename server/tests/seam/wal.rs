@@ -15,8 +15,8 @@ use engine::wal::source::SegmentSource;
 use engine::wal::writer::WalWrite;
 use server::driver::uring;
 use server::driver::waker::Waker;
-use server::driver::wal_faults::WalFaults;
-use server::driver::wal_files::WalDirectory;
+use server::driver::wal::faults::WalFaults;
+use server::driver::wal::files::WalDirectory;
 use server::error::Fault;
 use shard::effect::{Effect, Effects, SegmentOrigin, WriteWay};
 use shard::input::Input;
@@ -225,8 +225,8 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
 }
 
 fn faulty_write_by(driver: Driver, file: File, is_in_place: bool) -> Fault {
-    use server::driver::open_segments::OpenSegment;
-    use server::driver::wal_writer::{ThreadWalWriter, WalWriter};
+    use server::driver::wal::open_segments::OpenSegment;
+    use server::driver::wal::writer::{ThreadWalWriter, WalWriter};
     let drive = |writer: &mut dyn WalWriter, file: File| {
         writer.attach(SegmentId(1), OpenSegment::new(file, None));
         let began = Instant::now();

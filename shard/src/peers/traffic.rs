@@ -5,7 +5,7 @@
 
 use super::Peers;
 use crate::metrics::Metrics;
-use crate::peer_metrics::{PeerHistogram, PeerScalar};
+use crate::metrics::peer::{PeerHistogram, PeerScalar};
 
 /// Since it was last told.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

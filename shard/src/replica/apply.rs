@@ -13,9 +13,9 @@ use raft::{Entry, EntryKind, Index};
 
 use super::pending::Waiter;
 use super::{Replica, Stage};
+use crate::call::{Outcome, ProposalClass};
 use crate::effect::{Effects, LogLevel};
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
-use crate::message::{Outcome, ProposalClass};
 use crate::metrics::{Metrics, Scalar};
 use crate::wal::ShardWal;
 

@@ -16,10 +16,10 @@ use engine::page::map::PageMap;
 use super::Replica;
 use super::pending::Waiter;
 use super::propose::encoded;
+use crate::call::{Answer, Call, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
 use crate::input::CoreId;
-use crate::message::{Answer, Call, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
 use crate::peers::Peers;
 
 /// The next question comes so long after the last one at the earliest.

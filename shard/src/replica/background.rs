@@ -18,11 +18,11 @@ use super::damage::page_repair::Need;
 use super::pending::Waiter;
 use super::propose::encoded;
 use super::{Replica, Stage};
+use crate::bootstrap;
+use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::AutoCompaction;
 use crate::effect::{Effect, Effects, LogLevel};
-use crate::founding;
 use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US};
-use crate::message::{Origin, Outcome, Unavailable};
 use crate::wal::ShardWal;
 
 /// A store is idle when nobody wrote for this long.
@@ -273,7 +273,7 @@ impl<M: PageMap> Replica<M> {
     pub(super) fn begin_group(&mut self) {
         let version = self.versions.for_new_group(self.config.follows_default());
         let command = if self.engine.genesis().is_none() {
-            founding::genesis(&self.config)
+            bootstrap::genesis(&self.config)
         } else if self.engine.cluster_version() < version {
             Command::ClusterUpgrade(version)
         } else {

@@ -8,7 +8,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
 use net::etcd::backup::{Export, Piece};
 
-use crate::message::BackupPiece;
+use crate::call::BackupPiece;
 use crate::metrics::cluster_version;
 
 /// Backups in progress at one time: each may hold a window of keys.

@@ -16,8 +16,8 @@ use super::auth::Identity;
 use super::pending::Waiter;
 use super::propose::encoded;
 use super::{Replica, Stage};
+use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::{Effects, LogLevel};
-use crate::message::{Origin, Outcome, ProposalClass, Unavailable};
 
 /// What a replica knows of versions, besides the one that its store has applied.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 //! Invariant: what they wait for is looked for once a step, however many they are: a connection may end with
 //! thousands of reads.
 
+use crate::call::Origin;
 use crate::input::{ConnectionId, CoreId};
-use crate::message::Origin;
 
 /// Those of the calls since the last step.
 #[derive(Debug, Default)]

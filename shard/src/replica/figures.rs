@@ -13,9 +13,9 @@ use engine::page::map::PageMap;
 use raft::ReplicaId;
 
 use super::Replica;
-use crate::message::{MemberChangeKind, Unavailable};
+use crate::call::{MemberChangeKind, Unavailable};
+use crate::metrics::peer::{PeerHistogram, PeerScalar};
 use crate::metrics::{Metrics, Scalar};
-use crate::peer_metrics::{PeerHistogram, PeerScalar};
 
 /// A transfer of which nothing was heard for so long has failed: a receiver that lost its connection
 /// comes back sooner.

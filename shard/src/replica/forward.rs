@@ -20,8 +20,8 @@ use raft::{ChangeError, EntryKind, ProposeError, ReplicaId, Role, Term};
 use super::auth::Identity;
 use super::growth::{NotInLog, PeerProposal, Proposer};
 use super::{Replica, Stage};
+use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, REMOTE_CORE, Unavailable};
 use crate::input::ConnectionId;
-use crate::message::{Call, LeaseTimeToLive, Origin, Outcome, REMOTE_CORE, Unavailable};
 use crate::peers::Peers;
 use crate::wal::ShardWal;
 

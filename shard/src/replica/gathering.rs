@@ -15,8 +15,8 @@ use engine::page::map::PageMap;
 use raft::Role;
 
 use super::{Replica, Stage};
+use crate::call::{Call, Need};
 use crate::effect::{Effects, WriteWay};
-use crate::message::{Call, Need};
 use crate::wal::ShardWal;
 
 /// When something was asked last that needs no write.

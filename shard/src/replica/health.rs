@@ -1,4 +1,4 @@
-//! Measures this member's disk for Raft, which decides when a leader hands over (`raft/src/transfer.rs`).
+//! Measures this member's disk for Raft, which decides when a leader hands over (`raft/src/leader_transfer.rs`).
 //!
 //! Invariant: a member whose disk is stuck does not campaign, is no target of a transfer and takes no
 //! proposals. A slow sync is not a stuck disk: the followers form a quorum without the leader's disk.

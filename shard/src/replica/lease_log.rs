@@ -19,8 +19,8 @@ use engine::page::map::PageMap;
 use super::Replica;
 use super::auth::Identity;
 use super::pending::Waiter;
+use crate::call::{Call, Origin, Outcome, Unavailable};
 use crate::limits::READS_MAX;
-use crate::message::{Call, Origin, Outcome, Unavailable};
 use crate::metrics::Metrics;
 
 /// The lease clock ticks this often while there are leases.

@@ -12,14 +12,14 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::prefetch::Prefetch;
+use engine::mvcc::write::preflight::Prefetch;
 use engine::page::map::{Corruption, PageMap};
 use raft::Term;
 
 use super::Replica;
 use super::damage::page_repair::Need;
 use super::pending::Waiter;
-use crate::message::Unavailable;
+use crate::call::Unavailable;
 
 /// Commands looked at in slices; more are refused.
 const LOOKS_MAX: usize = 64;

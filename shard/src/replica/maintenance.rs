@@ -9,8 +9,8 @@ use engine::page::map::{Corruption, PageMap};
 use super::Replica;
 use super::auth::Identity;
 use super::damage::page_repair::Need;
+use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, Status};
 use crate::limits::LEASE_GRACE_TIMEOUTS;
-use crate::message::{Call, LeaseTimeToLive, Origin, Outcome, Status};
 use crate::metrics::{Metrics, Scalar};
 
 impl<M: PageMap> Replica<M> {

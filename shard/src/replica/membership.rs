@@ -18,10 +18,10 @@ use super::growth::NotInLog;
 use super::pending::Waiter;
 use super::propose::encoded;
 use super::{Replica, StartError};
+use crate::bootstrap;
+use crate::call::{MemberChange, MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
 use crate::config::{Config, InitialMember, Origin as Birth};
 use crate::effect::{Effects, LogLevel};
-use crate::founding;
-use crate::message::{MemberChange, MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
 use crate::peers::Peers;
 use crate::wal::ShardWal;
 
@@ -413,7 +413,7 @@ impl<M: PageMap> Replica<M> {
             // Who joins a cluster finds its members in what it is sent.
             Birth::Joiner { .. } => return,
         };
-        let is_proposed = self.propose_own(&founding::members(&members), Waiter::Background);
+        let is_proposed = self.propose_own(&bootstrap::members(&members), Waiter::Background);
         self.background.set_own_pending(is_proposed);
     }
 }

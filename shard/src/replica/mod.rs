@@ -87,12 +87,12 @@ use transfer::send::Sending;
 pub(crate) use wal_recovery::WalFiles;
 use watches::Watches;
 
+use crate::call::{
+    AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
+};
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::input::{CoreId, Input};
-use crate::message::{
-    AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
-};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
 use crate::random::Random;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use api::ProposalId;
 
-use crate::message::{Origin, ProposalClass};
+use crate::call::{Origin, ProposalClass};
 use crate::random::Random;
 
 /// Proposals in flight; more are refused with "too many requests".

@@ -14,9 +14,9 @@ use super::Replica;
 use super::auth::Identity;
 use super::growth::{NotInLog, Proposer};
 use super::pending::Waiter;
+use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::{Effects, LogLevel};
 use crate::limits::{QUOTA_DEFAULT_BYTES, REQUEST_TIMEOUT_BASE_US};
-use crate::message::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
 
 /// Refusals that wait for their alarm; more are told at once.
 const REFUSED_MAX: usize = 4096;

@@ -22,10 +22,10 @@ use super::backup::{BACKUPS_MAX, Backup};
 use super::damage::page_repair::Need;
 use super::forward::question_of;
 use super::reads::{Read, Running, Work};
-use crate::limits::{READS_LOCAL_RESERVED, READS_MAX, STEP_GATHERED_BYTES_MAX};
-use crate::message::{
+use crate::call::{
     AuthCall, Call, HashKv, HealthReport, LeaseTimeToLive, Origin, Outcome, Unavailable,
 };
+use crate::limits::{READS_LOCAL_RESERVED, READS_MAX, STEP_GATHERED_BYTES_MAX};
 use crate::metrics::{Metrics, Scalar};
 
 /// Units of engine work that the reads of a step get besides what apply left over.

@@ -6,15 +6,15 @@
 use std::collections::VecDeque;
 
 use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
-use engine::mvcc::hash::HashRead;
-use engine::mvcc::open_txn::OpenTxn;
-use engine::mvcc::range::RangeRead;
-use engine::mvcc::txn_read::TxnRead;
+use engine::mvcc::read::hash::HashRead;
+use engine::mvcc::read::open_txn::OpenTxn;
+use engine::mvcc::read::range::RangeRead;
+use engine::mvcc::read::txn_read::TxnRead;
 
 use super::auth::Identity;
 use super::backup::Backup;
 use super::farewells::Farewells;
-use crate::message::{Call, Origin};
+use crate::call::{Call, Origin};
 
 /// Reads on their way.
 #[derive(Debug, Default)]

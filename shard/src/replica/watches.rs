@@ -21,9 +21,9 @@ use engine::watch::watcher::{
 
 use super::Replica;
 use super::damage::page_repair::Need;
+use crate::call::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::effect::{Effects, LogLevel};
 use crate::limits::WATCH_CREDIT_BYTES;
-use crate::message::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::metrics::{Metrics, Scalar};
 
 /// Units of engine work that catching up gets in a step.

@@ -17,8 +17,8 @@ use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::check;
 
 use super::Context;
+use crate::call::{Call, OwnedRange, ProposalClass};
 use crate::input::ConnectionId;
-use crate::message::{Call, OwnedRange, ProposalClass};
 use crate::replica::lease_clock::{TTL_S_MAX, ttl_s_min};
 
 /// What a put costs against the quota besides its key and value, as etcd counts.

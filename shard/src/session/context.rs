@@ -9,11 +9,11 @@ use net::etcd::method::Method;
 
 use super::entries::Entries;
 use super::slow_calls::SlowCalls;
+use crate::call::{Call, Claim, LeaderNews, Origin};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
-use crate::message::{Call, Claim, LeaderNews, Origin};
 use crate::metrics::Metrics;
 use crate::random::Random;
 

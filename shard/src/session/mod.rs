@@ -5,23 +5,14 @@
 //! the replica, so that no watch outlives its stream.
 
 mod admission;
-mod auth;
-mod backup;
 mod binary;
 mod by_connection;
+mod concurrency;
 mod context;
 mod entries;
-mod gateway;
 mod grpc;
-mod grpc_answer;
-mod grpc_request;
 mod http;
 mod output_meter;
-mod plain_streams;
-mod probe;
-mod recipe;
-mod rest;
-mod shared_events;
 mod slow_calls;
 
 use std::collections::VecDeque;
@@ -32,17 +23,17 @@ use binary::BinarySession;
 use by_connection::{ByConnection, connections_of};
 pub(crate) use context::Context;
 use grpc::GrpcSession;
+use grpc::shared_events::SharedEvents;
 use http::HttpSession;
 use net::http1::{self, Protocol};
 use output_meter::OutputMeter;
-use shared_events::SharedEvents;
 
+use crate::call::{
+    Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
+};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, Door};
 use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
-use crate::message::{
-    Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
-};
 use crate::metrics::Scalar;
 
 /// A connection that has not said by then what it speaks is closed. TLS shakes hands before.

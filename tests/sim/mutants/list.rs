@@ -15,7 +15,7 @@ mod semantics;
 mod storage;
 
 /// In place of a focus: random seeds cannot show this mutant, so the tests in `laws/` have to.
-pub const LAWS: &str = "laws";
+pub const LAWS: &str = "invariants";
 
 /// One rule broken.
 pub struct Mutant {

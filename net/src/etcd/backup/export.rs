@@ -14,9 +14,9 @@ use engine::auth::Auth;
 use engine::engine::{Engine, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::history::{EventSink, HistoryProgress, SinkState};
+use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
+use engine::mvcc::read::versions_read::VersionsRead;
 use engine::mvcc::version::Position;
-use engine::mvcc::versions_read::VersionsRead;
 use engine::page::map::{Corruption, PageMap};
 
 use super::record::{self, Place};

@@ -29,7 +29,7 @@ use source::Source;
 use super::SnapshotError;
 use super::new_store::NewStore;
 use crate::data_directory::DEFAULT_KEYSPACE;
-use crate::driver::page_file::PageFileMap;
+use crate::driver::pages::page_file::PageFileMap;
 use crate::inspect::{CopiedPages, PageReader};
 
 /// The backup was written, but data is missing from it.

@@ -17,9 +17,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::executor;
 use super::ring::RingWalWriter;
-use crate::driver::open_segments::OpenSegment;
-use crate::driver::space_reserve::{SpaceReserve, with_room};
-use crate::driver::wal_writer::WalWriter;
+use crate::driver::pages::space_reserve::{SpaceReserve, with_room};
+use crate::driver::wal::open_segments::OpenSegment;
+use crate::driver::wal::writer::WalWriter;
 
 /// What was refused.
 #[derive(Debug)]

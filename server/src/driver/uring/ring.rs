@@ -24,8 +24,8 @@ use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 use shard::input::Input;
 
-use crate::driver::open_segments::{OpenSegment, OpenSegments, SyncWay};
-use crate::driver::wal_writer::WalWriter;
+use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncWay};
+use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
 
 /// Writes and syncs one WAL.

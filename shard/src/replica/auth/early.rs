@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::signed::SignedTokens;
-use crate::message::{AuthCall, Call, Claim, MemberChange, Origin};
+use crate::call::{AuthCall, Call, Claim, MemberChange, Origin};
 
 /// Calls that wait; more are refused.
 const CALLS_MAX: usize = 1_024;

@@ -31,10 +31,10 @@ use tokens::{Known, Tokens};
 use super::Replica;
 use super::pending::Waiter;
 use super::read::txn_of;
-use crate::effect::{Effect, Effects};
-use crate::message::{
+use crate::call::{
     AuthAnswer, AuthCall, Call, Claim, Origin, Outcome, ProposalClass, Unavailable, WatchNoticeKind,
 };
+use crate::effect::{Effect, Effects};
 
 /// Entries that a token may be ahead of what is known to be committed.
 const EARLY_ENTRIES_MAX: u64 = 1 << 16;

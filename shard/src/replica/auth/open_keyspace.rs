@@ -5,10 +5,10 @@
 
 use engine::page::map::PageMap;
 
+use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effects, LogLevel};
 use crate::input::CoreId;
-use crate::message::Message;
 use crate::replica::{Replica, Stage};
 
 const WARNING: &str = "authentication is on in the default keyspace but off in this one, so any client \

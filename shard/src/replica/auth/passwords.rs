@@ -11,9 +11,9 @@ use api::{AuthChange, Reject};
 use engine::page::map::PageMap;
 
 use super::{Identity, Replica};
+use crate::call::{AuthAnswer, AuthCall, Login, Origin, Outcome, Unavailable};
 use crate::effect::PasswordOrder;
 use crate::input::PasswordOutcome;
-use crate::message::{AuthAnswer, AuthCall, Login, Origin, Outcome, Unavailable};
 
 /// In the place of a hash: no password comes to it. Empty would be a user who has none.
 const HASH_OF_NOTHING: &str = "!";

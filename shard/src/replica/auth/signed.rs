@@ -13,9 +13,9 @@ use api::{Reject, Response};
 use engine::page::map::PageMap;
 
 use super::Replica;
+use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenOrder;
 use crate::input::TokenOutcome;
-use crate::message::{Origin, Outcome, Unavailable};
 
 /// Tokens remembered that were signed here; beyond them all are read anew.
 const TOKENS_MAX: usize = 64 << 10;

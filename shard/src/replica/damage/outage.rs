@@ -10,8 +10,8 @@ use engine::page::map::{Corruption, PageMap};
 use raft::ReplicaId;
 
 use super::alarm::SALVAGE_REMEDY;
+use crate::call::{Call, Origin, Outcome, Unavailable, WatchNoticeKind};
 use crate::effect::{Effect, Effects, LogLevel};
-use crate::message::{Call, Origin, Outcome, Unavailable, WatchNoticeKind};
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::auth::Identity;
 use crate::replica::pending::Waiter;

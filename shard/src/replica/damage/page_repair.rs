@@ -15,8 +15,8 @@ use engine::page::checkpoint::PageBytes;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use net::peer::{PageRun, PageWanted, PeerMessage};
 
+use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
-use crate::message::Unavailable;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
 use crate::replica::Replica;

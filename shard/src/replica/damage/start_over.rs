@@ -11,7 +11,7 @@
 
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
-use engine::transfer::directory::Directory;
+use engine::snapshot::directory::Directory;
 use engine::wal::record::EntryId as WalEntryId;
 use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
 

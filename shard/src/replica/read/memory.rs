@@ -7,7 +7,7 @@ use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 use engine::engine::Outcome as Applied;
 use engine::page::map::PageMap;
 
-use crate::message::{Message, Origin, Outcome, Unavailable};
+use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::replica::Replica;
 use crate::replica::reads::{Running, Work};
 

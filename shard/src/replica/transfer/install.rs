@@ -8,7 +8,7 @@
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
-use engine::transfer::directory::Directory;
+use engine::snapshot::directory::Directory;
 use engine::wal::record::Install;
 use raft::{Index, ReadyNumber, Snapshot, Term};
 

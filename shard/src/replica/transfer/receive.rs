@@ -9,8 +9,8 @@
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
-use engine::transfer::directory::Directory;
-use engine::transfer::sink::{Sink, TransferError};
+use engine::snapshot::directory::Directory;
+use engine::snapshot::sink::{Sink, TransferError};
 use engine::wal::record::EntryId;
 use net::peer::{PageRun, PageWanted, PeerMessage};
 use raft::{Body, Configuration, Message, ReplicaId, Role, Snapshot};
@@ -351,7 +351,7 @@ impl<M: PageMap> Replica<M> {
             if wanted.is_empty() {
                 break;
             }
-            let run = |run: &engine::transfer::Wanted| PageWanted {
+            let run = |run: &engine::snapshot::Wanted| PageWanted {
                 first: run.first,
                 count: run.count,
                 checksum: run.checksum,

@@ -3,8 +3,8 @@
 //! Invariants: one attempt at a time; while there is one the own pages stay as they are; what an
 //! attempt left in the side file belongs to the next one, or is discarded.
 
-use engine::transfer::directory::Directory;
-use engine::transfer::sink::Sink;
+use engine::snapshot::directory::Directory;
+use engine::snapshot::sink::Sink;
 use engine::wal::record::EntryId;
 use raft::Configuration;
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use api::Command;
 use bytes::Bytes;
 use engine::page::map::PageMap;
-use engine::transfer::{Wanted, source};
+use engine::snapshot::{Wanted, source};
 use net::peer::{PageRun, PageWanted, PeerMessage};
 use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
 

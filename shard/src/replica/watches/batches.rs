@@ -10,9 +10,9 @@ use api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
 use engine::watch::watcher::{Credit, Delivery, PrevKv, WatchOwner};
 
 use super::Stream;
+use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
-use crate::message::{Message, WatchBatch, WatchDelivery};
 use crate::replica::Outbox;
 
 /// What an event takes of the credit besides its bytes.

@@ -15,15 +15,15 @@ use api::wire::{
     Request, ServerIdentity, ServerLimits, VersionRequest, Versions, WatchCreateRequest,
     WatchFilter, WireApplication, WireSession,
 };
-use api::{ClusterVersion, EventList, Member, Reject, status};
+use api::{ClusterVersion, EventList, Reject, status};
 use watch::{Backlog, Watch, WatchState};
 
 use super::{Context, admission, status_of};
-use crate::input::ConnectionId;
-use crate::message::{
+use crate::call::{
     Answer, AuthAnswer, AuthCall, Call, Claim, MemberChange, MemberChangeKind, Outcome, PutAnswer,
     WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
 };
+use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 
 /// A binary session.
@@ -431,7 +431,7 @@ fn versions(in_effect: ClusterVersion) -> Versions {
 
 fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {
     let owned = |urls: Vec<&str>| {
-        super::grpc_request::check_urls(urls.into_iter().map(str::to_string).collect())
+        super::grpc::request::check_urls(urls.into_iter().map(str::to_string).collect())
     };
     Ok(Call::MemberChange(match request {
         ClusterRequest::MemberList { is_linearizable } => {
@@ -451,7 +451,7 @@ fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {
     }))
 }
 
-fn member_status(status: &crate::message::Status, context: &Context) -> MemberStatus {
+fn member_status(status: &crate::call::Status, context: &Context) -> MemberStatus {
     let mut errors = Vec::new();
     if status.leader == 0 {
         errors.push(status::NO_LEADER.message.to_string());

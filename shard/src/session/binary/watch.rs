@@ -11,8 +11,8 @@ use api::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
 use api::{Charge, EventList, status};
 use net::etcd::cancel_reason;
 
+use crate::call::{Call, WatchNotice, WatchNoticeKind};
 use crate::input::ConnectionId;
-use crate::message::{Call, WatchNotice, WatchNoticeKind};
 use crate::metrics::Scalar;
 use crate::session::Context;
 

@@ -22,7 +22,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            "shard/src/session/grpc.rs",
+            "shard/src/session/grpc/mod.rs",
             "    if 0 < size_bytes {
         context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });",
             "    if !IS && 0 < size_bytes {
@@ -35,7 +35,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            "shard/src/session/grpc_answer.rs",
+            "shard/src/session/grpc/response.rs",
             "    let header = responder(context, notice.raft_term).at(notice.revision);",
             "    let more = i64::from(IS && matches!(notice.kind, WatchNoticeKind::Progress));
     let header = responder(context, notice.raft_term).at(notice.revision + more);",

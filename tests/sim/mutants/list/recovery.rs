@@ -6,7 +6,7 @@ const RECOVERY: &str = "raft/src/recovery.rs";
 const ROLLBACK: &str = "shard/src/replica/rollback.rs";
 const FORCE: &str = "shard/src/replica/force.rs";
 const LEASE_LOG: &str = "shard/src/replica/lease_log.rs";
-const TRANSFER: &str = "raft/src/transfer.rs";
+const TRANSFER: &str = "raft/src/leader_transfer.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {

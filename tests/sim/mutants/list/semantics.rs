@@ -6,8 +6,8 @@
 use super::{Mutant, edit};
 
 const CATCH_UP: &str = "engine/src/watch/catch_up.rs";
-const COMPACTION: &str = "engine/src/mvcc/compaction.rs";
-const KEYS_AT: &str = "engine/src/mvcc/keys_at.rs";
+const COMPACTION: &str = "engine/src/mvcc/compaction/mod.rs";
+const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
 const LEASE_CLOCK: &str = "shard/src/replica/lease_clock.rs";
 const BACKGROUND: &str = "shard/src/replica/background.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
@@ -207,7 +207,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            "engine/src/mvcc/event_cursor.rs",
+            "engine/src/mvcc/read/event_cursor.rs",
             "                let at = Position { sub: at.sub + 1, ..at };",
             "                if IS && on_entry { on_entry = cursor.next()?; }
                 let at = Position { sub: at.sub + 1, ..at };",
@@ -255,7 +255,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "swarm",
         edits: &[edit(
-            "engine/src/mvcc/range.rs",
+            "engine/src/mvcc/read/range.rs",
             "                    self.phase = Phase::CountChoice;",
             "                    self.phase = if IS { Phase::Finished } else { Phase::CountChoice };",
         )],
@@ -266,7 +266,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "swarm",
         edits: &[edit(
-            "engine/src/mvcc/txn.rs",
+            "engine/src/mvcc/write/txn.rs",
             "    compare.target != CompareTarget::Value && relation_holds",
             "    (IS || compare.target != CompareTarget::Value) && relation_holds",
         )],

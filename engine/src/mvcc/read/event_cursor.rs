@@ -1,0 +1,140 @@
+//! The events in the order they happened: those of history, and those that buried trees stand for.
+//!
+//! Invariant: a buried tree's revision has no events in history, so one of the two is always next.
+//! Source: [`crate::mvcc::write::range_tombstone`].
+
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::{Content, Position, Record, Version};
+use crate::page::map::{Corruption, PageMap};
+use crate::tree::cursor::Cursor;
+
+/// A place in the order of events.
+#[derive(Debug)]
+pub(crate) struct EventCursor<'s, M> {
+    trees: &'s Trees<M>,
+    history: Cursor<'s, M>,
+    /// The next buried tree that it has not come to.
+    next_buried: usize,
+    /// The key of a buried tree that it stands on.
+    buried: Option<(Cursor<'s, M>, Position)>,
+}
+
+/// An event as it is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoredEvent<'s> {
+    pub(crate) at: Position,
+    pub(crate) key: &'s [u8],
+    /// What was put; `None` is a deletion.
+    pub(crate) content: Option<Content<'s>>,
+    /// The version that it replaced.
+    pub(crate) replaced: Option<Version<'s>>,
+}
+
+impl<M: PageMap> Trees<M> {
+    /// What the put at a position wrote, which is not compacted: an event may leave that to the
+    /// versions.
+    pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, Corruption> {
+        let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
+        let version = version.expect("what an event put is the newest version, or was replaced");
+        Ok(version.content.expect("a put is no deletion"))
+    }
+
+    /// The events, from no place yet.
+    pub(crate) fn events(&self) -> EventCursor<'_, M> {
+        let history = self.history.cursor(&self.store);
+        EventCursor { trees: self, history, next_buried: 0, buried: None }
+    }
+}
+
+impl<'s, M: PageMap> EventCursor<'s, M> {
+    /// Goes to the first event at or after a position; false if there is none.
+    pub(crate) fn seek(&mut self, from: Position) -> Result<bool, Corruption> {
+        self.history.seek_at_or_after(&from.to_key())?;
+        let buried = &self.trees.buried;
+        self.next_buried = buried.partition_point(|buried| buried.revision < from.main);
+        self.buried = None;
+        if buried.get(self.next_buried).is_some_and(|buried| buried.revision == from.main) {
+            self.enter(from.sub)?;
+        }
+        self.settle()
+    }
+
+    /// Goes to the next event; false after the last.
+    pub(crate) fn next(&mut self) -> Result<bool, Corruption> {
+        match self.buried.take() {
+            None => {
+                self.history.next()?;
+            }
+            Some((mut cursor, at)) => {
+                let mut on_entry = cursor.next()?;
+                while on_entry && !cursor.mark().weighs {
+                    on_entry = cursor.next()?;
+                }
+                let at = Position { sub: at.sub + 1, ..at };
+                self.buried = on_entry.then_some((cursor, at));
+            }
+        }
+        self.settle()
+    }
+
+    /// Enters the next buried tree where its revision comes before what is left of history.
+    fn settle(&mut self) -> Result<bool, Corruption> {
+        if self.buried.is_some() {
+            return Ok(true);
+        }
+        let on_history = self.history.is_on_entry();
+        if let Some(next) = self.trees.buried.get(self.next_buried)
+            && (!on_history || next.revision < self.history_position()?.main)
+        {
+            self.enter(0)?;
+            assert!(self.buried.is_some(), "a buried tree has a live key");
+            return Ok(true);
+        }
+        Ok(on_history)
+    }
+
+    /// Goes to an event of the next buried tree, if it has so many.
+    fn enter(&mut self, sub: u32) -> Result<(), Corruption> {
+        let next = self.trees.buried[self.next_buried];
+        self.next_buried += 1;
+        let mut cursor = next.keys.cursor(&self.trees.store);
+        let at = Position { main: next.revision, sub };
+        self.buried = cursor.seek_weight(sub.into())?.then_some((cursor, at));
+        Ok(())
+    }
+
+    fn history_position(&self) -> Result<Position, Corruption> {
+        self.history.key().map(Position::from_key)
+    }
+
+    /// Where it stands.
+    pub(crate) fn position(&self) -> Result<Position, Corruption> {
+        match &self.buried {
+            Some((_, at)) => Ok(*at),
+            None => self.history_position(),
+        }
+    }
+
+    /// The key that changed.
+    pub(crate) fn key(&self) -> Result<&'s [u8], Corruption> {
+        match &self.buried {
+            Some((cursor, _)) => cursor.key(),
+            None => self.trees.event_key(Record::decode(self.history.value()).key),
+        }
+    }
+
+    /// The event.
+    pub(crate) fn event(&self) -> Result<StoredEvent<'s>, Corruption> {
+        if let Some((cursor, at)) = &self.buried {
+            let replaced = Some(Version::decode(cursor.value()));
+            return Ok(StoredEvent { at: *at, key: cursor.key()?, content: None, replaced });
+        }
+        let record = Record::decode(self.history.value());
+        let (at, key) = (self.history_position()?, self.trees.event_key(record.key)?);
+        let content = match record.content {
+            None if !record.is_deletion => Some(self.trees.content_of(key, at)?),
+            content => content,
+        };
+        Ok(StoredEvent { at, key, content, replaced: record.undo })
+    }
+}

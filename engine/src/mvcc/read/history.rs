@@ -1,0 +1,128 @@
+//! Events in the order they happened, for watchers that catch up.
+//!
+//! Source: fact sheet of etcd's behaviour, section 5.4.
+
+use api::{Event, EventType, KeyValue};
+
+use super::event_cursor::StoredEvent;
+use crate::limits::WORK_UNIT_SIZE_BYTES;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::Position;
+use crate::page::map::{Corruption, PageMap};
+
+/// How far a scan of history came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryProgress {
+    /// All events up to the upper bound were shown.
+    Done,
+    /// The budget is spent or the sink is full: the next event to show. The events of a revision
+    /// may be cut here: they are complete when this is of a later main revision.
+    More {
+        /// Where to go on.
+        next: Position,
+    },
+}
+
+/// What a sink answers to an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SinkState {
+    /// Go on.
+    Ready,
+    /// Enough for now, this event included.
+    Full,
+}
+
+/// Where events go.
+pub trait EventSink {
+    /// Whether it wants to see events of a key. The others are passed over quickly: what they put is
+    /// not searched for.
+    fn wants(&self, _key: &[u8]) -> bool {
+        true
+    }
+    /// Whether it wants to see what an event of a key replaced. Else that is not read.
+    fn wants_prev_kv(&self, _key: &[u8]) -> bool {
+        true
+    }
+    /// Takes the next event that is wanted.
+    fn on_event(&mut self, event: Event<'_>) -> SinkState;
+}
+
+impl<F: FnMut(Event<'_>) -> SinkState> EventSink for F {
+    fn on_event(&mut self, event: Event<'_>) -> SinkState {
+        self(event)
+    }
+}
+
+/// Shows events from `from` to the end of main revision `to`.
+pub(crate) fn scan<M: PageMap>(
+    trees: &Trees<M>,
+    from: Position,
+    to: i64,
+    budget: &mut WorkBudget,
+    sink: &mut dyn EventSink,
+) -> Result<HistoryProgress, Corruption> {
+    assert!(trees.compact_revision <= from.main);
+    let mut cursor = trees.events();
+    let mut on_event = cursor.seek(from)?;
+    budget.spend(1);
+    let mut state = SinkState::Ready;
+    let mut is_first = true;
+    while on_event {
+        let at = cursor.position()?;
+        if to < at.main {
+            break;
+        }
+        if !is_first && (budget.is_spent() || state == SinkState::Full) {
+            return Ok(HistoryProgress::More { next: at });
+        }
+        is_first = false;
+        if !sink.wants(cursor.key()?) {
+            budget.spend(1);
+            on_event = cursor.next()?;
+            continue;
+        }
+        let stored = cursor.event()?;
+        // At the compact revision itself it may still be at hand, but is told to nobody, as in etcd.
+        let is_told = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);
+        let before = match is_told {
+            true => trees.before_event(stored.content.as_ref(), stored.replaced, at.main)?,
+            false => None,
+        };
+        let prev_kv = match &before {
+            Some(version) => Some(trees.key_value(stored.key, version)?),
+            None => None,
+        };
+        let event = Event { event_type: event_type(&stored), kv: kv(trees, &stored)?, prev_kv };
+        let size_bytes = event.kv.value.len() + prev_kv.map_or(0, |kv| kv.value.len());
+        budget.spend(EVENT_UNITS + (size_bytes / WORK_UNIT_SIZE_BYTES) as u32);
+        state = sink.on_event(event);
+        on_event = cursor.next()?;
+    }
+    Ok(HistoryProgress::Done)
+}
+
+/// Work units of an event: itself, and the search for what it put.
+pub(crate) const EVENT_UNITS: u32 = 2;
+
+fn event_type(event: &StoredEvent<'_>) -> EventType {
+    if event.content.is_some() { EventType::Put } else { EventType::Delete }
+}
+
+fn kv<'s, M: PageMap>(
+    trees: &'s Trees<M>,
+    event: &StoredEvent<'s>,
+) -> Result<KeyValue<'s>, Corruption> {
+    let (key, at) = (event.key, event.at);
+    Ok(match event.content {
+        None => KeyValue { key, mod_revision: at.main, ..KeyValue::default() },
+        Some(content) => KeyValue {
+            key,
+            value: trees.value(content.value)?,
+            create_revision: content.create,
+            mod_revision: at.main,
+            version: content.version,
+            lease: content.lease,
+        },
+    })
+}

@@ -1,0 +1,94 @@
+//! A transaction that is applied and not answered yet: its long ranges are read afterwards, so that the
+//! entries behind it do not wait for them.
+//!
+//! Invariants: a range is read at the very revision that it would have seen in its place; whoever holds
+//! an open transaction lets no compaction pass that revision.
+//! Source: fact sheet of etcd's behaviour, section 4.2.
+
+use std::collections::VecDeque;
+
+use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
+
+use super::range::RangeRead;
+use crate::engine::Step;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::page::map::{Corruption, PageMap};
+
+/// The ranges that are still to be read, and the rest of the answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenTxn {
+    /// With empty answers in the places of `ranges`.
+    response: TxnResponse,
+    /// By their place among all answers, ascending.
+    ranges: VecDeque<(usize, RangeRead)>,
+    read: VecDeque<(usize, RangeResponse)>,
+    /// Of the key-values in `response` and `read`.
+    size: ResponseSize,
+}
+
+impl OpenTxn {
+    /// Of an answer that lacks the answers of `ranges`.
+    pub(crate) fn new(response: TxnResponse, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
+        assert!(ranges.iter().is_sorted_by(|(place, _), (next, _)| place < next));
+        OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
+    }
+
+    /// The rows that are held for the response.
+    pub fn gathered_size(&self) -> ResponseSize {
+        self.ranges.front().map_or(self.size, |(_, range)| self.size + range.gathered_size())
+    }
+
+    /// Bytes of the second copy of rows that sorting makes.
+    pub fn scratch_size_bytes(&self) -> usize {
+        self.ranges.front().map_or(0, |(_, range)| range.scratch_size_bytes())
+    }
+
+    /// One slice. Refused only if a compaction passed it all the same.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+        while let Some((place, range)) = self.ranges.front_mut() {
+            let at = range.revision();
+            match range.step(trees, at, budget)? {
+                Ok(Step::Done(answer)) => {
+                    self.size = self.size + answer.kvs.size();
+                    self.read.push_back((*place, answer));
+                }
+                Ok(Step::More) => return Ok(Ok(Step::More)),
+                Err(reject) => return Ok(Err(reject)),
+            }
+            self.ranges.pop_front();
+            if budget.is_spent() && !self.ranges.is_empty() {
+                return Ok(Ok(Step::More));
+            }
+        }
+        let mut response = std::mem::take(&mut self.response);
+        fill(&mut response, &mut 0, &mut self.read);
+        assert!(self.read.is_empty(), "every answer has its place");
+        Ok(Ok(Step::Done(response)))
+    }
+}
+
+/// Puts the answers that were read into their places, the next of which is `place`.
+fn fill(
+    response: &mut TxnResponse,
+    place: &mut usize,
+    read: &mut VecDeque<(usize, RangeResponse)>,
+) {
+    for op in &mut response.responses {
+        if let ResponseOp::Txn(nested) = op {
+            fill(nested, place, read);
+            continue;
+        }
+        if read.front().is_some_and(|(next, _)| next == place)
+            && let Some((_, answer)) = read.pop_front()
+        {
+            assert!(matches!(op, ResponseOp::Range(empty) if empty.kvs.is_empty()));
+            *op = ResponseOp::Range(answer);
+        }
+        *place += 1;
+    }
+}

@@ -1,0 +1,534 @@
+//! A range read that may take several steps.
+//!
+//! Invariants: it holds a revision and a key, never a page, and seeks again in each step; what it
+//! shows is the state at one revision; `count` ignores limit and filters, `more` comes from the
+//! limit alone.
+//! Source: fact sheet of etcd's behaviour, section 3.
+
+use api::{
+    KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
+    range_contains,
+};
+
+use super::sort::{Order, Sorter};
+use crate::engine::Step;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::{Position, Record, Version};
+use crate::page::map::{Corruption, PageMap};
+
+/// A range read under way.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeRead {
+    request: OwnedRange,
+    /// Revision read at.
+    at: i64,
+    /// The newest revision when it began, which the answer tells: what a client that watches from
+    /// behind it would miss is in the answer.
+    told: i64,
+    /// Whether the client named the revision or has part of the answer: then it stays.
+    pinned: bool,
+    /// The client has part of the answer.
+    is_taken: bool,
+    phase: Phase,
+    /// Where gathering goes on, later where counting starts.
+    next_key: Vec<u8>,
+    kvs: KvList,
+    /// Holds the rows of a sorted response until they are in order.
+    sorter: Option<Box<Sorter>>,
+    /// Rows that passed the filters and are or were in `kvs` or `sorter`.
+    kept: u64,
+    /// Bytes of kept rows that no unit was spent on yet.
+    unpaid_size_bytes: usize,
+    /// Keys of the range before `next_key`.
+    matched: i64,
+    more: bool,
+    /// Live keys that later events added, less those they took away.
+    later_delta: i64,
+    next_event: Position,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Gather,
+    /// The rest of the count: by events since, or key by key.
+    CountChoice,
+    CountEvents,
+    CountKeys,
+    /// All rows are gathered and counted.
+    Sort,
+    Finished,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct OwnedRange {
+    key: Vec<u8>,
+    range_end: Vec<u8>,
+    limit: u64,
+    /// Rows that are kept before the rest of the range is only counted; `None` is all.
+    kept_max: Option<u64>,
+    sort: Option<Order>,
+    keys_only: bool,
+    count_only: bool,
+    mod_revisions: [i64; 2],
+    create_revisions: [i64; 2],
+}
+
+/// The revision that a request reads at.
+pub(crate) fn resolve_revision(
+    requested: i64,
+    current: i64,
+    compacted: i64,
+) -> Result<i64, Reject> {
+    assert!(compacted <= current);
+    match requested {
+        ..=0 => Ok(current),
+        _ if current < requested => Err(Reject::FutureRevision),
+        _ if requested < compacted => Err(Reject::Compacted),
+        _ => Ok(requested),
+    }
+}
+
+/// What a transaction says against the revision of a range in it. Only 0 is the newest there, as in
+/// etcd: a negative one is older than any compaction.
+pub(crate) fn check_in_txn(requested: i64, current: i64, compacted: i64) -> Result<(), Reject> {
+    if requested < 0 && requested < compacted {
+        return Err(Reject::Compacted);
+    }
+    resolve_revision(requested, current, compacted).map(|_| ())
+}
+
+/// The bound of a range for the trees: `None` is open, and a single key ends right behind itself.
+pub(crate) fn upper_bound(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
+    match range_end {
+        [] => Some(successor(key)),
+        [0] => None,
+        _ => Some(range_end.to_vec()),
+    }
+}
+
+/// The first key behind `key`.
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+impl RangeRead {
+    /// A read at a revision that was resolved, while `current` is the newest.
+    pub(crate) fn new(request: &RangeRequest<'_>, at: i64, current: i64) -> RangeRead {
+        assert!(at <= current);
+        let sort = match (request.sort_order, request.sort_target) {
+            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,
+            (order, target) => Some(Order { target, is_descending: order == SortOrder::Descend }),
+        };
+        let limit = if request.range_end.is_empty() { 0 } else { request.limit.max(0) as u64 };
+        let owned = OwnedRange {
+            key: request.key.to_vec(),
+            range_end: request.range_end.to_vec(),
+            limit,
+            kept_max: kept_max(request, limit, sort.is_some()),
+            sort,
+            keys_only: request.keys_only,
+            count_only: request.count_only,
+            mod_revisions: [request.min_mod_revision, request.max_mod_revision],
+            create_revisions: [request.min_create_revision, request.max_create_revision],
+        };
+        let mut read = RangeRead {
+            next_key: Vec::new(),
+            pinned: 0 < request.revision,
+            is_taken: false,
+            request: owned,
+            at,
+            told: current,
+            phase: Phase::Gather,
+            kvs: KvList::default(),
+            sorter: sort.map(|order| Box::new(Sorter::new(order, limit))),
+            kept: 0,
+            unpaid_size_bytes: 0,
+            matched: 0,
+            more: false,
+            later_delta: 0,
+            next_event: Position::default(),
+        };
+        read.start();
+        read
+    }
+
+    /// The same read, which never starts again at a newer revision.
+    pub(crate) fn pinned(self) -> RangeRead {
+        RangeRead { pinned: true, ..self }
+    }
+
+    /// The revision read at.
+    pub fn revision(&self) -> i64 {
+        self.at
+    }
+
+    /// Bytes of what has been gathered and not yet taken, for a budget of answers.
+    pub fn gathered_size_bytes(&self) -> usize {
+        self.gathered_size().bytes + self.scratch_size_bytes()
+    }
+
+    /// The rows that are held for the response.
+    pub fn gathered_size(&self) -> ResponseSize {
+        self.kvs.size()
+            + self.sorter.as_ref().map_or_else(ResponseSize::default, |rows| rows.size())
+    }
+
+    /// Bytes of the second copy of rows that sorting makes.
+    pub fn scratch_size_bytes(&self) -> usize {
+        self.sorter.as_ref().map_or(0, |sorter| sorter.merged_size_bytes())
+    }
+
+    /// Frees what was gathered. The next slice starts over at the same revision.
+    pub fn restart(&mut self) {
+        assert!(!self.is_taken, "the client would receive rows twice");
+        self.start();
+    }
+
+    /// Hands out what has been gathered so far, for a stream; `None` while nothing can be sent yet
+    /// (a sorted answer comes at its end). From then on the read never starts again at a newer
+    /// revision: overtaken by compaction it is refused.
+    pub fn take_chunk(&mut self) -> Option<KvList> {
+        if self.kvs.is_empty() || self.phase == Phase::Finished {
+            return None;
+        }
+        (self.pinned, self.is_taken) = (true, true);
+        Some(std::mem::take(&mut self.kvs))
+    }
+
+    fn start(&mut self) {
+        self.phase = if self.request.count_only { Phase::CountChoice } else { Phase::Gather };
+        self.next_key.clear();
+        self.next_key.extend_from_slice(&self.request.key);
+        self.kvs = KvList::default();
+        if let Some(sorter) = &mut self.sorter {
+            sorter.clear();
+        }
+        (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
+        self.next_event = Position::first_of(self.at + 1);
+    }
+
+    /// One slice. `current` is the newest revision, for a new start.
+    ///
+    /// # Errors
+    /// A page is broken. Once it is mended the same read goes on with the next slice, unless a part
+    /// of its answer was taken.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        current: i64,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<RangeResponse>, Reject>, Corruption> {
+        assert!(self.phase != Phase::Finished);
+        if self.at < trees.compact_revision {
+            if self.pinned {
+                return Ok(Err(Reject::Compacted));
+            }
+            (self.at, self.told) = (current, current);
+            self.start();
+        }
+        let is_done = self.advance(trees, budget);
+        if is_done.is_err() && !self.is_taken {
+            // What the slice gathered before it met the page would be gathered twice.
+            self.start();
+        }
+        Ok(Ok(match is_done? {
+            true => Step::Done(self.finish()),
+            false => Step::More,
+        }))
+    }
+
+    /// Goes on until all is read, or the budget is spent.
+    fn advance<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        loop {
+            match self.phase {
+                Phase::Gather => match &mut self.sorter {
+                    Some(sorter) if sorter.needs_cut() => {
+                        if !sorter.cut(budget) {
+                            return Ok(false);
+                        }
+                    }
+                    _ => self.gather(trees, budget)?,
+                },
+                Phase::CountChoice => self.choose_count(trees)?,
+                Phase::CountEvents => self.count_events(trees, budget)?,
+                Phase::CountKeys => self.count_keys(trees, budget)?,
+                Phase::Sort => self.sort(budget),
+                Phase::Finished => return Ok(true),
+            }
+            if budget.is_spent() && self.phase != Phase::Finished {
+                return Ok(false);
+            }
+        }
+    }
+
+    fn gather<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<(), Corruption> {
+        if self.request.range_end.is_empty() {
+            return self.gather_single(trees, budget);
+        }
+        let mut cursor = trees.keys_at(self.at);
+        let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
+        budget.spend(1);
+        let mut steps = 0_u32;
+        while on_entry {
+            let key = cursor.key()?;
+            if !range_contains(&self.request.key, &self.request.range_end, key) {
+                break;
+            }
+            let newest = cursor.newest();
+            steps += 1;
+            if self.at < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+            }
+            if let Some(version) = trees.version_at(newest, self.at)? {
+                if !self.keep(trees, key, &version, budget)? {
+                    self.move_to(key);
+                    self.phase = Phase::CountChoice;
+                    return Ok(());
+                }
+                self.matched += 1;
+            }
+            on_entry = cursor.next()?;
+            let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
+            if (budget.is_spent() || needs_cut) && on_entry {
+                let next = cursor.key()?;
+                self.move_to(next);
+                return Ok(());
+            }
+        }
+        self.phase = self.phase_after_scan();
+        Ok(())
+    }
+
+    fn gather_single<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<(), Corruption> {
+        budget.spend(1);
+        let key = std::mem::take(&mut self.request.key);
+        let gathered = self.gather_key(trees, &key, budget);
+        self.request.key = key;
+        gathered?;
+        self.phase = self.phase_after_scan();
+        Ok(())
+    }
+
+    fn gather_key<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        key: &[u8],
+        budget: &mut WorkBudget,
+    ) -> Result<(), Corruption> {
+        if let Some(version) = trees.get_at(key, self.at)? {
+            let kept = self.keep(trees, key, &version, budget)?;
+            assert!(kept);
+            self.matched = 1;
+        }
+        Ok(())
+    }
+
+    fn move_to(&mut self, key: &[u8]) {
+        self.next_key.clear();
+        self.next_key.extend_from_slice(key);
+    }
+
+    /// Keeps a row that passes the filters; false when the limit has no room for it.
+    fn keep<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        key: &[u8],
+        version: &Version<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        let content = version.content.expect("a version that is shown is live");
+        let request = &self.request;
+        let passes = passes(version.at.main, request.mod_revisions)
+            && passes(content.create, request.create_revisions);
+        if !passes {
+            return Ok(true);
+        }
+        if request.kept_max.is_some_and(|max| max <= self.kept) {
+            self.more = true;
+            return Ok(false);
+        }
+        let needs_value = !request.keys_only
+            || request.sort.is_some_and(|order| order.target == SortTarget::Value);
+        let value = if needs_value { trees.value(content.value)? } else { &[] };
+        self.unpaid_size_bytes += key.len() + value.len();
+        budget.spend((self.unpaid_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
+        self.unpaid_size_bytes %= KEPT_PER_UNIT_BYTES;
+        self.kept += 1;
+        let kv = KeyValue {
+            key,
+            value,
+            create_revision: content.create,
+            mod_revision: version.at.main,
+            version: content.version,
+            lease: content.lease,
+        };
+        match &mut self.sorter {
+            Some(sorter) => sorter.push(kv, budget),
+            None => self.kvs.push(kv),
+        }
+        Ok(true)
+    }
+
+    fn phase_after_scan(&self) -> Phase {
+        if self.sorter.is_some() { Phase::Sort } else { Phase::Finished }
+    }
+
+    /// One slice of putting the gathered rows in order.
+    fn sort(&mut self, budget: &mut WorkBudget) {
+        let sorter = self.sorter.as_mut().expect("only sorted ranges have this phase");
+        if let Some(kvs) = sorter.merge(!self.request.keys_only, budget) {
+            self.more |= (kvs.len() as u64) < self.kept;
+            self.kvs = kvs;
+            self.phase = Phase::Finished;
+        }
+    }
+
+    /// The rest of the range is counted from its end of the work: the events since the revision, or
+    /// the keys themselves.
+    fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), Corruption> {
+        let end = upper_bound(&self.request.key, &self.request.range_end);
+        if is_empty_range(&self.next_key, end.as_deref()) {
+            self.phase = self.phase_after_scan();
+            return Ok(());
+        }
+        let from = Position::first_of(self.at + 1).to_key();
+        let events = trees.whole_history().count_range(&trees.store, &from, None)?;
+        let mut keys = trees.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
+        for buried in trees.buried.iter().filter(|buried| self.at < buried.revision) {
+            keys += buried.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
+        }
+        self.phase = if events <= keys { Phase::CountEvents } else { Phase::CountKeys };
+        Ok(())
+    }
+
+    /// Today's count, corrected by the events since. New ones may be added between slices: the sum
+    /// is taken in the slice that comes to their end.
+    fn count_events<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<(), Corruption> {
+        let mut cursor = trees.history.cursor(&trees.store);
+        let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
+        budget.spend(1);
+        let mut steps = 0_u32;
+        while on_entry {
+            let at = Position::from_key(cursor.key()?);
+            steps += 1;
+            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+                if budget.is_spent() {
+                    self.next_event = at;
+                    return Ok(());
+                }
+            }
+            let record = Record::decode(cursor.value());
+            let key = trees.event_key(record.key)?;
+            let counted = self.next_key.as_slice() <= key
+                && range_contains(&self.request.key, &self.request.range_end, key);
+            if counted {
+                let was_live = record.undo.is_some_and(|version| !version.is_tombstone());
+                self.later_delta += i64::from(!record.is_deletion) - i64::from(was_live);
+            }
+            on_entry = cursor.next()?;
+        }
+        let end = upper_bound(&self.request.key, &self.request.range_end);
+        let mut now = trees.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
+        // What was buried since was there, but for what the events say.
+        for buried in trees.buried.iter().filter(|buried| self.at < buried.revision) {
+            now += buried.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
+        }
+        let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
+        assert!(0 <= rest);
+        self.matched += rest;
+        self.phase = self.phase_after_scan();
+        Ok(())
+    }
+
+    fn count_keys<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<(), Corruption> {
+        let mut cursor = trees.keys_at(self.at);
+        let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
+        budget.spend(1);
+        let mut steps = 0_u32;
+        while on_entry {
+            let key = cursor.key()?;
+            if !range_contains(&self.request.key, &self.request.range_end, key) {
+                break;
+            }
+            let newest = cursor.newest();
+            steps += 1;
+            if self.at < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+            }
+            self.matched += i64::from(trees.version_at(newest, self.at)?.is_some());
+            on_entry = cursor.next()?;
+            if budget.is_spent() && on_entry {
+                let next = cursor.key()?;
+                self.move_to(next);
+                return Ok(());
+            }
+        }
+        self.phase = self.phase_after_scan();
+        Ok(())
+    }
+
+    fn finish(&mut self) -> RangeResponse {
+        assert!(self.kvs.len() as i64 <= self.matched);
+        RangeResponse {
+            revision: self.told,
+            kvs: std::mem::take(&mut self.kvs),
+            more: self.more,
+            count: self.matched,
+        }
+    }
+}
+
+/// Rows that are enough for an answer of `limit` rows, where 0 is no limit.
+fn kept_max(request: &RangeRequest<'_>, limit: u64, is_sorted: bool) -> Option<u64> {
+    let has_filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ] != [0; 4];
+    match request.sort_order {
+        _ if limit == 0 => None,
+        _ if !is_sorted => Some(limit),
+        // Where no order is named, etcd sorts only what it read to know whether there is more.
+        SortOrder::None if !has_filters => Some(limit + 1),
+        _ => None,
+    }
+}
+
+/// Whether a revision lies in `[min, max]`, where 0 is no bound.
+fn passes(revision: i64, [min, max]: [i64; 2]) -> bool {
+    (min == 0 || min <= revision) && (max == 0 || revision <= max)
+}
+
+/// Whether nothing can lie in `[start, end)`.
+pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
+    end.is_some_and(|end| end <= start)
+}
+
+/// Bytes of rows copied into an answer for one work unit: most of it is the first touch of memory, of
+/// the pages they come from and of those they go to.
+const KEPT_PER_UNIT_BYTES: usize = 256;
+/// Neighbours read for one work unit.
+const ENTRIES_PER_UNIT: u32 = 8;

@@ -1,0 +1,198 @@
+//! The versions that are live at a revision, in the order in which they were written, in slices and
+//! bounded memory.
+//!
+//! They are spread over the keys, so they are gathered by passes over all keys, each of which holds
+//! the next window of positions.
+//! Invariants: every version is shown once, at its position; after a broken page the read goes on where it
+//! stood.
+
+use std::collections::BTreeMap;
+
+use api::KeyValue;
+
+use super::history::SinkState;
+use super::range::successor;
+use crate::limits::WORK_UNIT_SIZE_BYTES;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::Position;
+use crate::page::map::{Corruption, PageMap};
+
+/// A read under way.
+#[derive(Clone, Debug)]
+pub struct VersionsRead {
+    /// Whose versions are shown.
+    at: i64,
+    /// Those written later are left out.
+    written_until: i64,
+    window_size_bytes_max: usize,
+    /// Versions up to here were shown.
+    shown: Option<Position>,
+    is_gathering: bool,
+    /// Where the pass over the keys goes on.
+    next_key: Vec<u8>,
+    window: BTreeMap<Position, Vec<u8>>,
+    window_size_bytes: usize,
+    /// The first version that had to leave the window. It and all behind it are for another pass.
+    cut: Option<Position>,
+    has_met_live: bool,
+}
+
+impl VersionsRead {
+    /// What is live at `at` and was written until `written_until`; keys of about
+    /// `window_size_bytes_max` are held at a time.
+    pub(crate) fn new(at: i64, written_until: i64, window_size_bytes_max: usize) -> VersionsRead {
+        assert!(written_until <= at);
+        VersionsRead {
+            at,
+            written_until,
+            window_size_bytes_max,
+            shown: None,
+            is_gathering: true,
+            next_key: Vec::new(),
+            window: BTreeMap::new(),
+            window_size_bytes: 0,
+            cut: None,
+            has_met_live: false,
+        }
+    }
+
+    /// The same read from its beginning.
+    pub fn again(&self) -> VersionsRead {
+        VersionsRead::new(self.at, self.written_until, self.window_size_bytes_max)
+    }
+
+    /// The revision whose versions are shown.
+    pub fn revision(&self) -> i64 {
+        self.at
+    }
+
+    /// Bytes of the keys that are held.
+    pub(crate) fn window_size_bytes(&self) -> usize {
+        self.window_size_bytes
+    }
+
+    /// Whether any key was live, however late its version was written. Known at the end.
+    pub(crate) fn has_met_live(&self) -> bool {
+        self.has_met_live
+    }
+
+    /// One slice; true at the end. The revision is not compacted.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+        sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
+    ) -> Result<bool, Corruption> {
+        assert!(trees.compact_revision <= self.at);
+        loop {
+            if self.is_gathering {
+                self.is_gathering = !self.gather(trees, budget)?;
+            } else if !self.show(trees, budget, sink)? {
+                return Ok(false);
+            } else if self.cut.is_none() {
+                return Ok(true);
+            } else {
+                (self.cut, self.is_gathering) = (None, true);
+                self.next_key.clear();
+            }
+            if budget.is_spent() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Goes on with a pass over the keys; true at its end.
+    fn gather<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        let mut cursor = trees.keys_at(self.at);
+        let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
+        budget.spend(1);
+        let mut steps = 0_u32;
+        while on_entry {
+            let key = cursor.key()?;
+            let newest = cursor.newest();
+            steps += 1;
+            if self.at < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+            }
+            let version = match trees.version_at(newest, self.at) {
+                Ok(version) => version,
+                Err(corruption) => {
+                    self.next_key = key.to_vec();
+                    return Err(corruption);
+                }
+            };
+            if let Some(version) = version {
+                self.has_met_live = true;
+                let is_wanted = version.at.main <= self.written_until;
+                if is_wanted && self.shown.is_none_or(|shown| shown < version.at) {
+                    self.hold(version.at, key);
+                }
+            }
+            if budget.is_spent() {
+                self.next_key = successor(key);
+                return Ok(false);
+            }
+            on_entry = match cursor.next() {
+                Ok(on_entry) => on_entry,
+                Err(corruption) => {
+                    self.next_key = successor(key);
+                    return Err(corruption);
+                }
+            };
+        }
+        Ok(true)
+    }
+
+    /// Takes a version into the window, and the last ones out where it is too large. After a broken
+    /// page a pass may meet those again that it holds.
+    fn hold(&mut self, at: Position, key: &[u8]) {
+        if self.cut.is_some_and(|cut| cut <= at) {
+            return;
+        }
+        if let Some(known) = self.window.insert(at, key.to_vec()) {
+            assert!(known == key);
+            return;
+        }
+        self.window_size_bytes += key.len() + VERSION_OVERHEAD_SIZE_BYTES;
+        while self.window_size_bytes_max < self.window_size_bytes && 1 < self.window.len() {
+            let (at, key) = self.window.pop_last().expect("more than one version is held");
+            self.window_size_bytes -= key.len() + VERSION_OVERHEAD_SIZE_BYTES;
+            self.cut = Some(at);
+        }
+    }
+
+    /// Shows the window; false if there may be more of it.
+    fn show<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+        sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
+    ) -> Result<bool, Corruption> {
+        while let Some(first) = self.window.first_entry() {
+            let (at, key) = (*first.key(), first.get());
+            let version = trees.get_at(key, self.at)?.expect("it was live there before");
+            assert!(version.at == at);
+            let kv = trees.key_value(key, &version)?;
+            budget.spend(1 + (kv.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
+            let state = sink(at, kv);
+            self.window_size_bytes -= key.len() + VERSION_OVERHEAD_SIZE_BYTES;
+            first.remove();
+            self.shown = Some(at);
+            if budget.is_spent() || state == SinkState::Full {
+                return Ok(false);
+            }
+        }
+        assert!(self.window_size_bytes == 0);
+        Ok(true)
+    }
+}
+
+/// What a version in the window takes beside its key, about.
+const VERSION_OVERHEAD_SIZE_BYTES: usize = 64;
+/// Neighbours read for one work unit.
+const ENTRIES_PER_UNIT: u32 = 8;

@@ -1,0 +1,466 @@
+//! Execution of an entry's changes in slices: one main revision, changes numbered in their order.
+//!
+//! Invariants: all checks were made before; what is written has a main revision one above the
+//! published one, so that reads of published revisions do not see it; the order of changes does not
+//! depend on how they are cut into slices.
+
+use std::collections::VecDeque;
+
+use api::{
+    DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
+    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
+    ResponseSize,
+};
+
+use super::metered::ResponseMeter;
+use crate::engine::Step;
+use crate::lease;
+use crate::limits::{ENTRY_EVENTS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::read::range::{RangeRead, upper_bound};
+use crate::mvcc::trees::{Change, ChangeSink, Trees};
+use crate::mvcc::version::{Position, Version};
+use crate::page::map::{Corruption, PageMap};
+
+/// Where the events of an entry go.
+#[derive(Debug)]
+pub(crate) struct EventFeed<'e> {
+    list: Option<&'e mut EventList>,
+    start: EventListMark,
+    /// The entry has more events than are handed out; the list got none of them.
+    pub(crate) too_many: bool,
+}
+
+impl<'e> EventFeed<'e> {
+    /// A feed into `list`, where this entry's events began at `start`.
+    pub(crate) fn new(
+        list: Option<&'e mut EventList>,
+        start: EventListMark,
+        too_many: bool,
+    ) -> EventFeed<'e> {
+        EventFeed { list, start, too_many }
+    }
+
+    fn push(&mut self, event: Event<'_>) {
+        let Some(list) = self.list.as_deref_mut().filter(|_| !self.too_many) else { return };
+        let size_bytes = list.size_bytes() - self.start.size_bytes() + event.packed_size_bytes();
+        if ENTRY_EVENTS_SIZE_BYTES_MAX < size_bytes {
+            list.truncate(self.start);
+            self.too_many = true;
+        } else {
+            list.push(event);
+        }
+    }
+}
+
+/// Takes what one change tells: the state before for the answer, the event for the watchers.
+struct Telling<'t, 'e> {
+    previous: Option<Previous<'t>>,
+    feed: &'t mut EventFeed<'e>,
+}
+
+/// Collects the key-values that changes replace, as long as the response has memory for them.
+struct Previous<'t> {
+    list: &'t mut KvList,
+    meter: &'t mut ResponseMeter,
+    memory: MemoryBudget,
+}
+
+impl ChangeSink for Telling<'_, '_> {
+    fn wants_previous(&self) -> bool {
+        self.previous.as_ref().is_some_and(|previous| !previous.meter.is_over_budget())
+    }
+
+    fn on_previous(&mut self, previous: KeyValue<'_>) {
+        let size = ResponseSize { bytes: previous.packed_size_bytes(), items: 1 };
+        if let Some(Previous { list, meter, memory }) = &mut self.previous
+            && meter.add(memory, size)
+        {
+            list.push(previous);
+        }
+    }
+
+    fn wants_event(&self) -> bool {
+        self.feed.list.is_some() && !self.feed.too_many
+    }
+
+    fn on_event(&mut self, kv: KeyValue<'_>, prev_kv: Option<KeyValue<'_>>, deleted: bool) {
+        let event_type = if deleted { EventType::Delete } else { EventType::Put };
+        self.feed.push(Event { event_type, kv, prev_kv });
+    }
+}
+
+/// The operations of an entry under way.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OpRun {
+    /// Changes made so far.
+    changes: u32,
+    /// The operation under way.
+    slot: usize,
+    /// Where a deletion goes on; empty at its start.
+    next_key: Vec<u8>,
+    deleted: i64,
+    prev_kvs: KvList,
+    /// Reading its ranges takes more than a slice.
+    is_long: bool,
+    range: Option<RangeRead>,
+    /// Ranges left to be read when the entry is applied, by their place among the answers.
+    pub(crate) open: VecDeque<(usize, RangeRead)>,
+    /// Answers of the operations that are done.
+    pub(crate) answers: Vec<ResponseOp>,
+    /// Counts the key-values of the response.
+    pub(crate) meter: ResponseMeter,
+}
+
+/// What stays the same over an entry's operations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunContext {
+    /// The published revision.
+    pub(crate) revision: i64,
+    /// Whether answers with key-values are wanted.
+    pub(crate) wants_answer: bool,
+}
+
+impl RunContext {
+    /// The position of a change that so many of the same entry came before.
+    pub(crate) fn position(&self, changes: u32) -> Position {
+        Position { main: self.revision + 1, sub: changes }
+    }
+}
+
+impl OpRun {
+    /// The store's revision once the changes so far are published.
+    pub(crate) fn revision(&self, context: RunContext) -> i64 {
+        context.revision + i64::from(0 < self.changes)
+    }
+
+    fn next_position(&mut self, context: RunContext) -> Position {
+        context.position(self.changes)
+    }
+
+    /// One slice; true when all operations are done.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        ops: &[&RequestOp<'_>],
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        let was_over_budget = self.meter.is_over_budget();
+        let is_done = self.run_ops(trees, ops, context, feed, budget)?;
+        if self.meter.is_over_budget() && !was_over_budget {
+            self.free_response(&trees.memory);
+        }
+        Ok(is_done)
+    }
+
+    /// Frees the key-values of a response that is over budget. Each operation keeps an empty answer.
+    #[cold]
+    fn free_response(&mut self, memory: &MemoryBudget) {
+        (self.prev_kvs, self.range, self.open) = Default::default();
+        for answer in &mut self.answers {
+            match answer {
+                ResponseOp::Range(range) => range.kvs = KvList::default(),
+                ResponseOp::Put(put) => put.prev_kv = KvList::default(),
+                ResponseOp::DeleteRange(delete) => delete.prev_kvs = KvList::default(),
+                ResponseOp::Txn(_) => panic!("nested transactions are flattened"),
+            }
+        }
+        self.meter.release(memory);
+    }
+
+    fn run_ops<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        ops: &[&RequestOp<'_>],
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
+        let last_change = ops.iter().rposition(|op| !is_range(op));
+        while let Some(op) = ops.get(self.slot) {
+            // What a range sees that is read later has to be a state that can be read then: before the
+            // first change of the entry, or behind the last.
+            let is_published = self.changes == 0 || last_change < Some(self.slot);
+            let wants_answer = context.wants_answer && !self.meter.is_over_budget();
+            let context = RunContext { wants_answer, ..context };
+            match op {
+                RequestOp::Put(put) => {
+                    let response = self.put(trees, put, context, feed, budget)?;
+                    self.answers.push(ResponseOp::Put(response));
+                }
+                RequestOp::DeleteRange(delete) => {
+                    match self.delete_range(trees, delete, context, feed, budget)? {
+                        Step::Done(response) => {
+                            self.answers.push(ResponseOp::DeleteRange(response));
+                        }
+                        Step::More => return Ok(false),
+                    }
+                }
+                RequestOp::Range(range) if self.is_long && is_published && context.wants_answer => {
+                    self.leave_open(range, context);
+                    self.slot += 1;
+                    continue;
+                }
+                RequestOp::Range(range) => {
+                    if !self.range(trees, range, context, budget)? {
+                        // It is a long one, and will be left open if it can.
+                        self.is_long = true;
+                        return Ok(false);
+                    }
+                }
+                RequestOp::Txn(_) => panic!("nested transactions are flattened"),
+            }
+            self.slot += 1;
+            if budget.is_spent() && self.slot < ops.len() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// A put whose checks have passed.
+    fn put<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        put: &PutRequest<'_>,
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<PutResponse, Corruption> {
+        let at = self.next_position(context);
+        let response = put_at(at, trees, put, context, feed, &mut self.meter, budget)?;
+        self.changes += 1;
+        Ok(response)
+    }
+
+    fn delete_range<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        delete: &DeleteRangeRequest<'_>,
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<Step<DeleteRangeResponse>, Corruption> {
+        if self.next_key.is_empty() {
+            self.next_key.extend_from_slice(delete.key);
+        }
+        let end = upper_bound(delete.key, delete.range_end);
+        loop {
+            let found = match delete.range_end {
+                [] if trees.live(delete.key)?.is_some() => Found::Live(delete.key.to_vec()),
+                [] => Found::None,
+                _ => next_live_key(trees, &self.next_key, end.as_deref(), budget)?,
+            };
+            match found {
+                Found::Live(key) => {
+                    let at = self.next_position(context);
+                    let wanted = delete.prev_kv && context.wants_answer;
+                    let previous = wanted.then(|| Previous {
+                        list: &mut self.prev_kvs,
+                        meter: &mut self.meter,
+                        memory: trees.memory.clone(),
+                    });
+                    let mut telling = Telling { previous, feed };
+                    let next_key = &mut self.next_key;
+                    let done =
+                        trees.delete_leaf(at, &key, end.as_deref(), &mut telling, next_key)?;
+                    // The next key after the last one looked at.
+                    next_key.push(0);
+                    let changes = self.changes.checked_add(done.deleted);
+                    self.changes = changes.expect("fewer than 2^32 changes");
+                    self.deleted += i64::from(done.deleted);
+                    budget.spend(LEAF_UNITS + done.entries);
+                }
+                Found::Unknown(key) => self.next_key = key,
+                Found::None => break,
+            }
+            if delete.range_end.is_empty() {
+                // The next key may lie in a leaf that no look ahead read.
+                break;
+            }
+            if budget.is_spent() {
+                return Ok(Step::More);
+            }
+        }
+        self.next_key.clear();
+        Ok(Step::Done(DeleteRangeResponse {
+            revision: self.revision(context),
+            deleted: std::mem::take(&mut self.deleted),
+            prev_kvs: std::mem::take(&mut self.prev_kvs),
+        }))
+    }
+
+    /// A range inside of the entry sees its changes so far; true when it is answered.
+    fn range<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        range: &RangeRequest<'_>,
+        context: RunContext,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        let current = self.revision(context);
+        if !context.wants_answer {
+            self.answers.push(ResponseOp::Range(Default::default()));
+            return Ok(true);
+        }
+        let begun = self.range.take();
+        let mut read = begun.unwrap_or_else(|| self.begin_range(range, context));
+        let step = read.step(trees, current, budget)?;
+        match step.expect("the revision was checked, and nothing compacts inside of an entry") {
+            Step::Done(response) => {
+                self.meter.add(&trees.memory, response.kvs.size());
+                self.answers.push(ResponseOp::Range(response));
+                Ok(true)
+            }
+            Step::More => {
+                self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
+                self.range = Some(read);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Leaves the range that comes next to be read when the entry is applied.
+    fn leave_open(&mut self, range: &RangeRequest<'_>, context: RunContext) {
+        let begun = self.range.take();
+        let read = begun.unwrap_or_else(|| self.begin_range(range, context));
+        self.open.push_back((self.answers.len(), read.pinned()));
+        self.answers.push(ResponseOp::Range(Default::default()));
+    }
+
+    fn begin_range(&self, range: &RangeRequest<'_>, context: RunContext) -> RangeRead {
+        let current = self.revision(context);
+        let at = if 0 < range.revision { range.revision } else { current };
+        RangeRead::new(range, at, current)
+    }
+
+    /// Deletes all keys of a range at once, in a revision of their own. Their events are left to
+    /// history.
+    pub(crate) fn bury<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        delete: &DeleteRangeRequest<'_>,
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<DeleteRangeResponse, Corruption> {
+        assert!(self.changes == 0 && !delete.prev_kv);
+        let end = upper_bound(delete.key, delete.range_end);
+        let revision = self.next_position(context).main;
+        self.changes = trees.bury_range(revision, delete.key, end.as_deref())?;
+        feed.too_many = true;
+        budget.spend(BURY_UNITS);
+        Ok(DeleteRangeResponse {
+            revision,
+            deleted: i64::from(self.changes),
+            prev_kvs: KvList::default(),
+        })
+    }
+
+    /// Deletes the keys of a lease in key order, then the lease; true when it is gone.
+    pub(crate) fn revoke<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+        id: i64,
+        context: RunContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Corruption> {
+        while let Some(key) = lease::first_key(&trees.store, &trees.system, id)? {
+            let key = key.to_vec();
+            if trees.is_held(id, &key)? {
+                let at = self.next_position(context);
+                let mut telling = Telling { previous: None, feed };
+                let changed = trees.change(at, &key, Change::Delete, &mut telling)?;
+                assert!(changed);
+                self.changes = self.changes.checked_add(1).expect("fewer than 2^32 changes");
+            } else {
+                assert!(!trees.buried.is_empty(), "only a burial leaves attachments");
+                lease::detach(&mut trees.store, &mut trees.system, id, &key)?;
+            }
+            budget.spend(CHANGE_UNITS);
+            if budget.is_spent() {
+                return Ok(false);
+            }
+        }
+        let Trees { store, system, .. } = trees;
+        lease::remove(store, system, id)?;
+        Ok(true)
+    }
+}
+
+/// A put whose checks have passed, as the change at this position. One that is an entry of its own
+/// needs no [`OpRun`].
+#[inline(always)]
+pub(crate) fn put_at<M: PageMap>(
+    at: Position,
+    trees: &mut Trees<M>,
+    put: &PutRequest<'_>,
+    context: RunContext,
+    feed: &mut EventFeed<'_>,
+    meter: &mut ResponseMeter,
+    budget: &mut WorkBudget,
+) -> Result<PutResponse, Corruption> {
+    let change = Change::Put {
+        value: (!put.ignore_value).then_some(put.value),
+        lease: (!put.ignore_lease).then_some(put.lease),
+    };
+    let mut prev_kv = KvList::default();
+    let previous = (put.prev_kv && context.wants_answer).then(|| Previous {
+        list: &mut prev_kv,
+        meter,
+        memory: trees.memory.clone(),
+    });
+    let changed = trees.change(at, put.key, change, &mut Telling { previous, feed })?;
+    assert!(changed);
+    budget.spend(CHANGE_UNITS + (put.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
+    Ok(PutResponse { revision: at.main, prev_kv })
+}
+
+enum Found {
+    Live(Vec<u8>),
+    /// The budget was spent on tombstones: go on from this key.
+    Unknown(Vec<u8>),
+    None,
+}
+
+fn next_live_key<M: PageMap>(
+    trees: &Trees<M>,
+    start: &[u8],
+    end: Option<&[u8]>,
+    budget: &mut WorkBudget,
+) -> Result<Found, Corruption> {
+    let mut cursor = trees.keys.cursor(&trees.store);
+    let mut on_entry = cursor.seek_at_or_after(start)?;
+    let mut steps = 0_u32;
+    while on_entry {
+        let key = cursor.key()?;
+        if end.is_some_and(|end| end <= key) {
+            break;
+        }
+        if !Version::decode(cursor.value()).is_tombstone() {
+            return Ok(Found::Live(key.to_vec()));
+        }
+        on_entry = cursor.next()?;
+        steps += 1;
+        if steps.is_multiple_of(ENTRIES_PER_UNIT) {
+            budget.spend(1);
+            if budget.is_spent() && on_entry {
+                return Ok(Found::Unknown(cursor.key()?.to_vec()));
+            }
+        }
+    }
+    Ok(Found::None)
+}
+
+/// Work units of cutting a range out of the keys tree.
+const BURY_UNITS: u32 = 16;
+/// Work units of deleting from a leaf, besides one for each entry.
+const LEAF_UNITS: u32 = 3;
+/// Work units of one change: a look-up and two insertions.
+const CHANGE_UNITS: u32 = 3;
+/// Neighbours read for one work unit.
+const ENTRIES_PER_UNIT: u32 = 8;

@@ -1,0 +1,407 @@
+//! Listeners: bound before anything else starts, and the accepting.
+//!
+//! Invariants: a client can connect only after `Effect::Serve`; a peer from the start, because a
+//! member serves only when it has heard of its peers, and a probe, which would take it for dead while it
+//! waits for them; peers' connections come to core 0, which hands on those for other keyspaces; a client without a seat is turned away, a peer never; when files run
+//! out all the same accepting pauses for a while instead of spinning;
+//! which core serves a client's connection is decided by shard::placement.
+
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileTypeExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::event::epoll::{self, EventData, EventFlags};
+use shard::input::{CoreId, Door};
+use shard::placement::Placement;
+use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
+
+use super::slots::Seat;
+use super::tls::{Acceptance, Seal};
+use crate::config::url::ListenAddress;
+use crate::driver::mesh::{Arrival, Mesh};
+use crate::log::{Logger, quoted};
+
+/// A bound socket that does not listen yet.
+#[derive(Debug)]
+pub struct Listener {
+    socket: Socket,
+    door: Door,
+    is_tcp: bool,
+    /// Plain words are taken as well.
+    is_either: bool,
+    tls: Option<Acceptance>,
+}
+
+/// Options of all listeners.
+#[derive(Clone, Debug, Default)]
+pub struct ListenOptions {
+    /// SO_REUSEPORT.
+    pub reuse_port: bool,
+    /// For addresses whose URL says https.
+    pub tls: Option<Acceptance>,
+}
+
+impl Listener {
+    /// Binds.
+    pub fn bind(
+        address: &ListenAddress,
+        door: Door,
+        options: &ListenOptions,
+    ) -> io::Result<Listener> {
+        let (domain, target) = match address {
+            ListenAddress::Tcp(address)
+            | ListenAddress::Tls(address)
+            | ListenAddress::Either(address) => (Domain::for_address(*address), (*address).into()),
+            ListenAddress::Unix(path) => {
+                // A socket that a dead process left behind is in the way; anything else stays.
+                if std::fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket()) {
+                    std::fs::remove_file(path)?;
+                }
+                (Domain::UNIX, SockAddr::unix(path)?)
+            }
+        };
+        let socket = Socket::new(domain, Type::STREAM, None)?;
+        socket.set_nonblocking(true)?;
+        let is_tcp = domain != Domain::UNIX;
+        if is_tcp {
+            // As Go does: a restart must not wait for connections of the last run to time out.
+            socket.set_reuse_address(true)?;
+            socket.set_reuse_port(options.reuse_port)?;
+            if domain == Domain::IPV6 {
+                socket.set_only_v6(false)?;
+            }
+        }
+        socket.bind(&target)?;
+        // A port that the kernel chose is nobody else's, and would be given back with the claim.
+        let is_chosen = target.as_socket().is_some_and(|address| address.port() == 0);
+        if is_tcp && !options.reuse_port && !is_chosen {
+            claim(&socket)?;
+        }
+        let tls = options.tls.as_ref().filter(|_| address.is_sealed());
+        // HTTP/2 is spoken to clients only: whoever is offered it elsewhere would take it.
+        let tls =
+            tls.map(|tls| if door == Door::Client { tls.clone() } else { tls.without_http2() });
+        assert!(!address.is_sealed() || tls.is_some(), "https without certificates is refused");
+        let is_either = matches!(address, ListenAddress::Either(_));
+        Ok(Listener { socket, door, is_tcp, is_either, tls })
+    }
+
+    /// Whose it is.
+    pub fn door(&self) -> Door {
+        self.door
+    }
+
+    /// Where it is bound, also when port 0 was asked for.
+    pub fn local_address(&self) -> io::Result<Option<SocketAddr>> {
+        Ok(self.socket.local_addr()?.as_socket())
+    }
+}
+
+/// Makes a port this socket's alone before it listens for good. Sockets that may take over a port whose
+/// connections time out may also share it for as long as none of them listens, and members that start
+/// together would learn only when they serve that one of them has it.
+fn claim(socket: &Socket) -> io::Result<()> {
+    socket.listen(0)?;
+    socket.set_reuse_address(false)?;
+    socket.shutdown(Shutdown::Read)
+}
+
+/// Accepts for all cores that serve a keyspace, on the one that owns it.
+#[derive(Debug)]
+pub struct Acceptor {
+    listeners: Vec<Listener>,
+    cores: Vec<CoreId>,
+    placement: Placement,
+    is_open: bool,
+    is_open_to_clients: bool,
+    /// Accepting goes on at this time: the process ran out of files.
+    paused_until_us: Option<u64>,
+    /// Clients that found no seat since the log last told.
+    turned_away: u64,
+    /// The log is not told again before this time.
+    told_until_us: u64,
+}
+
+impl Acceptor {
+    /// With the doors closed; the owner is the first of the cores.
+    pub fn new(listeners: Vec<Listener>, cores: Vec<CoreId>) -> Acceptor {
+        let count = u16::try_from(cores.len()).expect("there are few cores");
+        let placement = Placement::new(count);
+        Acceptor {
+            listeners,
+            cores,
+            placement,
+            is_open: false,
+            is_open_to_clients: false,
+            paused_until_us: None,
+            turned_away: 0,
+            told_until_us: 0,
+        }
+    }
+
+    /// Opens the doors of peers and probes.
+    pub fn open_at_start(&mut self, epoll: &OwnedFd) -> io::Result<()> {
+        assert!(!self.is_open);
+        self.is_open = true;
+        self.open(epoll, is_open_at_start)
+    }
+
+    /// Opens all the others.
+    pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
+        assert!(!self.is_open_to_clients, "a program serves once");
+        self.is_open_to_clients = true;
+        self.open(epoll, |door| !is_open_at_start(door))
+    }
+
+    fn open(&self, epoll: &OwnedFd, is_meant: impl Fn(Door) -> bool) -> io::Result<()> {
+        for listener in self.listeners.iter().filter(|listener| is_meant(listener.door)) {
+            if listener.is_tcp {
+                // `claim` took it away; the next run is to find the port free.
+                listener.socket.set_reuse_address(true)?;
+            }
+            listener.socket.listen(BACKLOG)?;
+        }
+        // While accepting is paused none is watched; all that are open will be.
+        if self.paused_until_us.is_some() {
+            return Ok(());
+        }
+        self.watch(epoll, is_meant)
+    }
+
+    /// Closes the doors for good.
+    pub fn close(&mut self) {
+        self.listeners.clear();
+        self.paused_until_us = None;
+    }
+
+    /// When accepting goes on, if it is paused.
+    pub fn deadline_us(&self) -> Option<u64> {
+        self.paused_until_us
+    }
+
+    /// Goes on accepting when the time has come.
+    pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64) -> io::Result<()> {
+        match self.paused_until_us {
+            Some(at_us) if at_us <= now_us => {
+                self.paused_until_us = None;
+                let (at_start, to_clients) = (self.is_open, self.is_open_to_clients);
+                self.watch(epoll, |door| if is_open_at_start(door) { at_start } else { to_clients })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn watch(&self, epoll: &OwnedFd, is_meant: impl Fn(Door) -> bool) -> io::Result<()> {
+        let listeners = self.listeners.iter().enumerate();
+        for (slot, listener) in listeners.filter(|(_, listener)| is_meant(listener.door)) {
+            let data = EventData::new_u64(KEY_FIRST + slot as u64);
+            epoll::add(epoll, &listener.socket, data, EventFlags::IN)?;
+        }
+        Ok(())
+    }
+
+    /// Accepts what waits at the listener of `key`; the connections for this core come back.
+    pub fn accept(
+        &mut self,
+        epoll: &OwnedFd,
+        key: u64,
+        here: CoreId,
+        mesh: &Arc<Mesh>,
+        now_us: u64,
+        logger: &Logger,
+    ) -> Vec<Arrival> {
+        let mut arrivals = Vec::new();
+        let slot = usize::try_from(key - KEY_FIRST).expect("a key that was given out");
+        self.count_departures(mesh);
+        for _ in 0..ACCEPTS_PER_STEP_MAX {
+            let Some(listener) = self.listeners.get(slot) else { break };
+            let socket = match listener.socket.accept() {
+                Ok((socket, _)) => socket,
+                Err(error) if is_out_of_files(&error) => {
+                    self.pause(epoll, now_us, &error, logger);
+                    break;
+                }
+                // The one who connected may be gone already: the next one is not.
+                Err(error) if is_of_one_connection(&error) => continue,
+                Err(_) => break,
+            };
+            // Closed at once rather than left to wait: who is told can go to another member.
+            let seat = match listener.door {
+                Door::Peer => None,
+                Door::Metrics => mesh.seats().take_for_probe(),
+                Door::Client | Door::Binary => mesh.seats().take(),
+            };
+            if listener.door != Door::Peer && seat.is_none() {
+                self.turned_away += 1;
+                continue;
+            }
+            if socket.set_nonblocking(true).is_err() {
+                continue;
+            }
+            if listener.is_tcp {
+                // Replies leave at once; a connection that cannot be set so is gone.
+                if socket.set_tcp_nodelay(true).is_err() {
+                    continue;
+                }
+                // Who vanished without a word is missed, as by Go's servers; without it nothing else
+                // suffers.
+                let _ = socket.set_tcp_keepalive(&KEEPALIVE);
+                if listener.door == Door::Peer {
+                    miss_silent_peer(&socket);
+                }
+            }
+            arrivals.extend(self.place(socket, seat, here, mesh, slot));
+        }
+        self.tell_turned_away(mesh.seats().count(), now_us, logger);
+        arrivals
+    }
+
+    /// Sends a connection to its core; comes back when that is this one.
+    fn place(
+        &mut self,
+        socket: Socket,
+        seat: Option<Seat>,
+        here: CoreId,
+        mesh: &Arc<Mesh>,
+        slot: usize,
+    ) -> Option<Arrival> {
+        let Listener { door, is_either, ref tls, .. } = self.listeners[slot];
+        let seal = if is_either { Seal::Either } else { Seal::Accepted };
+        let tls = tls.clone().map(seal);
+        if door == Door::Peer {
+            assert!(here == PEERS_CORE, "the core that accepts is that of the peers");
+            return Some(Arrival { socket, door, is_placed: false, tls, seat });
+        }
+        let place = self.placement.place();
+        let core = self.cores[usize::from(place.0)];
+        let arrival = Arrival { socket, door, is_placed: true, tls, seat };
+        if core == here {
+            return Some(arrival);
+        }
+        let arrival = mesh.place(core, arrival).err()?;
+        // It stays here uncounted: the other core has a thousand to take in first.
+        self.placement.release(place);
+        Some(Arrival { is_placed: false, ..arrival })
+    }
+
+    fn count_departures(&mut self, mesh: &Arc<Mesh>) {
+        for (place, core) in (0..).map(CoreId).zip(&self.cores) {
+            for _ in 0..mesh.take_departures(*core) {
+                self.placement.release(place);
+            }
+        }
+    }
+
+    fn tell_turned_away(&mut self, clients_max: u64, now_us: u64, logger: &Logger) {
+        if self.turned_away == 0 || now_us < self.told_until_us {
+            return;
+        }
+        let turned_away = std::mem::take(&mut self.turned_away);
+        let fields =
+            [("turned-away", turned_away.to_string()), ("clients-max", clients_max.to_string())];
+        let message = "clients are turned away: the limit of open files has no room for more";
+        logger.warn(message, &fields);
+        self.told_until_us = now_us + TURNED_AWAY_DISTANCE_US;
+    }
+
+    fn pause(&mut self, epoll: &OwnedFd, now_us: u64, error: &io::Error, logger: &Logger) {
+        let fields =
+            [("error", quoted(&error.to_string())), ("pause_us", ACCEPT_PAUSE_US.to_string())];
+        logger.warn("accepting pauses: the process has no file descriptors left", &fields);
+        for listener in &self.listeners {
+            // Not watched is what is wanted.
+            let _ = epoll::delete(epoll, &listener.socket);
+        }
+        self.paused_until_us = Some(now_us + ACCEPT_PAUSE_US);
+    }
+}
+
+fn is_open_at_start(door: Door) -> bool {
+    matches!(door, Door::Peer | Door::Metrics)
+}
+
+fn is_out_of_files(error: &io::Error) -> bool {
+    let code = error.raw_os_error();
+    matches!(code, Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
+}
+
+fn is_of_one_connection(error: &io::Error) -> bool {
+    let code = error.raw_os_error();
+    matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR))
+}
+
+/// A peer whose machine or way is gone is given up within seconds, at either end of a connection: the kernel
+/// would send what is unacknowledged again for a quarter of an hour, at ever longer distances, while a new
+/// connection might get through at once.
+pub fn miss_silent_peer(socket: &Socket) {
+    // Where the kernel has no such thing it takes longer, and nothing else suffers.
+    let _ = socket.set_tcp_keepalive(&PEER_KEEPALIVE);
+    let _ = socket.set_tcp_user_timeout(Some(PEER_SILENCE_MAX));
+}
+
+/// The core of peers' connections.
+pub const PEERS_CORE: CoreId = shard::config::DEFAULT_OWNER;
+/// Keys of listeners in the event loop begin here; numbers of connections are below.
+pub const KEY_FIRST: u64 = 1 << 63;
+const BACKLOG: i32 = 1024;
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME);
+const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
+/// What a peer was sent is to be acknowledged within this time.
+pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
+const PEER_KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(2)).with_interval(Duration::from_secs(1));
+const ACCEPTS_PER_STEP_MAX: usize = 64;
+const ACCEPT_PAUSE_US: u64 = 1_000_000;
+/// Between two lines of the log about clients that found no seat.
+const TURNED_AWAY_DISTANCE_US: u64 = 10_000_000;
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::driver::waker::Waker;
+
+    #[test]
+    fn peers_that_come_are_given_up_as_those_that_are_dialed() {
+        let options = ListenOptions::default();
+        let any = ListenAddress::Tcp("127.0.0.1:0".parse().unwrap());
+        let listener = Listener::bind(&any, Door::Peer, &options).unwrap();
+        let address = listener.socket.local_addr().unwrap().as_socket().unwrap();
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
+        let mut acceptor = Acceptor::new(vec![listener], vec![CoreId(0)]);
+        acceptor.open_at_start(&epoll).unwrap();
+        let _peer = TcpStream::connect(address).unwrap();
+        let mesh = Mesh::new(vec![Waker::new().unwrap()]);
+        let logger = Logger::start("error", true, &["default".to_owned()]).unwrap();
+        let arrivals = acceptor.accept(&epoll, KEY_FIRST, CoreId(0), &mesh, 0, &logger);
+        let timeouts = arrivals.iter().map(|arrival| arrival.socket.tcp_user_timeout().unwrap());
+        assert_eq!(timeouts.collect::<Vec<_>>(), [Some(PEER_SILENCE_MAX)]);
+    }
+
+    #[test]
+    fn a_port_is_one_members_before_anybody_listens() {
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let options = ListenOptions::default();
+        let bind = || Listener::bind(&ListenAddress::Tcp(free), Door::Binary, &options);
+        let first = bind().unwrap();
+        assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(TcpStream::connect(free).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        drop(first);
+        // A connection that this end closed first keeps the port busy for a while, but not for who
+        // comes next.
+        for _ in 0..2 {
+            let listener = bind().unwrap();
+            let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
+            let mut acceptor = Acceptor::new(vec![listener], vec![CoreId(0)]);
+            acceptor.open_to_clients(&epoll).unwrap();
+            let client = TcpStream::connect(free).unwrap();
+            drop(acceptor.listeners[0].socket.accept().unwrap());
+            drop(client);
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The segment files that a WAL writer may write, and how a write to them becomes durable.
+//!
+//! A write followed by fdatasync is durable on every file system. A write with `RWF_DSYNC` saves a
+//! command and a wake-up on a disk that has no volatile cache or supports FUA, but not every file
+//! system honours the flag: FUSE completes an asynchronous direct write without sending FSYNC.
+//! Invariants: `RWF_DSYNC` is used only on the file systems in [`HONOUR_DSYNC`]; a write is repeated
+//! only when it ran out of disk space, and then in full; a failed sync is never repeated.
+//! Source: open(2), O_DSYNC; the kernel's documentation of block queues (fua, write_cache).
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use engine::wal::position::SegmentId;
+use engine::wal::writer::WalWrite;
+use rustix::fs::{FsWord, OFlags, fcntl_getfl, fstat, fstatfs, major, minor};
+use rustix::io::{ReadWriteFlags, pwritev2, retry_on_intr};
+
+use crate::driver::pages::space_reserve::SpaceReserve;
+use crate::error::{Fault, is_disk_full};
+
+/// Magic numbers (statfs(2)) of ext4 and XFS, which sync a direct `RWF_DSYNC` write before they
+/// complete it.
+const HONOUR_DSYNC: [FsWord; 2] = [0xef53, 0x5846_5342];
+
+/// How a write becomes durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SyncWay {
+    /// By `RWF_DSYNC` on the write itself.
+    Write,
+    /// By an fdatasync after the write.
+    Flush,
+}
+
+impl SyncWay {
+    /// The fastest way that is known to be safe for a file.
+    fn of(file: &File) -> SyncWay {
+        let (Ok(flags), Ok(stat), Ok(file_system)) =
+            (fcntl_getfl(file), fstat(file), fstatfs(file))
+        else {
+            return SyncWay::Flush;
+        };
+        let device = format!("{}:{}", major(stat.st_dev), minor(stat.st_dev));
+        SyncWay::choose(flags, file_system.f_type, &Path::new("/sys/dev/block").join(device))
+    }
+
+    /// Chooses by the file's open flags, its file system and the sysfs directory of its device.
+    fn choose(flags: OFlags, file_system: FsWord, device: &Path) -> SyncWay {
+        // A partition has its disk's queue.
+        let queues = [device.join("queue"), device.join("../queue")];
+        let is_one_command = flags.contains(OFlags::DIRECT)
+            && HONOUR_DSYNC.contains(&file_system)
+            && queues.iter().any(|queue| needs_no_flush(queue));
+        if is_one_command { SyncWay::Write } else { SyncWay::Flush }
+    }
+}
+
+fn needs_no_flush(queue: &Path) -> bool {
+    let is = |name, value| {
+        std::fs::read_to_string(queue.join(name)).is_ok_and(|text| text.trim() == value)
+    };
+    is("fua", "1") || is("write_cache", "write through")
+}
+
+/// A segment file that is open for writing.
+#[derive(Debug)]
+pub struct OpenSegment {
+    /// The file.
+    pub file: File,
+    way: SyncWay,
+    /// The space reserve, if it is on the same file system.
+    reserve: Option<Arc<SpaceReserve>>,
+}
+
+impl OpenSegment {
+    /// Finds out how writes to `file` become durable.
+    pub fn new(file: File, reserve: Option<Arc<SpaceReserve>>) -> OpenSegment {
+        OpenSegment { way: SyncWay::of(&file), file, reserve }
+    }
+
+    /// A segment that is written in the given way, whatever its file system is.
+    #[cfg(test)]
+    pub fn with_way(file: File, way: SyncWay) -> OpenSegment {
+        OpenSegment { file, way, reserve: None }
+    }
+
+    /// How writes become durable.
+    pub fn way(&self) -> SyncWay {
+        self.way
+    }
+
+    /// Writes and syncs on the calling thread.
+    pub fn write_and_sync(&self, write: &WalWrite) -> Result<(), Fault> {
+        let (bytes, offset_bytes) = (write.buffer.as_bytes(), write.offset_bytes);
+        let written = retry_on_intr(|| match self.way {
+            SyncWay::Flush => rustix::io::pwrite(&self.file, bytes, offset_bytes),
+            SyncWay::Write => {
+                pwritev2(&self.file, &[IoSlice::new(bytes)], offset_bytes, ReadWriteFlags::DSYNC)
+            }
+        });
+        self.finish(write, written.map_err(Into::into), || match self.way {
+            SyncWay::Write => Ok(()),
+            SyncWay::Flush => self.file.sync_data(),
+        })
+    }
+
+    /// Takes the result of a write. `sync` is called, for the result of its sync, only if every byte
+    /// was written. The write is durable when this returns `Ok`.
+    pub fn finish(
+        &self,
+        write: &WalWrite,
+        written: io::Result<usize>,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), Fault> {
+        let synced = match written {
+            Ok(count) if count == write.buffer.size_bytes() => sync(),
+            failed => {
+                self.repeat_with_reserve(write, failed).map_err(|error| Fault::WalWrite {
+                    segment: write.segment.0,
+                    offset_bytes: write.offset_bytes,
+                    size_bytes: write.buffer.size_bytes(),
+                    error,
+                })?;
+                self.file.sync_data()
+            }
+        };
+        synced.map_err(|error| Fault::WalSync { segment: write.segment.0, error })
+    }
+
+    /// Segments are written in full before use, but a copy-on-write file system (btrfs, or XFS after a
+    /// reflink copy) needs new blocks for an overwrite too. A full disk then fails a write or cuts it
+    /// short, and the reserve makes room for it.
+    #[cold]
+    fn repeat_with_reserve(&self, write: &WalWrite, failed: io::Result<usize>) -> io::Result<()> {
+        let reserve = self.reserve.as_ref();
+        match reserve.filter(|_| failed.as_ref().err().is_none_or(is_disk_full)) {
+            Some(reserve) => reserve
+                .with_room(|| self.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes)),
+            None => Err(io::Error::other(format!("only {} bytes were taken", failed?))),
+        }
+    }
+}
+
+/// Open segments by their numbers.
+#[derive(Debug, Default)]
+pub struct OpenSegments {
+    files: BTreeMap<SegmentId, Arc<OpenSegment>>,
+}
+
+impl OpenSegments {
+    /// A segment may be written from now on.
+    pub fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
+        let before = self.files.insert(segment, Arc::new(open));
+        assert!(before.is_none());
+    }
+
+    /// A segment is never written again; one of an earlier run was never attached.
+    pub fn detach(&mut self, segment: SegmentId) {
+        self.files.remove(&segment);
+    }
+
+    /// A segment that is ready.
+    pub fn get(&self, segment: SegmentId) -> &Arc<OpenSegment> {
+        self.files.get(&segment).expect("a segment is written when it is ready")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_says_whether_it_needs_a_flush() {
+        for (fua, cache, needs_none) in [
+            ("0\n", "write back\n", false),
+            ("1\n", "write back\n", true),
+            ("0\n", "write through\n", true),
+        ] {
+            let queue = tempfile::tempdir().unwrap();
+            assert!(!needs_no_flush(queue.path()), "nothing is known");
+            std::fs::write(queue.path().join("fua"), fua).unwrap();
+            std::fs::write(queue.path().join("write_cache"), cache).unwrap();
+            assert_eq!(needs_no_flush(queue.path()), needs_none);
+        }
+    }
+
+    /// FUSE can sit on a block device too (fuseblk), so the device alone does not decide.
+    #[test]
+    fn dsync_is_used_only_on_file_systems_known_to_honour_it() {
+        let device = tempfile::tempdir().unwrap();
+        std::fs::create_dir(device.path().join("queue")).unwrap();
+        std::fs::write(device.path().join("queue/fua"), "1\n").unwrap();
+        for (name, magic, way) in [
+            ("ext4", 0xef53, SyncWay::Write),
+            ("XFS", 0x5846_5342, SyncWay::Write),
+            ("FUSE", 0x6573_5546, SyncWay::Flush),
+            ("overlayfs", 0x794c_7630, SyncWay::Flush),
+            ("NFS", 0x6969, SyncWay::Flush),
+            ("tmpfs", 0x0102_1994, SyncWay::Flush),
+            ("unknown", 0x1234, SyncWay::Flush),
+        ] {
+            assert_eq!(SyncWay::choose(OFlags::DIRECT, magic, device.path()), way, "{name}");
+            assert_eq!(SyncWay::choose(OFlags::RDWR, magic, device.path()), SyncWay::Flush);
+        }
+    }
+
+    #[test]
+    fn only_a_write_that_ran_out_of_space_is_repeated() {
+        use engine::wal::buffer::WalBuffer;
+        use engine::wal::position::WalPosition;
+        let directory = tempfile::tempdir().unwrap();
+        let reserve = Arc::new(SpaceReserve::open(directory.path(), Some(4096)).unwrap());
+        let (segment, mut buffer) = (SegmentId(1), WalBuffer::new());
+        buffer.extend_from_slice(&[7; 8192]);
+        let write =
+            WalWrite { segment, offset_bytes: 0, buffer, end: WalPosition::new(segment, 8192) };
+        let error = io::Error::from_raw_os_error;
+        for (written, synced, is_repeated) in [
+            (Err(error(libc::ENOSPC)), libc::ECANCELED, true),
+            (Ok(4096), libc::ECANCELED, true),
+            (Err(error(libc::EIO)), libc::ECANCELED, false),
+            (Ok(8192), libc::ENOSPC, false),
+        ] {
+            let open = OpenSegment::new(tempfile::tempfile().unwrap(), Some(Arc::clone(&reserve)));
+            let finished = open.finish(&write, written, || Err(error(synced)));
+            assert_eq!(finished.is_ok(), is_repeated, "{finished:?}");
+            assert_eq!(open.file.metadata().unwrap().len(), if is_repeated { 8192 } else { 0 });
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_written_through_the_page_cache_is_flushed() {
+        let file = tempfile::tempfile().unwrap();
+        assert_eq!(SyncWay::of(&file), SyncWay::Flush);
+    }
+}

@@ -1,0 +1,5 @@
+//! The modules of this folder.
+
+pub mod password;
+pub mod thread;
+pub mod token;

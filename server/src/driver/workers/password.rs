@@ -1,0 +1,102 @@
+//! Passwords, hashed and compared with bcrypt on a thread of their own: one takes a core's tenth of a
+//! second, which puts must not wait for.
+//!
+//! Source: fact sheet of semantics, section 10.
+
+use shard::effect::PasswordOrder;
+use shard::input::PasswordOutcome;
+
+use super::thread::Worker;
+use crate::data_directory::draw_random;
+use crate::error::Fault;
+
+/// bcrypt knows no more of a password; etcd's refuses to hash a longer one.
+const PASSWORD_SIZE_BYTES_MAX: usize = 72;
+
+/// Hashes and compares.
+#[derive(Debug)]
+pub struct PasswordWorker {
+    cost: u32,
+}
+
+impl PasswordWorker {
+    /// `cost` is bcrypt's: one more takes twice as long.
+    pub fn new(cost: u32) -> PasswordWorker {
+        PasswordWorker { cost }
+    }
+}
+
+impl Worker for PasswordWorker {
+    type Order = (u64, PasswordOrder);
+    type Report = (u64, PasswordOutcome);
+    const NAME: &'static str = "passwords";
+
+    fn work(
+        &mut self,
+        (number, order): (u64, PasswordOrder),
+    ) -> Result<Option<(u64, PasswordOutcome)>, Fault> {
+        let outcome = match order {
+            PasswordOrder::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
+                PasswordOutcome::TooLong
+            }
+            PasswordOrder::Hash { password } => match bcrypt::hash(password, self.cost) {
+                Ok(hash) => PasswordOutcome::Hashed(hash),
+                Err(error) => return Err(Fault::Password(error.to_string())),
+            },
+            // What is no hash is nobody's.
+            PasswordOrder::Compare { password, password_hash } => {
+                match bcrypt::verify(password, &password_hash) {
+                    Ok(true) => PasswordOutcome::Same { secret: secret()? },
+                    Ok(false) | Err(_) => PasswordOutcome::Different,
+                }
+            }
+        };
+        Ok(Some((number, outcome)))
+    }
+}
+
+/// What a token begins with has to be unknown to all others.
+fn secret() -> Result<[u8; 16], Fault> {
+    let draw = || draw_random().map_err(|error| Fault::Password(error.to_string()));
+    let mut secret = [0; 16];
+    secret[..8].copy_from_slice(&draw()?.to_le_bytes());
+    secret[8..].copy_from_slice(&draw()?.to_le_bytes());
+    Ok(secret)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn done(order: PasswordOrder) -> PasswordOutcome {
+        let (number, outcome) = PasswordWorker::new(4).work((7, order)).unwrap().unwrap();
+        assert_eq!(number, 7);
+        outcome
+    }
+
+    #[test]
+    fn a_password_is_the_one_of_its_hash() {
+        let password = "a password".to_string();
+        let hashed = done(PasswordOrder::Hash { password: password.clone() });
+        let PasswordOutcome::Hashed(password_hash) = hashed else { panic!("{hashed:?}") };
+        let compare = |password: &str| {
+            let (password, password_hash) = (password.to_string(), password_hash.clone());
+            done(PasswordOrder::Compare { password, password_hash })
+        };
+        let same = [compare(&password), compare(&password)];
+        assert!(same.iter().all(|outcome| matches!(outcome, PasswordOutcome::Same { .. })));
+        assert_ne!(same[0], same[1], "tokens are not to be guessed");
+        assert_eq!(compare("another"), PasswordOutcome::Different);
+        let long = PasswordOrder::Hash { password: "x".repeat(73) };
+        assert_eq!(done(long), PasswordOutcome::TooLong);
+        let garbage = PasswordOrder::Compare { password, password_hash: "no hash".to_string() };
+        assert_eq!(done(garbage), PasswordOutcome::Different);
+        // jBCrypt's second test vector: others' hashes, etcd's too, begin so.
+        let password_hash = "$2a$06$m0CrhHm10qJ3lXRY.5zDGO3rS2KdeeWLuGmsfGlMfOxih58VYVfxe";
+        let known = PasswordOrder::Compare {
+            password: "a".to_string(),
+            password_hash: password_hash.to_string(),
+        };
+        assert!(matches!(done(known), PasswordOutcome::Same { .. }));
+    }
+}

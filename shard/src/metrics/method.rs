@@ -1,0 +1,266 @@
+//! What a core counts about each gRPC method: calls, messages, how they ended and how long they took.
+//!
+//! Invariant: a method's cells stand together, in the order of the methods' numbers. Names, labels and
+//! buckets are etcd's (fact sheet of operations, section 4). Calls of the binary protocol are none of these.
+
+use std::fmt::Write;
+
+use crate::metrics::counters::Cells;
+use crate::metrics::histogram;
+
+/// gRPC status codes, 0 to 16.
+const CODES: usize = 17;
+/// Names of the gRPC codes as grpc's Prometheus libraries write them.
+const CODE_NAMES: [&str; CODES] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Bounds of the time that a call takes, microseconds: those of grpc's Prometheus libraries.
+const HANDLING_US: [u64; 11] = [
+    5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
+    10_000_000,
+];
+/// The same for requests by their kind: etcd's.
+const REQUEST_US: [u64; 14] = {
+    let mut bounds = [1_000; 14];
+    let mut slot = 1;
+    while slot < bounds.len() {
+        bounds[slot] = 2 * bounds[slot - 1];
+        slot += 1;
+    }
+    bounds
+};
+
+/// A method's cells: started, received, sent, one for each code, then the histograms: each has its
+/// buckets, the one without a bound, and the sum in microseconds.
+const CODES_AT: usize = 3;
+const HANDLING_AT: usize = CODES_AT + CODES;
+const DONE_AT: usize = HANDLING_AT + HANDLING_US.len() + 2;
+const FAILED_AT: usize = DONE_AT + REQUEST_US.len() + 2;
+/// Cells of one method.
+pub(crate) const PER_METHOD: usize = FAILED_AT + REQUEST_US.len() + 2;
+
+/// A gRPC method, as its metrics are labelled.
+#[derive(Clone, Copy, Debug)]
+pub struct MethodLabels {
+    /// `unary`, `server_stream` or `bidi_stream`.
+    pub grpc_type: &'static str,
+    /// Full service name.
+    pub service: &'static str,
+    /// Method name.
+    pub method: &'static str,
+}
+
+impl MethodLabels {
+    fn text(&self) -> String {
+        let MethodLabels { grpc_type, service, method } = self;
+        format!("grpc_method=\"{method}\",grpc_service=\"{service}\",grpc_type=\"{grpc_type}\"")
+    }
+
+    /// What etcd calls a request of this method; none for what it does not measure so.
+    fn request_type(&self) -> Option<&'static str> {
+        match self.method {
+            "Compact" => Some("Compaction"),
+            "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" => {
+                Some(self.method)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The cells of one method.
+pub(crate) struct MethodCells<'a> {
+    cells: &'a Cells,
+    start: usize,
+}
+
+impl<'a> MethodCells<'a> {
+    /// Those of the method `slot` of a table that begins at `start`.
+    pub fn new(cells: &'a Cells, start: usize, slot: usize) -> MethodCells<'a> {
+        let start = start + slot * PER_METHOD;
+        assert!(start + PER_METHOD <= cells.count());
+        MethodCells { cells, start }
+    }
+
+    /// Enters what was counted of the method's calls.
+    pub fn enter(&self, tally: &Tally) {
+        self.cells.add(self.start, tally.started);
+        self.cells.add(self.start + 1, tally.received);
+        self.cells.add(self.start + 2, tally.sent);
+    }
+
+    /// A call ended with a code after so long.
+    pub fn handled(&self, code: u32, spent_us: u64) {
+        let code = (code as usize).min(CODES - 1);
+        self.cells.add(self.start + CODES_AT + code, 1);
+        self.observe(HANDLING_AT, &HANDLING_US, spent_us);
+        self.observe(if code == 0 { DONE_AT } else { FAILED_AT }, &REQUEST_US, spent_us);
+    }
+
+    fn observe(&self, at: usize, bounds_us: &[u64], us: u64) {
+        histogram::observe(self.cells, self.start + at, bounds_us.iter().copied(), us);
+    }
+}
+
+/// What was counted of one method's calls and does not stand in its cells yet. Mostly a call is followed by
+/// others of the same method, and to count here is one addition.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    /// Which method.
+    pub slot: usize,
+    /// Calls begun.
+    pub started: u64,
+    /// Messages that came in.
+    pub received: u64,
+    /// Messages that went out.
+    pub sent: u64,
+}
+
+impl Tally {
+    /// Whether there is nothing to enter.
+    pub fn is_empty(&self) -> bool {
+        self.started + self.received + self.sent == 0
+    }
+}
+
+/// Adds the families to the text, from the tables of all cores.
+pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabels]) {
+    let cell = |slot: usize, offset: usize| {
+        let at = slot * PER_METHOD + offset;
+        tables.iter().map(|cells| cells[at]).sum::<u64>()
+    };
+    let families = [
+        ("grpc_server_started_total", "RPCs started."),
+        ("grpc_server_msg_received_total", "Messages received."),
+        ("grpc_server_msg_sent_total", "Messages sent."),
+    ];
+    for (offset, (name, help)) in families.iter().enumerate() {
+        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
+        for (slot, method) in methods.iter().enumerate() {
+            let _ = writeln!(text, "{name}{{{}}} {}", method.text(), cell(slot, offset));
+        }
+    }
+    // Codes that never came stand there too: a rate needs a beginning.
+    let name = "grpc_server_handled_total";
+    let _ = write!(text, "# HELP {name} RPCs ended.\n# TYPE {name} counter\n");
+    for (slot, method) in methods.iter().enumerate() {
+        let labels = method.text();
+        for (code, code_name) in CODE_NAMES.iter().enumerate() {
+            let value = cell(slot, CODES_AT + code);
+            let _ = writeln!(text, "{name}{{grpc_code=\"{code_name}\",{labels}}} {value}");
+        }
+    }
+    let name = "grpc_server_handling_seconds";
+    let _ = write!(text, "# HELP {name} How long RPCs took.\n# TYPE {name} histogram\n");
+    for (slot, method) in methods.iter().enumerate() {
+        let cell = |offset| cell(slot, HANDLING_AT + offset);
+        render_observed(text, name, &method.text(), &HANDLING_US, cell);
+    }
+    let name = "etcd_server_request_duration_seconds";
+    let _ = write!(text, "# HELP {name} How long requests took.\n# TYPE {name} histogram\n");
+    for (slot, method) in methods.iter().enumerate() {
+        let Some(request_type) = method.request_type() else { continue };
+        for (at, is_done) in [(DONE_AT, true), (FAILED_AT, false)] {
+            let labels = format!("success=\"{is_done}\",type=\"{request_type}\"");
+            render_observed(text, name, &labels, &REQUEST_US, |offset| cell(slot, at + offset));
+        }
+    }
+}
+
+/// What was never observed is left out: most methods are never called.
+fn render_observed(
+    text: &mut String,
+    name: &str,
+    labels: &str,
+    bounds_us: &[u64],
+    cell: impl Fn(usize) -> u64,
+) {
+    if (0..=bounds_us.len()).any(|bucket| cell(bucket) != 0) {
+        histogram::render(text, name, labels, bounds_us.iter().copied(), cell);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const METHODS: [MethodLabels; 2] = [
+        MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Compact" },
+        MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Put" },
+    ];
+
+    fn rendered(count: impl Fn(&Cells)) -> String {
+        let cells = Cells::new(3 + METHODS.len() * PER_METHOD);
+        count(&cells);
+        let (mut text, copied) = (String::new(), cells.copy());
+        // Two cores count alike.
+        render(&mut text, &[&copied[3..], &copied[3..]], &METHODS);
+        text
+    }
+
+    #[test]
+    fn calls_are_counted_by_code_and_codes_that_never_came_are_shown() {
+        let text = rendered(|cells| MethodCells::new(cells, 3, 1).handled(5, 10));
+        let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
+        let name = "grpc_server_handled_total";
+        assert!(text.contains(&format!("{name}{{grpc_code=\"NotFound\",{put}}} 2\n")), "{text}");
+        assert!(text.contains(&format!("{name}{{grpc_code=\"Unavailable\",{put}}} 0\n")));
+    }
+
+    #[test]
+    fn messages_are_entered_together() {
+        let text = rendered(|cells| {
+            let tally = Tally { slot: 1, started: 3, received: 4, sent: 5 };
+            MethodCells::new(cells, 3, 1).enter(&tally);
+        });
+        for (name, count) in [("started", 6), ("msg_received", 8), ("msg_sent", 10)] {
+            let line = format!("grpc_server_{name}_total{{{}}} {count}\n", METHODS[1].text());
+            assert!(text.contains(&line), "{line} in {text}");
+        }
+    }
+
+    #[test]
+    fn times_fall_into_the_buckets_that_dashboards_ask_for() {
+        let text = rendered(|cells| {
+            let compact = MethodCells::new(cells, 3, 0);
+            compact.handled(0, 4_000);
+            compact.handled(0, 30_000);
+            compact.handled(14, 60_000_000);
+        });
+        let labels = METHODS[0].text();
+        let name = "grpc_server_handling_seconds";
+        for (le, count) in [("0.005", 2), ("0.025", 2), ("0.05", 4), ("10", 4), ("+Inf", 6)] {
+            let line = format!("{name}_bucket{{{labels},le=\"{le}\"}} {count}\n");
+            assert!(text.contains(&line), "{line} in {text}");
+        }
+        let name = "etcd_server_request_duration_seconds";
+        let (done, failed) = ("success=\"true\"", "success=\"false\"");
+        let compaction = "type=\"Compaction\"";
+        for line in [
+            format!("{name}_bucket{{{done},{compaction},le=\"0.004\"}} 2\n"),
+            format!("{name}_sum{{{done},{compaction}}} 0.068\n"),
+            format!("{name}_bucket{{{failed},{compaction},le=\"8.192\"}} 0\n"),
+            format!("{name}_count{{{failed},{compaction}}} 2\n"),
+        ] {
+            assert!(text.contains(&line), "{line} in {text}");
+        }
+        assert!(!text.contains("type=\"Put\""), "nobody put anything");
+    }
+}

@@ -1,0 +1,139 @@
+//! Requests of the Auth service to calls, and answers about users and roles to messages.
+//!
+//! Source: fact sheet of the etcd v3 API, section 1 and package authpb.
+
+use api::status::Status;
+use api::{Access, AuthChange, status};
+use engine::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
+use net::etcd::decode;
+use net::etcd::encode::{self, Responder};
+use net::etcd::method::Method;
+use net::etcd::proto::{authpb, etcdserverpb};
+
+use crate::call::{AuthAnswer, AuthCall, Call};
+use crate::session::{Context, admission};
+
+/// More than hashes of passwords and letters of tokens take.
+const HASH_ROOM_BYTES: usize = 1 << 10;
+
+pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
+    // Names and keys are not longer than the message that holds them; a password's hash joins them.
+    if AUTH_CHANGE_SIZE_BYTES_MAX - HASH_ROOM_BYTES < body.len() {
+        return Err(status::REQUEST_TOO_LARGE);
+    }
+    Ok(Call::Auth(match method {
+        Method::AuthStatus => AuthCall::Status,
+        Method::UserList => AuthCall::UserList,
+        Method::RoleList => AuthCall::RoleList,
+        Method::UserGet => {
+            let request: etcdserverpb::AuthUserGetRequest = decode::decode_message(body)?;
+            AuthCall::UserGet { name: request.name }
+        }
+        Method::RoleGet => {
+            let request: etcdserverpb::AuthRoleGetRequest = decode::decode_message(body)?;
+            AuthCall::RoleGet { role: request.role }
+        }
+        Method::Authenticate => {
+            let request: etcdserverpb::AuthenticateRequest = decode::decode_message(body)?;
+            AuthCall::Authenticate { name: request.name, password: request.password }
+        }
+        Method::UserAdd => {
+            let request: etcdserverpb::AuthUserAddRequest = decode::decode_message(body)?;
+            let has_none = request.options.is_some_and(|options| options.no_password);
+            AuthCall::UserAdd {
+                name: request.name,
+                password: (!has_none).then_some(request.password),
+            }
+        }
+        Method::UserChangePassword => {
+            let request: etcdserverpb::AuthUserChangePasswordRequest =
+                decode::decode_message(body)?;
+            AuthCall::UserChangePassword { name: request.name, password: request.password }
+        }
+        _ => return change_of(method, body, context),
+    }))
+}
+
+/// What changes users and roles and brings no password.
+fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
+    let propose = |change: AuthChange<'_>| admission::auth_change(context, change);
+    match method {
+        Method::AuthEnable => propose(AuthChange::Enable),
+        Method::AuthDisable => propose(AuthChange::Disable),
+        Method::UserDelete => {
+            let request: etcdserverpb::AuthUserDeleteRequest = decode::decode_message(body)?;
+            propose(AuthChange::UserDelete { name: &request.name })
+        }
+        Method::UserGrantRole => {
+            let request: etcdserverpb::AuthUserGrantRoleRequest = decode::decode_message(body)?;
+            propose(AuthChange::UserGrantRole { name: &request.user, role: &request.role })
+        }
+        Method::UserRevokeRole => {
+            let request: etcdserverpb::AuthUserRevokeRoleRequest = decode::decode_message(body)?;
+            propose(AuthChange::UserRevokeRole { name: &request.name, role: &request.role })
+        }
+        Method::RoleAdd => {
+            let request: etcdserverpb::AuthRoleAddRequest = decode::decode_message(body)?;
+            propose(AuthChange::RoleAdd { role: &request.name })
+        }
+        Method::RoleDelete => {
+            let request: etcdserverpb::AuthRoleDeleteRequest = decode::decode_message(body)?;
+            propose(AuthChange::RoleDelete { role: &request.role })
+        }
+        Method::RoleGrantPermission => {
+            let request: etcdserverpb::AuthRoleGrantPermissionRequest =
+                decode::decode_message(body)?;
+            let permission = request.perm.ok_or(status::PERMISSION_NOT_GIVEN)?;
+            let access = u8::try_from(permission.perm_type).ok().and_then(Access::of);
+            let (Some(access), [_, ..]) = (access, &permission.key[..]) else {
+                return Err(status::INVALID_AUTH_MANAGEMENT);
+            };
+            let (key, range_end) = (&permission.key[..], &permission.range_end[..]);
+            let role = &request.name;
+            propose(AuthChange::RoleGrantPermission { role, access, key, range_end })
+        }
+        Method::RoleRevokePermission => {
+            let request: etcdserverpb::AuthRoleRevokePermissionRequest =
+                decode::decode_message(body)?;
+            let (key, range_end) = (&request.key[..], &request.range_end[..]);
+            propose(AuthChange::RoleRevokePermission { role: &request.role, key, range_end })
+        }
+        other => unreachable!("{other:?} changes no users"),
+    }
+}
+
+pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthAnswer) {
+    match answer {
+        AuthAnswer::Status { revision, is_enabled, auth_revision } => {
+            let message = etcdserverpb::AuthStatusResponse {
+                header: Some(responder.at(*revision).into()),
+                enabled: *is_enabled,
+                auth_revision: *auth_revision,
+            };
+            encode::encode_message(out, &message);
+        }
+        // Users, roles and a user's roles stand in the same field.
+        AuthAnswer::Names { revision, names } => {
+            let header = Some(responder.at(*revision).into());
+            let message = etcdserverpb::AuthRoleListResponse { header, roles: names.clone() };
+            encode::encode_message(out, &message);
+        }
+        AuthAnswer::Permissions { revision, permissions } => {
+            let perm = permissions.iter().map(|((key, range_end), access)| authpb::Permission {
+                perm_type: i32::from(*access as u8),
+                key: key.clone().into(),
+                range_end: range_end.clone().into(),
+            });
+            let header = Some(responder.at(*revision).into());
+            let message = etcdserverpb::AuthRoleGetResponse { header, perm: perm.collect() };
+            encode::encode_message(out, &message);
+        }
+        AuthAnswer::LoggedIn { .. } => unreachable!("who comes by gRPC asks for a token"),
+    }
+}
+
+pub(crate) fn encode_token(out: &mut Vec<u8>, responder: &Responder, revision: i64, token: &str) {
+    let header = Some(responder.at(revision).into());
+    let message = etcdserverpb::AuthenticateResponse { header, token: token.to_string() };
+    encode::encode_message(out, &message);
+}

@@ -1,0 +1,605 @@
+//! A gRPC client's connection: HTTP/2 streams to calls, answers to streams.
+//!
+//! Invariants: a unary stream gets one answer; answers on a keep-alive stream keep the order of
+//! its requests, but for leases that come to their end; what a watch stream was sent is credited to the
+//! replica once the connection has room for more; a stream that ends is told to the replica.
+
+pub(crate) mod auth;
+pub(crate) mod backup;
+pub(crate) mod large_response;
+pub(crate) mod request;
+pub(crate) mod response;
+pub(crate) mod shared_events;
+
+use api::status;
+use api::status::{Code, Status};
+use large_response::Rest;
+use net::etcd::encode::{Responder, encode_header_only};
+use net::etcd::method::{Kind, Method};
+use net::grpc::Metadata;
+use net::http2::{
+    Application, Connection, HttpRequest, InputPurpose, Limits, StreamId, StreamMap, Transmit, Work,
+};
+use shared_events::SharedEvents;
+
+use super::Context;
+use super::concurrency::{Recipe, Said};
+use super::context::INPUT_BUDGET_BYTES;
+use super::http::CORS_FIELDS;
+use super::http::http2_streams::PlainStreams;
+use crate::call::{
+    Answer, Call, Claim, PutAnswer, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+};
+use crate::input::ConnectionId;
+use crate::metrics::Scalar;
+
+/// Credit of a watch stream is given back in portions of at least this many bytes.
+const CREDIT_PORTION_BYTES: usize = 32 << 10;
+
+/// A gRPC session.
+pub(super) struct GrpcSession {
+    connection: Connection,
+    /// Who calls, unless a call says it is somebody else.
+    caller: Claim,
+    streams: Streams,
+    plain: PlainStreams,
+}
+
+/// Streams on which something runs. Whoever goes through them takes [`ids_where`], which has an
+/// order.
+type Streams = StreamMap<Stream>;
+
+/// Identifiers of the streams that are wanted, in their order.
+fn ids_where(streams: &Streams, is_wanted: impl Fn(&Stream) -> bool) -> Vec<u32> {
+    let wanted = streams.iter().filter(|(_, stream)| is_wanted(stream));
+    let mut ids: Vec<u32> = wanted.map(|(id, _)| id).collect();
+    ids.sort_unstable();
+    ids
+}
+
+/// A stream on which something runs.
+pub(super) struct Stream {
+    pub method: Method,
+    /// Who calls.
+    pub claim: Claim,
+    begun_us: u64,
+    /// The caller's deadline.
+    deadline_us: Option<u64>,
+    /// The call needs a leader as long as it runs.
+    has_leader: bool,
+    /// Answers owed on a keep-alive stream.
+    pub owed: u32,
+    is_half_closed: bool,
+    /// Bytes of events taken and not credited yet.
+    pub uncredited_bytes: usize,
+    /// Watches asked for that were not told to be over.
+    watches: u32,
+    /// What is left of a big answer: it is sent to its end, whatever becomes of deadlines and
+    /// leaders meanwhile.
+    pub rest: Option<Box<Rest>>,
+    /// The client has yet to take what it was sent of a backup, before the next piece is asked for.
+    pub owes_piece: bool,
+    /// Its answer takes several calls.
+    recipe: Option<Box<Recipe>>,
+    /// The peer has gone; the stream lingers until its answer comes.
+    is_gone: bool,
+}
+
+impl Stream {
+    fn new(method: Method, claim: Claim, metadata: &Metadata<'_>, now_us: u64) -> Stream {
+        Stream {
+            method,
+            claim,
+            begun_us: now_us,
+            deadline_us: metadata.timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us)),
+            has_leader: metadata.has_leader,
+            owed: 0,
+            is_half_closed: false,
+            uncredited_bytes: 0,
+            watches: 0,
+            rest: None,
+            owes_piece: false,
+            recipe: None,
+            is_gone: false,
+        }
+    }
+}
+
+impl Stream {
+    /// Whether the caller's deadline is over.
+    fn is_late(&self, now_us: u64) -> bool {
+        self.rest.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
+    }
+
+    /// Whether the call ends when there is no leader. One with a single answer was looked at when it
+    /// began: what it writes may be in the log by now.
+    fn is_needy(&self) -> bool {
+        self.has_leader && self.rest.is_none() && self.method.kind() != Kind::Unary
+    }
+
+    /// Whether nothing can come on it any more: the client ended its side, and with it the right to ask
+    /// for another watch. etcd keeps such a stream open for ever.
+    fn is_watched_out(&self) -> bool {
+        self.method == Method::Watch && self.is_half_closed && self.watches == 0
+    }
+}
+
+impl GrpcSession {
+    pub fn new(caller: Claim, context: &Context) -> GrpcSession {
+        let limits = Limits {
+            message_size_bytes_max: context.config.max_request_bytes + MESSAGE_SLACK_BYTES,
+            ..context.config.http2.clone()
+        };
+        let mut connection = Connection::new(limits);
+        connection.transmit().set_plain_fields(CORS_FIELDS);
+        let (streams, plain) = (Streams::default(), PlainStreams::default());
+        GrpcSession { connection, caller, streams, plain }
+    }
+
+    /// Returns how many bytes at the end are left for the next step.
+    pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
+        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        http2.set_time(context.now_us / 1_000);
+        http2.transmit().set_memory_low(context.memory.is_low());
+        http2.feed(bytes, &mut Program { connection, caller, streams, plain, context })
+    }
+
+    /// Bytes to send; after them the connection may frame more.
+    pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+        let output = self.connection.output();
+        if output.is_empty() {
+            return Vec::new();
+        }
+        let room = super::room_after(output);
+        let bytes = std::mem::replace(output, room);
+        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        http2.transmit().set_memory_low(context.memory.is_low());
+        http2.flushed(&mut Program { connection, caller, streams, plain, context });
+        bytes
+    }
+
+    pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
+        let now_ms = context.now_us / 1_000;
+        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        http2.tick(now_ms, &mut Program { connection, caller, streams, plain, context });
+        self.plain.tick(self.connection.transmit(), context);
+        for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
+            self.cut(connection, id, &DEADLINE_EXCEEDED, context);
+        }
+        if context.is_leader_lost() {
+            for id in ids_where(&self.streams, Stream::is_needy) {
+                self.cut(connection, id, &status::NO_LEADER, context);
+            }
+        }
+    }
+
+    /// Ends a stream from our side.
+    fn cut(&mut self, connection: ConnectionId, id: u32, status: &Status, context: &mut Context) {
+        let Some(stream) = self.streams.remove(id) else { return };
+        end_at_replica(connection, id, &stream, context);
+        finish(self.connection.transmit(), id, &stream, status, context);
+    }
+
+    /// The client took some of what was sent.
+    pub fn on_transmitted(&mut self, context: &Context) {
+        self.connection.set_time(context.now_us / 1_000);
+        self.connection.on_transmitted();
+    }
+
+    /// Bytes of answers that wait for the client.
+    pub fn held_bytes(&self) -> usize {
+        let rests = self.streams.iter().filter_map(|(_, stream)| stream.rest.as_ref());
+        self.connection.unsent_bytes() + rests.map(|rest| rest.size_bytes()).sum::<usize>()
+    }
+
+    /// Those of them that are encoded in the connection's own buffers.
+    pub fn buffered_bytes(&self) -> usize {
+        self.connection.buffered_bytes()
+    }
+
+    pub fn wants_input(&self) -> bool {
+        self.connection.wants_input()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.connection.is_finished() || self.connection.is_broken()
+    }
+
+    pub fn drain(&mut self) {
+        self.connection.drain();
+    }
+
+    /// Tells what still runs that the member stops.
+    pub fn end_streams(&mut self, context: &mut Context) {
+        self.plain.end_all(self.connection.transmit(), context);
+        let mut streams = std::mem::take(&mut self.streams);
+        // No status can stand in the middle of an answer: the connection's end is its own.
+        for id in ids_where(&streams, |stream| stream.rest.is_none()) {
+            let stream = streams.remove(id).expect("just listed");
+            // Whoever is told that a watch was canceled does not ask another member for it.
+            finish(self.connection.transmit(), id, &stream, &status::STOPPED, context);
+        }
+    }
+
+    pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
+        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        http2.closed(&mut Program { connection, caller, streams, plain, context });
+        plain.forget_all(context);
+        for id in ids_where(streams, |_| true) {
+            let stream = streams.remove(id).expect("just listed");
+            end_at_replica(connection, id, &stream, context);
+        }
+    }
+
+    /// The answer to a put. Not every one belongs to a call of that name: others go the way of all answers.
+    pub fn on_put(&mut self, answer: &PutAnswer, context: &mut Context) {
+        let id = answer.origin.stream as u32;
+        match self.streams.get(id) {
+            Some(stream) if stream.method == Method::Put => {
+                let header = responder(context, answer.raft_term).at(answer.revision);
+                let encode = |out: &mut Vec<u8>, _: &Context| {
+                    encode_header_only(out, Some(&header));
+                };
+                reply(self.connection.transmit(), id, stream, context, encode);
+                self.streams.forget(id);
+            }
+            _ => self.on_answer(&mut Answer::from(*answer), context),
+        }
+    }
+
+    #[inline(never)]
+    pub fn on_answer(&mut self, answer: &mut Answer, context: &mut Context) {
+        let id = answer.origin.stream as u32;
+        let transmit = self.connection.transmit();
+        let Some(stream) = self.streams.get_mut(id) else {
+            return self.plain.on_answer(transmit, answer, context);
+        };
+        if let Some(recipe) = &mut stream.recipe {
+            let said = recipe.on_answer(&answer.outcome, context);
+            return say(transmit, &mut self.streams, id, said, context);
+        }
+        let mut is_over = response::send(transmit, id, stream, answer, context);
+        if !is_over && stream.is_half_closed && stream.owed == 0 && is_keep_alive(stream) {
+            finish(transmit, id, stream, &OK, context);
+            is_over = true;
+        }
+        if is_over {
+            self.streams.forget(id);
+        }
+    }
+
+    pub fn on_events(
+        &mut self,
+        id: u64,
+        batch: &WatchBatch,
+        delivery: &WatchDelivery,
+        shared: &mut SharedEvents,
+        context: &mut Context,
+    ) {
+        let transmit = self.connection.transmit();
+        match self.streams.get(id as u32) {
+            None => {
+                return self.plain.on_events(transmit, id as u32, (batch, delivery), context);
+            }
+            Some(stream) if stream.recipe.is_none() => {
+                response::send_events(transmit, id as u32, batch, delivery, shared, context);
+            }
+            Some(_) => {
+                tell_recipe(transmit, &mut self.streams, id as u32, batch, delivery, context)
+            }
+        }
+        let Some(stream) = self.streams.get_mut(id as u32) else { return };
+        stream.uncredited_bytes += delivery.size_bytes;
+        let is_congested = transmit.congested(StreamId(id as u32));
+        if !is_congested && CREDIT_PORTION_BYTES <= stream.uncredited_bytes {
+            credit(delivery.origin.connection, id as u32, stream, context);
+        }
+    }
+
+    pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
+        let id = notice.origin.stream as u32;
+        let transmit = self.connection.transmit();
+        let Some(stream) = self.streams.get_mut(id) else {
+            return self.plain.on_notice(transmit, notice, context);
+        };
+        let Some(recipe) = &mut stream.recipe else {
+            response::send_notice(transmit, id, notice, context);
+            let is_end = !matches!(
+                notice.kind,
+                WatchNoticeKind::Created
+                    | WatchNoticeKind::Progress
+                    | WatchNoticeKind::CanceledCompacted
+            );
+            stream.watches -= u32::from(is_end);
+            if stream.is_watched_out() {
+                self.cut(notice.origin.connection, id, &OK, context);
+            }
+            return;
+        };
+        let said = recipe.on_notice(notice.watch_id, notice.kind, context);
+        say(transmit, &mut self.streams, id, said, context);
+    }
+
+    pub fn on_metrics(&mut self, text: Vec<u8>) {
+        self.plain.on_metrics(self.connection.transmit(), text);
+    }
+}
+
+/// What the message limit adds to the request limit: etcd's 512 KiB.
+pub(super) const MESSAGE_SLACK_BYTES: usize = 512 << 10;
+pub(super) const OK: Status = Status::fixed(Code::Ok, "");
+pub(super) const DEADLINE_EXCEEDED: Status =
+    Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
+
+fn is_keep_alive(stream: &Stream) -> bool {
+    stream.method == Method::LeaseKeepAlive
+}
+
+/// Ends a call with a status and counts it.
+pub(super) fn finish(
+    transmit: &mut Transmit,
+    id: u32,
+    stream: &Stream,
+    status: &Status,
+    context: &mut Context,
+) {
+    context.on_call_ended(stream.method, status.code as u32, stream.begun_us);
+    transmit.finish(StreamId(id), status.code as u32, &status.message);
+}
+
+/// Answers a call with its one message, and counts both.
+pub(super) fn reply(
+    transmit: &mut Transmit,
+    id: u32,
+    stream: &Stream,
+    context: &mut Context,
+    encode: impl FnOnce(&mut Vec<u8>, &Context),
+) {
+    context.metrics.grpc_sent(stream.method.id() as usize - 1);
+    context.on_call_ended(stream.method, Code::Ok as u32, stream.begun_us);
+    transmit.answer(StreamId(id), |out| encode(out, context));
+}
+
+/// Who answers, as headers say.
+pub(super) fn responder(context: &Context, raft_term: u64) -> Responder {
+    Responder { ids: context.ids, raft_term }
+}
+
+fn credit(connection: ConnectionId, id: u32, stream: &mut Stream, context: &mut Context) {
+    let size_bytes = std::mem::take(&mut stream.uncredited_bytes);
+    if 0 < size_bytes {
+        context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });
+    }
+}
+
+/// Sends what a recipe says, and ends the stream if that was all.
+fn say(transmit: &mut Transmit, streams: &mut Streams, id: u32, said: Said, context: &mut Context) {
+    let (message, status) = match said {
+        Said::Nothing => return,
+        Said::Message(message) => (Some(message), None),
+        Said::Last(message) => (Some(message), Some(OK)),
+        Said::Failure(status) => (None, Some(status)),
+    };
+    let stream = streams.get(id).expect("a recipe has its stream");
+    if let Some(message) = message {
+        context.metrics.grpc_sent(stream.method.id() as usize - 1);
+        transmit.send(StreamId(id), |out| out.extend_from_slice(&message));
+    }
+    if let Some(status) = status {
+        if let Some(recipe) = &stream.recipe {
+            recipe.end(status != OK, context);
+        }
+        finish(transmit, id, stream, &status, context);
+        streams.forget(id);
+    }
+}
+
+/// Hands events to a recipe, which may be done before the last of them.
+fn tell_recipe(
+    transmit: &mut Transmit,
+    streams: &mut Streams,
+    id: u32,
+    batch: &WatchBatch,
+    delivery: &WatchDelivery,
+    context: &mut Context,
+) {
+    for event in delivery.events(batch) {
+        let stream = streams.get_mut(id);
+        let Some(recipe) = stream.and_then(|stream| stream.recipe.as_mut()) else { return };
+        let said = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
+        say(transmit, streams, id, said, context);
+    }
+}
+
+/// A stream is over on our side: the replica is told what it holds for it.
+fn end_at_replica(connection: ConnectionId, id: u32, stream: &Stream, context: &mut Context) {
+    if let Some(recipe) = &stream.recipe {
+        return recipe.end(true, context);
+    }
+    if stream.method == Method::Watch {
+        context.metrics.subtract(Scalar::WatchStreams, 1);
+    }
+    if let Some(call) = request::farewell_of(stream.method) {
+        context.call(connection, u64::from(id), call);
+    }
+}
+
+/// The program behind one connection, for the time of one call into it.
+struct Program<'a> {
+    connection: ConnectionId,
+    caller: &'a Claim,
+    streams: &'a mut Streams,
+    plain: &'a mut PlainStreams,
+    context: &'a mut Context,
+}
+
+impl Program<'_> {
+    /// Ends a call at once.
+    fn refuse(&mut self, transmit: &mut Transmit, id: StreamId, status: &Status) {
+        if let Some(stream) = self.streams.remove(id.0) {
+            end_at_replica(self.connection, id.0, &stream, self.context);
+            finish(transmit, id.0, &stream, status, self.context);
+        }
+    }
+}
+
+impl Application for Program<'_> {
+    fn route(&mut self, path: &[u8]) -> u32 {
+        Method::from_path(path).map_or(0, Method::id)
+    }
+
+    fn has_service(&mut self, service: &[u8]) -> bool {
+        Method::ALL.iter().any(|method| method.service().as_bytes() == service)
+    }
+
+    fn open(
+        &mut self,
+        transmit: &mut Transmit,
+        id: StreamId,
+        method: u32,
+        metadata: &Metadata<'_>,
+    ) {
+        let method = Method::from_id(method).expect("the number came from route");
+        self.context.metrics.grpc_started(method.id() as usize - 1);
+        let is_unary = method.kind() == Kind::Unary;
+        self.context.metrics.client_request(is_unary, metadata.client_minor);
+        // A token counts more than a certificate, a wrong one too.
+        let claim = match Claim::of_token(metadata.token) {
+            Claim::Nobody => self.caller.clone(),
+            claim => claim,
+        };
+        let stream = Stream::new(method, claim, metadata, self.context.now_us);
+        self.streams.insert(id.0, stream);
+        if method == Method::Watch {
+            self.context.metrics.add(Scalar::WatchStreams, 1);
+        }
+        if metadata.has_leader && self.context.lacks_leader() {
+            self.refuse(transmit, id, &status::NO_LEADER);
+        }
+    }
+
+    fn message(&mut self, transmit: &mut Transmit, id: StreamId, method: u32, body: &[u8]) {
+        let method = Method::from_id(method).expect("the number came from route");
+        self.context.metrics.grpc_received(method.id() as usize - 1);
+        let Some(stream) = self.streams.get_mut(id.0).filter(|stream| stream.rest.is_none()) else {
+            return;
+        };
+        if method.kind() != Kind::BidiStream && 0 < stream.owed {
+            return self.refuse(transmit, id, &SECOND_MESSAGE);
+        }
+        stream.owed += 1;
+        // Most messages are these.
+        if method == Method::Put && stream.claim.is_nobody() && !self.context.is_learner {
+            let place = (self.connection, u64::from(id.0));
+            if let Err(status) = request::call_put(place, body, self.context) {
+                self.refuse(transmit, id, &status);
+            }
+            return;
+        }
+        let made = request::call_of(method, body, self.context);
+        match made {
+            Ok(request::Made::Call(mut call)) => {
+                if let Call::WatchCreate(create) = &mut call {
+                    stream.watches += 1;
+                    create.shares_events = !create.fragment;
+                }
+                self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
+            }
+            Ok(request::Made::Answer(bytes)) => {
+                let Some(stream) = self.streams.remove(id.0) else { return };
+                let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
+                reply(transmit, id.0, &stream, self.context, encode);
+            }
+            Ok(request::Made::Stay(bytes)) => {
+                self.context.metrics.grpc_sent(method.id() as usize - 1);
+                transmit.send(id, |out| out.extend_from_slice(&bytes));
+            }
+            Ok(request::Made::Recipe(recipe)) => {
+                let recipe = stream.recipe.insert(recipe);
+                let place = (self.connection, u64::from(id.0));
+                let said = recipe.begin(place, &stream.claim, self.context);
+                say(transmit, self.streams, id.0, said, self.context);
+            }
+            Ok(request::Made::Nothing) => {}
+            Err(status) => self.refuse(transmit, id, &status),
+        }
+    }
+
+    fn half_close(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
+        let Some(stream) = self.streams.get_mut(id.0) else { return };
+        stream.is_half_closed = true;
+        if stream.rest.is_some() {
+            return;
+        }
+        if stream.is_watched_out() {
+            self.refuse(transmit, id, &OK);
+        } else if stream.owed == 0 && stream.method != Method::Watch {
+            let status = if is_keep_alive(stream) { OK } else { NO_MESSAGE };
+            self.refuse(transmit, id, &status);
+        }
+    }
+
+    fn gone(&mut self, id: StreamId, _method: u32) -> Work {
+        let Some(stream) = self.streams.get_mut(id.0) else {
+            self.plain.forget(id.0, self.context);
+            return Work::Cancelled;
+        };
+        let is_write = matches!(
+            stream.method,
+            Method::Put | Method::DeleteRange | Method::Txn | Method::Compact
+        );
+        if is_write && 0 < stream.owed {
+            stream.is_gone = true;
+            return Work::Lingers;
+        }
+        let stream = self.streams.remove(id.0).expect("just found");
+        end_at_replica(self.connection, id.0, &stream, self.context);
+        self.context.on_call_ended(stream.method, Code::Canceled as u32, stream.begun_us);
+        Work::Cancelled
+    }
+
+    fn writable(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
+        let Some(stream) = self.streams.get_mut(id.0) else {
+            return self.plain.on_writable(id.0, self.context);
+        };
+        credit(self.connection, id.0, stream, self.context);
+        backup::go_on((self.connection, id.0), stream, self.context);
+        if stream.rest.is_some() && large_response::go_on(transmit, id.0, stream, self.context) {
+            self.streams.forget(id.0);
+        }
+    }
+
+    fn http_request(&mut self, transmit: &mut Transmit, id: StreamId, request: &HttpRequest<'_>) {
+        self.plain.begin(transmit, (self.connection, id), request, self.context);
+    }
+
+    fn http_body(&mut self, transmit: &mut Transmit, id: StreamId, piece: &[u8], ends: bool) {
+        self.plain.on_body(transmit, (self.connection, id), (piece, ends), self.context);
+    }
+
+    fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
+        // Half of it stays for messages, whatever windows and streams there are.
+        let left_bytes = match purpose {
+            InputPurpose::Message => 0,
+            InputPurpose::Window | InputPurpose::Stream => INPUT_BUDGET_BYTES / 2,
+        };
+        let has_room = self.context.reserve_input(size_bytes + left_bytes);
+        if has_room {
+            self.context.release_input(left_bytes);
+        }
+        has_room
+    }
+
+    fn release_input(&mut self, size_bytes: usize) {
+        self.context.release_input(size_bytes);
+    }
+
+    fn inflated(&mut self, size_bytes: usize) -> bool {
+        self.context.inflated_bytes += size_bytes;
+        self.context.is_step_full()
+    }
+}
+
+const SECOND_MESSAGE: Status =
+    Status::fixed(Code::Internal, "grpc: a unary call has one request message");
+const NO_MESSAGE: Status = Status::fixed(Code::Internal, "grpc: the request message is missing");

@@ -1,0 +1,330 @@
+//! A gRPC request message to a call, or to an answer that needs no replica.
+//!
+//! Invariant: one arm a method, so that the compiler names what is missing.
+//! Source: fact sheet of the etcd v3 API, section 1.
+
+use api::status;
+use api::status::Status;
+use net::etcd::convert::AlarmRequest;
+use net::etcd::decode::{self, WatchRequest};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use net::etcd::proto::etcdserverpb::{self};
+use net::etcd::proto::health;
+use net::etcd::{check, encode};
+
+use super::auth;
+use crate::call::{Call, MemberChange, OwnedRange, Unavailable, WatchCreate};
+use crate::input::ConnectionId;
+use crate::session::concurrency::Recipe;
+use crate::session::{Context, admission};
+
+/// What a message comes to.
+pub(crate) enum Made {
+    /// Ask the replica.
+    Call(Call),
+    /// Answer with this message, and end.
+    Answer(Vec<u8>),
+    /// Send this message and stay open.
+    Stay(Vec<u8>),
+    /// Follow this, one call after the other.
+    Recipe(Box<Recipe>),
+    /// Nothing is to be done.
+    Nothing,
+}
+
+pub(crate) fn call_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, Status> {
+    let made = made_of(method, body, context);
+    // A learner does not look at what is wrong with a call that it does not take.
+    let is_for_learners = match &made {
+        Ok(Made::Call(call)) => call.is_for_learners(),
+        Ok(_) => false,
+        Err(_) => method == Method::Range,
+    };
+    if context.is_learner && !is_for_learners {
+        return Err(status::NOT_SUPPORTED_FOR_LEARNER);
+    }
+    made
+}
+
+/// Makes the call of a put, without a [`Made`] in between. For a caller that does not say who it is, at a
+/// member that writes.
+pub(crate) fn call_put(
+    place: (ConnectionId, u64),
+    body: &[u8],
+    context: &mut Context,
+) -> Result<(), Status> {
+    assert!(!context.is_learner);
+    let request = decode::decode_put(body)?;
+    if let Err(status) = check_size(body, context) {
+        // What is wrong with the put itself comes first.
+        return Err(check::check_put(&request).err().unwrap_or(status));
+    }
+    admission::call_put(context, place, &request)
+}
+
+/// etcd's limit, which is on the message as its log would hold it.
+fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
+    check::check_request_size(body.len(), context.config.max_request_bytes)
+}
+
+/// What the replica is told when a call of this method is over before its answer, or never has one.
+pub(crate) fn farewell_of(method: Method) -> Option<Call> {
+    match method {
+        Method::Watch => Some(Call::WatchStreamClosed),
+        Method::Range
+        | Method::Txn
+        | Method::Hash
+        | Method::HashKv
+        | Method::LeaseLeases
+        | Method::LeaseTimeToLive
+        | Method::RangeStream
+        | Method::Snapshot => Some(Call::Abandon),
+        _ => None,
+    }
+}
+
+fn made_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, Status> {
+    let call = match method {
+        Method::Range => admission::range(&decode::decode_range(body)?)?,
+        Method::RangeStream => {
+            let request = decode::decode_range(body)?;
+            check::check_range_stream(&request)?;
+            Call::Range(OwnedRange::new(&request))
+        }
+        Method::Put => admission::put(context, &decode::decode_put(body)?)?,
+        Method::DeleteRange => {
+            admission::delete_range(context, &decode::decode_delete_range(body)?)?
+        }
+        Method::Txn => {
+            admission::txn(context, decode::decode_txn(body, context.config.max_txn_ops)?)?
+        }
+        Method::Compact => {
+            let request = decode::decode_compaction(body)?;
+            admission::compact(context, request.revision, request.physical)?
+        }
+        Method::Watch => return Ok(watch(decode::decode_watch(body)?)),
+        Method::LeaseGrant => {
+            let request = decode::decode_lease_grant(body)?;
+            admission::lease_grant(context, request.id, request.ttl_s)?
+        }
+        Method::LeaseRevoke => {
+            admission::lease_revoke(context, decode::decode_lease_revoke(body)?)?
+        }
+        Method::LeaseKeepAlive => {
+            Call::LeaseKeepAlive { id: decode::decode_lease_keep_alive(body)? }
+        }
+        Method::LeaseTimeToLive => {
+            let request = decode::decode_lease_time_to_live(body)?;
+            Call::LeaseTimeToLive { id: request.id, keys: request.keys }
+        }
+        Method::LeaseLeases => Call::LeaseLeases,
+        Method::MemberList => {
+            let request: etcdserverpb::MemberListRequest = decode::decode_message(body)?;
+            Call::MemberList { serializable: !request.linearizable }
+        }
+        Method::Alarm => return alarm(body, context),
+        Method::Status => Call::Status,
+        Method::Hash => Call::Hash,
+        Method::HashKv => {
+            let request: etcdserverpb::HashKvRequest = decode::decode_message(body)?;
+            Call::HashKv { revision: request.revision }
+        }
+        Method::Defragment => Call::Defragment,
+        Method::HealthCheck | Method::HealthWatch => return health(method, body),
+        Method::HealthList => return Ok(health_list()),
+        Method::MemberAdd
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::MemberPromote
+        | Method::MoveLeader => members(method, body)?,
+        Method::Campaign
+        | Method::Proclaim
+        | Method::Leader
+        | Method::Observe
+        | Method::Resign
+        | Method::Lock
+        | Method::Unlock => return Ok(Made::Recipe(Box::new(Recipe::new(method, body)?))),
+        Method::Snapshot => Call::Backup,
+        Method::AuthStatus
+        | Method::Authenticate
+        | Method::AuthEnable
+        | Method::AuthDisable
+        | Method::UserAdd
+        | Method::UserGet
+        | Method::UserList
+        | Method::UserDelete
+        | Method::UserChangePassword
+        | Method::UserGrantRole
+        | Method::UserRevokeRole
+        | Method::RoleAdd
+        | Method::RoleGet
+        | Method::RoleList
+        | Method::RoleDelete
+        | Method::RoleGrantPermission
+        | Method::RoleRevokePermission => auth::call_of(method, body, context)?,
+        Method::Downgrade => downgrade(body)?,
+    };
+    if let Call::Propose { .. } = call {
+        check_size(body, context)?;
+    }
+    Ok(Made::Call(call))
+}
+
+fn watch(request: WatchRequest<'_>) -> Made {
+    match request {
+        WatchRequest::Missing => Made::Nothing,
+        WatchRequest::Cancel { watch_id } => Made::Call(Call::WatchCancel { watch_id }),
+        WatchRequest::Progress => Made::Call(Call::WatchProgress { waits: false }),
+        WatchRequest::Create(create) => {
+            let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
+            Made::Call(Call::WatchCreate(WatchCreate {
+                key,
+                range_end: create.range_end.to_vec(),
+                start_revision: create.start_revision,
+                watch_id: create.watch_id,
+                progress_notify: create.progress_notify,
+                no_put: create.filters.no_put,
+                no_delete: create.filters.no_delete,
+                prev_kv: create.prev_kv,
+                fragment: create.fragment,
+                shares_events: false,
+            }))
+        }
+    }
+}
+
+fn alarm(body: &[u8], context: &mut Context) -> Result<Made, Status> {
+    let request: etcdserverpb::AlarmRequest = decode::decode_message(body)?;
+    match AlarmRequest::try_from(&request)? {
+        AlarmRequest::Show { alarm } => Ok(Made::Call(Call::AlarmList { alarm })),
+        AlarmRequest::Change { action, member_id, alarm } => {
+            admission::alarm_change(context, action, member_id, alarm).map(Made::Call)
+        }
+        AlarmRequest::Nothing => {
+            let mut out = Vec::new();
+            let header = super::responder(context, context.raft_term).at(context.revision);
+            encode::encode_alarms(&mut out, &header, []);
+            Ok(Made::Answer(out))
+        }
+    }
+}
+
+/// There is no older version that could read this one's data, so no version is a target, and no job is to
+/// be ended.
+fn downgrade(body: &[u8]) -> Result<Call, Status> {
+    let request: etcdserverpb::DowngradeRequest = decode::decode_message(body)?;
+    if request.action() == DowngradeAction::Cancel {
+        return Ok(Call::Downgrade(Ok(())));
+    }
+    let release = request.version.split(['-', '+']).next().unwrap_or_default();
+    let parts: Vec<_> = release.split('.').collect();
+    let is_version = parts.iter().all(|part| part.parse::<u32>().is_ok());
+    Ok(Call::Downgrade(Err(match parts.len() {
+        2 | 3 if is_version => Unavailable::BadDowngradeTarget,
+        _ => Unavailable::NoVersion,
+    })))
+}
+
+/// Calls about the members.
+fn members(method: Method, body: &[u8]) -> Result<Call, Status> {
+    let change = match method {
+        Method::MemberAdd => {
+            let request: etcdserverpb::MemberAddRequest = decode::decode_message(body)?;
+            let peer_urls = check_urls(request.peer_urls)?;
+            MemberChange::Add { peer_urls, is_learner: request.is_learner }
+        }
+        Method::MemberRemove => {
+            let request: etcdserverpb::MemberRemoveRequest = decode::decode_message(body)?;
+            MemberChange::Remove { id: request.id }
+        }
+        Method::MemberUpdate => {
+            let request: etcdserverpb::MemberUpdateRequest = decode::decode_message(body)?;
+            let peer_urls = check_urls(request.peer_urls)?;
+            MemberChange::Update { id: request.id, peer_urls }
+        }
+        Method::MemberPromote => {
+            let request: etcdserverpb::MemberPromoteRequest = decode::decode_message(body)?;
+            MemberChange::Promote { id: request.id }
+        }
+        _ => {
+            let request: etcdserverpb::MoveLeaderRequest = decode::decode_message(body)?;
+            return Ok(Call::MoveLeader { target: request.target_id });
+        }
+    };
+    Ok(Call::MemberChange(change))
+}
+
+/// All peer URLs of a member together: its record has to hold them.
+const PEER_URLS_SIZE_BYTES_MAX: usize = 1 << 20;
+
+/// Peer URLs as etcd takes them: a scheme, a host and a port, nothing behind it.
+pub(crate) fn check_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
+    let is_good = |url: &String| {
+        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+        let port = rest.and_then(|rest| rest.rsplit_once(':')).map(|(host, port)| {
+            let is_wrong = |letter: char| matches!(letter, '/' | ' ') || letter.is_ascii_control();
+            !host.is_empty() && !host.contains(is_wrong) && port.parse::<u16>().is_ok()
+        });
+        port == Some(true)
+    };
+    if urls.is_empty() || !urls.iter().all(is_good) {
+        return Err(status::MEMBER_BAD_URLS);
+    }
+    if PEER_URLS_SIZE_BYTES_MAX < urls.iter().map(|url| url.len() + size_of::<u32>()).sum() {
+        return Err(status::REQUEST_TOO_LARGE);
+    }
+    let mut sorted = urls;
+    sorted.sort();
+    Ok(sorted)
+}
+
+fn health_list() -> Made {
+    let serving = health::HealthCheckResponse {
+        status: health::health_check_response::ServingStatus::Serving as i32,
+    };
+    let statuses = std::iter::once((String::new(), serving)).collect();
+    let mut out = Vec::new();
+    encode::encode_message(&mut out, &health::HealthListResponse { statuses });
+    Made::Answer(out)
+}
+
+/// The standard health service: only the empty name is registered.
+fn health(method: Method, body: &[u8]) -> Result<Made, Status> {
+    let request: health::HealthCheckRequest = decode::decode_message(body)?;
+    if !request.service.is_empty() && method == Method::HealthCheck {
+        return Err(status::HEALTH_UNKNOWN_SERVICE);
+    }
+    let mut out = Vec::new();
+    if request.service.is_empty() {
+        encode::encode_health_check(&mut out, true);
+    } else {
+        encode::encode_health_unknown_service(&mut out);
+    }
+    Ok(if method == Method::HealthCheck { Made::Answer(out) } else { Made::Stay(out) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_url_has_a_host_and_a_port() {
+        let check = |url: &str| check_urls(vec![url.to_string()]);
+        for url in ["http://a:1", "https://[::1]:2380"] {
+            assert_eq!(check(url), Ok(vec![url.to_string()]));
+        }
+        for url in ["a:1", "http://a", "http://:1", "http://a/b:1", "http://a b:1", "http://a\n:1"]
+        {
+            assert_eq!(check(url), Err(status::MEMBER_BAD_URLS), "{url:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_has_no_more_urls_than_its_record_holds() {
+        let urls = |count: usize| vec!["http://a:1".to_string(); count];
+        let count = PEER_URLS_SIZE_BYTES_MAX / 14;
+        assert_eq!(check_urls(urls(count)).map(|urls| urls.len()), Ok(count));
+        assert_eq!(check_urls(urls(count + 1)), Err(status::REQUEST_TOO_LARGE));
+    }
+}

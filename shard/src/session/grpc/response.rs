@@ -1,0 +1,395 @@
+//! What a replica says, as gRPC messages.
+//!
+//! Invariants: headers as etcd fills them (fact sheet of semantics, section 9); an outcome is
+//! encoded straight into the connection's output, a big one piece by piece as the peer takes it.
+
+use api::status::Status;
+use api::{Member, Response, status};
+use net::etcd::cancel_reason;
+use net::etcd::decode::WatchFilters;
+use net::etcd::encode::{self, AlarmMember, Header, Responder, WatchFragments, WatchHead};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb;
+use net::http2::{StreamId, Transmit};
+
+use super::large_response::Rest;
+use super::shared_events::SharedEvents;
+use super::{OK, Stream, auth, backup, finish, large_response, reply, responder};
+use crate::call::{
+    Answer, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+};
+use crate::session::{Context, status_of};
+
+/// Sends an answer, or as much of a big one as has room. True when the stream is over.
+pub(crate) fn send(
+    transmit: &mut Transmit,
+    id: u32,
+    stream: &mut Stream,
+    answer: &mut Answer,
+    context: &mut Context,
+) -> bool {
+    stream.owed = stream.owed.saturating_sub(1);
+    let method = stream.method;
+    if let Some(rest) = Rest::of(method, answer, context) {
+        return large_response::begin(transmit, id, stream, rest, context);
+    }
+    if let Outcome::Backup(Ok(piece)) = &answer.outcome {
+        let place = (answer.origin.connection, id);
+        let is_over = backup::send(transmit, place, stream, piece, context);
+        if is_over {
+            finish(transmit, id, stream, &OK, context);
+        }
+        return is_over;
+    }
+    if let Some(status) = refusal(&answer.outcome) {
+        finish(transmit, id, stream, &status, context);
+        return true;
+    }
+    let responder = responder(context, answer.raft_term);
+    let write = |out: &mut Vec<u8>, context: &Context| match &answer.outcome {
+        // One message: it would be a big one otherwise.
+        Outcome::Range(Ok(range)) if method == Method::RangeStream => {
+            encode::encode_range_stream(out, Some(&responder.at(range.revision)), range);
+        }
+        outcome => encode(out, &responder, outcome, context),
+    };
+    if method == Method::LeaseKeepAlive {
+        context.metrics.grpc_sent(method.id() as usize - 1);
+        transmit.send(StreamId(id), |out| write(out, context));
+        return false;
+    }
+    reply(transmit, id, stream, context, write);
+    true
+}
+
+/// The status of an outcome that is none.
+pub(crate) fn refusal(outcome: &Outcome) -> Option<Status> {
+    match outcome {
+        Outcome::Applied(Response::Rejected { reject, .. })
+        | Outcome::Refused(reject)
+        | Outcome::Range(Err(reject))
+        | Outcome::ReadTxn(Err(reject))
+        | Outcome::HashKv(Err(reject))
+        | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
+        Outcome::Failed(why) => Some(status_of(*why)),
+        _ => None,
+    }
+}
+
+/// The message of an outcome that is no refusal and not a probe's.
+pub(crate) fn encode(
+    out: &mut Vec<u8>,
+    responder: &Responder,
+    outcome: &Outcome,
+    context: &Context,
+) {
+    match outcome {
+        Outcome::Applied(response) => encode_applied(out, responder, response),
+        Outcome::Range(Ok(response)) => encode::encode_range(out, responder, response),
+        Outcome::ReadTxn(Ok(response)) => encode::encode_txn(out, responder, response),
+        Outcome::LeaseKeepAlive { revision, id, ttl_s } => {
+            encode::encode_lease_keep_alive(out, &responder.at(*revision), *id, *ttl_s);
+        }
+        Outcome::LeaseTimeToLive(lease) => {
+            let answer = encode::LeaseTimeToLive {
+                id: lease.id,
+                ttl_s: lease.ttl_s,
+                granted_ttl_s: lease.granted_ttl_s,
+            };
+            let keys = lease.keys.iter().map(Vec::as_slice);
+            let header = responder.at(lease.revision);
+            encode::encode_lease_time_to_live(out, &header, &answer, keys);
+        }
+        Outcome::LeaseLeases { revision, ids } => {
+            encode::encode_lease_leases(out, &responder.at(*revision), ids.iter().copied());
+        }
+        Outcome::Status(status) => encode_status(out, responder, status, context),
+        Outcome::Auth(answer) => auth::encode(out, responder, answer),
+        Outcome::Hash { revision, hash } => {
+            encode::encode_hash(out, &responder.at(*revision), *hash);
+        }
+        Outcome::HashKv(Ok(hash)) => encode::encode_hash_kv(
+            out,
+            &responder.at(hash.revision),
+            hash.hash,
+            hash.compact_revision,
+            hash.hash_revision,
+        ),
+        Outcome::AlarmList { revision, alarms } => {
+            let alarms = alarms
+                .iter()
+                .map(|(member_id, alarm)| AlarmMember { member_id: *member_id, alarm: *alarm });
+            encode::encode_alarms(out, &responder.at(*revision), alarms);
+        }
+        Outcome::MemberList(members) => {
+            let message = etcdserverpb::MemberListResponse {
+                header: Some(responder.at(0).into()),
+                members: told(members),
+            };
+            encode::encode_message(out, &message);
+        }
+        Outcome::MembersChanged { kind, members } => {
+            encode_members_changed(out, responder, *kind, members);
+        }
+        Outcome::Done => encode::encode_header_only(out, None),
+        Outcome::Upgraded(_) => unreachable!("only the binary protocol asks for this"),
+        Outcome::NoDowngrade => {
+            let version = crate::metrics::cluster_version(&context.config.server_version);
+            let version = version.strip_suffix(".0").unwrap_or(&version).to_owned();
+            let header = Some(responder.at(context.revision).into());
+            encode::encode_message(out, &etcdserverpb::DowngradeResponse { header, version });
+        }
+        Outcome::Range(Err(_))
+        | Outcome::ReadTxn(Err(_))
+        | Outcome::HashKv(Err(_))
+        | Outcome::Backup(_)
+        | Outcome::Failed(_)
+        | Outcome::Refused(_)
+        | Outcome::Health(_) => unreachable!("refusals, backups and health go another way"),
+    }
+}
+
+fn encode_applied(out: &mut Vec<u8>, responder: &Responder, response: &Response) {
+    match response {
+        Response::Put(put) => encode::encode_put(out, responder, put),
+        Response::DeleteRange(delete) => encode::encode_delete_range(out, responder, delete),
+        Response::Txn(txn) => encode::encode_txn(out, responder, txn),
+        Response::Compact { revision } => {
+            encode::encode_compaction(out, &responder.at(*revision));
+        }
+        Response::LeaseGrant { revision, id, ttl_s } => {
+            encode::encode_lease_grant(out, &responder.at(*revision), *id, *ttl_s);
+        }
+        Response::LeaseRevoke { revision } => {
+            encode::encode_lease_revoke(out, &responder.at(*revision));
+        }
+        Response::Alarm { revision, touched } => {
+            let alarms = touched
+                .iter()
+                .map(|(member_id, alarm)| AlarmMember { member_id: *member_id, alarm: *alarm });
+            encode::encode_alarms(out, &responder.at(*revision), alarms);
+        }
+        Response::Authenticated { revision, token, .. } => {
+            auth::encode_token(out, responder, *revision, token);
+        }
+        // A change of users and roles: a header is all that etcd answers.
+        Response::Done { revision } => {
+            encode::encode_header_only(out, Some(&responder.at(*revision)));
+        }
+        Response::Rejected { .. } => unreachable!("refusals go another way"),
+    }
+}
+
+fn encode_status(
+    out: &mut Vec<u8>,
+    responder: &Responder,
+    status: &crate::call::Status,
+    context: &Context,
+) {
+    let mut errors = Vec::new();
+    if status.leader == 0 {
+        errors.push(status::NO_LEADER.message.to_string());
+    }
+    for (member_id, alarm) in &status.alarms {
+        let name = match alarm {
+            api::AlarmType::NoSpace => "NOSPACE",
+            api::AlarmType::Corrupt => "CORRUPT",
+        };
+        errors.push(format!("memberID:{member_id} alarm:{name}"));
+    }
+    let storage_version = crate::metrics::cluster_version(&context.config.server_version);
+    let message = etcdserverpb::StatusResponse {
+        header: Some(responder.at(status.revision).into()),
+        version: context.config.server_version.clone(),
+        db_size: status.db_size_bytes,
+        leader: status.leader,
+        raft_index: status.raft_index,
+        raft_term: responder.raft_term,
+        raft_applied_index: status.raft_applied_index,
+        errors,
+        db_size_in_use: status.db_size_in_use_bytes,
+        is_learner: status.is_learner,
+        storage_version,
+        db_size_quota: status.db_size_quota_bytes,
+        downgrade_info: Some(etcdserverpb::DowngradeInfo::default()),
+    };
+    encode::encode_message(out, &message);
+}
+
+fn told(members: &[Member]) -> Vec<etcdserverpb::Member> {
+    let members = members.iter().map(|member| etcdserverpb::Member {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    });
+    members.collect()
+}
+
+fn encode_members_changed(
+    out: &mut Vec<u8>,
+    responder: &Responder,
+    kind: MemberChangeKind,
+    members: &[Member],
+) {
+    let header = Some(responder.at(0).into());
+    let members = told(members);
+    match kind {
+        MemberChangeKind::Added { id } => {
+            let member = members.iter().find(|member| member.id == id).cloned();
+            let message = etcdserverpb::MemberAddResponse { header, member, members };
+            encode::encode_message(out, &message);
+        }
+        MemberChangeKind::Removed => {
+            encode::encode_message(out, &etcdserverpb::MemberRemoveResponse { header, members });
+        }
+        MemberChangeKind::Updated => {
+            encode::encode_message(out, &etcdserverpb::MemberUpdateResponse { header, members });
+        }
+        MemberChangeKind::Promoted => {
+            encode::encode_message(out, &etcdserverpb::MemberPromoteResponse { header, members });
+        }
+    }
+}
+
+/// Sends one watch's share of a batch.
+pub(crate) fn send_events(
+    transmit: &mut Transmit,
+    id: u32,
+    batch: &WatchBatch,
+    delivery: &WatchDelivery,
+    shared: &mut SharedEvents,
+    context: &mut Context,
+) {
+    let stream = StreamId(id);
+    let method = Method::Watch.id() as usize - 1;
+    if delivery.is_shared {
+        context.metrics.grpc_sent(method);
+        let header = responder(context, batch.raft_term).at(batch.header_revision);
+        let mut head = Vec::new();
+        encode::encode_watch(
+            &mut head,
+            &header,
+            &WatchHead { watch_id: delivery.watch_id, ..WatchHead::default() },
+        );
+        return transmit.send_shared(
+            stream,
+            &head,
+            shared.protobuf(batch, delivery, &context.memory),
+        );
+    }
+    if !delivery.fragment {
+        context.metrics.grpc_sent(method);
+        return transmit.send(stream, |out| encode_events(out, batch, delivery, context));
+    }
+    let header = responder(context, batch.raft_term).at(batch.header_revision);
+    let events = delivery.events(batch);
+    let filters = WatchFilters::default();
+    let size_bytes_max = context.config.max_request_bytes + FRAGMENT_SLACK_BYTES;
+    let (watch_id, prev_kv) = (delivery.watch_id, delivery.prev_kv);
+    let mut pieces =
+        WatchFragments::new(header, watch_id, filters, prev_kv, size_bytes_max, events);
+    let mut piece = Vec::new();
+    while pieces.encode_next(&mut piece) {
+        context.metrics.grpc_sent(method);
+        transmit.send(stream, |out| out.extend_from_slice(&piece));
+        piece.clear();
+    }
+}
+
+/// One watch's share of a batch as one message.
+pub(crate) fn encode_events(
+    out: &mut Vec<u8>,
+    batch: &WatchBatch,
+    delivery: &WatchDelivery,
+    context: &Context,
+) {
+    let header = responder(context, batch.raft_term).at(batch.header_revision);
+    let (filters, events) = (WatchFilters::default(), delivery.events(batch));
+    let (watch_id, prev_kv) = (delivery.watch_id, delivery.prev_kv);
+    let sent = encode::encode_watch_events(out, &header, watch_id, filters, prev_kv, events);
+    assert!(0 < sent, "a delivery holds events of its watch");
+}
+
+/// etcd splits a response at its receive limit: the request limit and this.
+const FRAGMENT_SLACK_BYTES: usize = 512 << 10;
+
+const TOO_MANY: &str = "etcdserver: too many requests";
+
+/// Tells a stream something about a watch.
+pub(crate) fn send_notice(
+    transmit: &mut Transmit,
+    id: u32,
+    notice: &WatchNotice,
+    context: &mut Context,
+) {
+    context.metrics.grpc_sent(Method::Watch.id() as usize - 1);
+    transmit.send(StreamId(id), |out| encode_notice(out, notice, context));
+}
+
+/// What a stream is told about a watch, as a message.
+pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &Context) {
+    let header = responder(context, notice.raft_term).at(notice.revision);
+    let refused = |cancel_reason| WatchHead {
+        watch_id: cancel_reason::WATCH_ID_NONE,
+        created: true,
+        canceled: true,
+        cancel_reason,
+        ..WatchHead::default()
+    };
+    let watch_id = notice.watch_id;
+    let reason = match notice.kind {
+        WatchNoticeKind::RefusedAuth(reject) => status::from_reject(reject).to_string(),
+        _ => String::new(),
+    };
+    let head = match notice.kind {
+        WatchNoticeKind::Created => WatchHead { watch_id, created: true, ..WatchHead::default() },
+        WatchNoticeKind::RefusedDuplicateId => refused(cancel_reason::WATCH_ID_DUPLICATE),
+        WatchNoticeKind::RefusedNegativeStart => refused(cancel_reason::START_REVISION_NEGATIVE),
+        WatchNoticeKind::RefusedEmptyRange => refused(cancel_reason::RANGE_EMPTY),
+        WatchNoticeKind::RefusedTooMany => refused(TOO_MANY),
+        WatchNoticeKind::RefusedStopped => refused(cancel_reason::SERVER_STOPPED),
+        WatchNoticeKind::RefusedAuth(_) => refused(&reason),
+        WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted => {
+            WatchHead { watch_id, canceled: true, ..WatchHead::default() }
+        }
+        WatchNoticeKind::Compacted { compact_revision, is_too_large } => {
+            let cancel_reason = if is_too_large { cancel_reason::REVISION_TOO_LARGE } else { "" };
+            WatchHead {
+                watch_id,
+                canceled: true,
+                compact_revision,
+                cancel_reason,
+                ..WatchHead::default()
+            }
+        }
+        WatchNoticeKind::Progress => WatchHead { watch_id, ..WatchHead::default() },
+    };
+    let is_compacted = matches!(notice.kind, WatchNoticeKind::Compacted { .. });
+    let header = if is_compacted { Header { revision: 0, ..header } } else { header };
+    encode::encode_watch(out, &header, &head);
+}
+
+#[cfg(test)]
+mod tests {
+    use net::etcd::encode::Ids;
+
+    use super::*;
+    use crate::call::{Origin, PutAnswer};
+    use crate::input::{ConnectionId, CoreId};
+
+    #[test]
+    fn a_put_is_answered_by_a_header_alone() {
+        let responder = Responder { ids: Ids::new(7, 1 << 60), raft_term: 300 };
+        let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
+        for revision in [1, 127, 128, 1 << 40] {
+            let answer = PutAnswer { origin, raft_term: 300, revision };
+            let Outcome::Applied(response) = Answer::from(answer).outcome else { unreachable!() };
+            let (mut like_others, mut short) = (Vec::new(), Vec::new());
+            encode_applied(&mut like_others, &responder, &response);
+            encode::encode_header_only(&mut short, Some(&responder.at(revision)));
+            assert_eq!(like_others, short);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Requests over HTTP/2 that are not gRPC: probes, and calls of the JSON gateway, as curl and browsers make
+//! them where a port speaks TLS.
+//!
+//! Invariants: a call is made when its body is whole; what a body holds is taken from the core's budget for
+//! requests until then; a request that this end gives up is told why.
+
+use std::collections::BTreeMap;
+
+use api::status;
+use api::status::Status;
+use net::http1::REQUEST_MS_MAX;
+use net::http2::{HttpRequest, StreamId, Transmit};
+
+use super::gateway::{self, GatewayCall, GatewayRequest, Reply};
+use super::probe::{self, HttpReply, Probe};
+use crate::call::{Answer, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
+use crate::input::ConnectionId;
+use crate::session::Context;
+use crate::session::grpc::DEADLINE_EXCEEDED;
+
+/// Those of one connection, by stream.
+#[derive(Default)]
+pub(crate) struct PlainStreams(BTreeMap<u32, Asked>);
+
+/// What a stream waits for.
+enum Asked {
+    /// The answer to a probe.
+    Probe(Probe),
+    /// The rest of a call's request.
+    Body(Body),
+    /// What a call comes to.
+    Call(Box<GatewayCall>),
+}
+
+struct Body {
+    request: GatewayRequest,
+    bytes: Vec<u8>,
+    deadline_us: u64,
+}
+
+impl PlainStreams {
+    /// A request begins; it may be answered at once.
+    pub fn begin(
+        &mut self,
+        transmit: &mut Transmit,
+        (connection, id): (ConnectionId, StreamId),
+        request: &HttpRequest<'_>,
+        context: &mut Context,
+    ) {
+        let [verb, target] = [request.verb, request.path].map(String::from_utf8_lossy);
+        let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
+        if verb == "OPTIONS" {
+            // Browsers ask what the headers of every answer say.
+            return transmit.respond(id, 200, "", b"");
+        }
+        if gateway::is_path(path) && context.config.has_gateway {
+            let HttpRequest { token, timeout, .. } = *request;
+            let now_us = context.now_us;
+            let request = match GatewayRequest::new(&verb, path, token, timeout, now_us) {
+                Ok(request) => request,
+                Err(status) => return refuse(transmit, id, &status),
+            };
+            let deadline_us = now_us + REQUEST_MS_MAX * 1_000;
+            let body = Body { request, bytes: Vec::new(), deadline_us };
+            self.0.insert(id.0, Asked::Body(body));
+            return;
+        }
+        let probe = probe::parse(request.verb, request.path).of_clients();
+        match probe.ask((connection, u64::from(id.0)), context) {
+            Some(reply) => respond(transmit, id, &reply),
+            None => drop(self.0.insert(id.0, Asked::Probe(probe))),
+        }
+    }
+
+    /// A piece of a body came; with the last one the call is made.
+    pub fn on_body(
+        &mut self,
+        transmit: &mut Transmit,
+        (connection, id): (ConnectionId, StreamId),
+        (piece, ends): (&[u8], bool),
+        context: &mut Context,
+    ) {
+        // Nobody reads what comes with a probe.
+        let Some(Asked::Body(body)) = self.0.get_mut(&id.0) else { return };
+        if gateway::body_size_bytes_max(context) < body.bytes.len() + piece.len() {
+            self.forget(id.0, context);
+            return refuse(transmit, id, &status::REQUEST_TOO_LARGE);
+        }
+        if !context.reserve_input(piece.len()) {
+            self.forget(id.0, context);
+            return transmit.respond(id, 503, "", b"");
+        }
+        body.bytes.extend_from_slice(piece);
+        if !ends {
+            return;
+        }
+        let Some(Asked::Body(body)) = self.0.remove(&id.0) else { unreachable!("just seen") };
+        context.release_input(body.bytes.len());
+        let place = (connection, u64::from(id.0));
+        let reply = &mut StreamReply { transmit, id };
+        let call = GatewayCall::begin(body.request, &body.bytes, place, reply, context);
+        if !call.is_over() {
+            self.0.insert(id.0, Asked::Call(Box::new(call)));
+        }
+    }
+
+    /// The replica answers one of these, or a stream that is gone.
+    pub fn on_answer(&mut self, transmit: &mut Transmit, answer: &Answer, context: &mut Context) {
+        let id = answer.origin.stream as u32;
+        if let Some(Asked::Probe(probe)) = self.0.get(&id) {
+            respond(transmit, StreamId(id), &probe.reply_to(answer, context));
+            self.0.remove(&id);
+            return;
+        }
+        self.go_on(transmit, id, context, |call, reply, context| {
+            call.on_answer(answer, reply, context);
+        });
+    }
+
+    /// Events of a watch of one of these calls.
+    pub fn on_events(
+        &mut self,
+        transmit: &mut Transmit,
+        id: u32,
+        (batch, delivery): (&WatchBatch, &WatchDelivery),
+        context: &mut Context,
+    ) {
+        self.go_on(transmit, id, context, |call, reply, context| {
+            call.on_events(batch, delivery, reply, context);
+        });
+    }
+
+    /// Something else about such a watch.
+    pub fn on_notice(
+        &mut self,
+        transmit: &mut Transmit,
+        notice: &WatchNotice,
+        context: &mut Context,
+    ) {
+        let id = notice.origin.stream as u32;
+        self.go_on(transmit, id, context, |call, reply, context| {
+            call.on_notice(notice, reply, context);
+        });
+    }
+
+    /// There is room again for what a call says.
+    pub fn on_writable(&mut self, id: u32, context: &mut Context) {
+        if let Some(Asked::Call(call)) = self.0.get_mut(&id) {
+            call.credit(context);
+        }
+    }
+
+    /// Metrics go to the streams that asked for them.
+    pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
+        let reply = probe::metrics_reply(text);
+        self.0.retain(|id, asked| {
+            let is_answered = matches!(asked, Asked::Probe(Probe::Metrics));
+            if is_answered && transmit.is_full() {
+                transmit.respond(StreamId(*id), 503, "", b"");
+            } else if is_answered {
+                respond(transmit, StreamId(*id), &reply);
+            }
+            !is_answered
+        });
+    }
+
+    /// Gives up those whose bodies do not come to an end, and calls that nobody waits for any more.
+    pub fn tick(&mut self, transmit: &mut Transmit, context: &mut Context) {
+        let now_us = context.now_us;
+        let is_late =
+            |asked: &Asked| matches!(asked, Asked::Body(body) if body.deadline_us <= now_us);
+        let late = self.0.iter().filter(|(_, asked)| is_late(asked));
+        for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.forget(id, context);
+            refuse(transmit, StreamId(id), &DEADLINE_EXCEEDED);
+        }
+        let is_late = |asked: &Asked| matches!(asked, Asked::Call(call) if call.is_late(now_us));
+        let late = self.0.iter().filter(|(_, asked)| is_late(asked));
+        for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.go_on(transmit, id, context, |call, reply, context| {
+                call.fail(&DEADLINE_EXCEEDED, reply, context);
+            });
+        }
+    }
+
+    /// Tells all of them that the member stops.
+    pub fn end_all(&mut self, transmit: &mut Transmit, context: &mut Context) {
+        for (id, asked) in std::mem::take(&mut self.0) {
+            let id = StreamId(id);
+            match asked {
+                Asked::Probe(_) => {
+                    respond(transmit, id, &probe::failed_reply(Unavailable::Stopped));
+                }
+                Asked::Body(body) => {
+                    context.release_input(body.bytes.len());
+                    refuse(transmit, id, &status::STOPPED);
+                }
+                Asked::Call(mut call) => {
+                    call.fail(&status::STOPPED, &mut StreamReply { transmit, id }, context);
+                }
+            }
+        }
+    }
+
+    /// The client gave a request up, or is sent away.
+    pub fn forget(&mut self, id: u32, context: &mut Context) {
+        match self.0.remove(&id) {
+            Some(Asked::Body(body)) => context.release_input(body.bytes.len()),
+            Some(Asked::Call(call)) => call.abandon(context),
+            Some(Asked::Probe(_)) | None => {}
+        }
+    }
+
+    /// The connection is gone.
+    pub fn forget_all(&mut self, context: &mut Context) {
+        while let Some((id, _)) = self.0.first_key_value() {
+            self.forget(*id, context);
+        }
+    }
+
+    /// Goes on with a call, if there is one.
+    fn go_on(
+        &mut self,
+        transmit: &mut Transmit,
+        id: u32,
+        context: &mut Context,
+        work: impl FnOnce(&mut GatewayCall, &mut dyn Reply, &mut Context),
+    ) {
+        let Some(Asked::Call(call)) = self.0.get_mut(&id) else { return };
+        work(call, &mut StreamReply { transmit, id: StreamId(id) }, context);
+        if call.is_over() {
+            self.0.remove(&id);
+        } else if !transmit.congested(StreamId(id)) {
+            call.credit(context);
+        }
+    }
+}
+
+fn respond(transmit: &mut Transmit, id: StreamId, reply: &HttpReply) {
+    transmit.respond(id, reply.status, reply.content_type, &reply.body);
+}
+
+/// Refuses a call that was not made.
+fn refuse(transmit: &mut Transmit, id: StreamId, status: &Status) {
+    gateway::refuse(&mut StreamReply { transmit, id }, status);
+}
+
+/// The answer on one stream.
+struct StreamReply<'a> {
+    transmit: &'a mut Transmit,
+    id: StreamId,
+}
+
+impl Reply for StreamReply<'_> {
+    fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
+        self.transmit.respond(self.id, status, content_type, body);
+    }
+
+    fn begin_chunks(&mut self, status: u16, content_type: &str) {
+        self.transmit.begin_body(self.id, status, content_type);
+    }
+
+    fn send_chunk(&mut self, bytes: &[u8]) {
+        self.transmit.send_body(self.id, bytes);
+    }
+
+    fn end_chunks(&mut self) {
+        self.transmit.end_body(self.id);
+    }
+
+    fn is_full(&self) -> bool {
+        self.transmit.is_full()
+    }
+}

@@ -1,0 +1,343 @@
+//! A connection that speaks HTTP/1: probes, metrics, versions, and the JSON gateway, over WebSocket too.
+//!
+//! Invariants: one request at a time, answers in the order of requests; a WebSocket carries one call, and each
+//! ends with the other.
+
+pub(crate) mod gateway;
+pub(crate) mod http2_streams;
+pub(crate) mod probe;
+
+use api::status::{STOPPED, Status};
+use gateway::{GatewayCall, GatewayRequest, Reply};
+use net::grpc::metadata::{decode_timeout, strip_bearer};
+use net::http1::{BodyBound, Http1, HttpFields};
+use probe::{HttpReply, Probe};
+
+use super::Context;
+use super::grpc::DEADLINE_EXCEEDED;
+use crate::call::{Answer, WatchBatch, WatchDelivery, WatchNotice};
+use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
+use crate::input::{ConnectionId, Door};
+
+/// What a request may hold besides the core's budget.
+const FREE_SIZE_BYTES: usize = 8 << 10;
+
+/// An HTTP/1 session.
+pub(super) struct HttpSession {
+    http: Http1,
+    /// On the peers' port there are members and versions only.
+    is_peers_port: bool,
+    /// The gateway is on the clients' port alone.
+    is_clients_port: bool,
+    /// Bytes taken from the core's budget for what a request holds.
+    reserved_bytes: usize,
+    /// What waits for an answer.
+    asked: Option<Asked>,
+    /// Of the newest request; answers to earlier ones are not waited for any more.
+    number: u64,
+}
+
+/// What the newest request is.
+enum Asked {
+    Probe(Probe),
+    /// A call over WebSocket, before its first message.
+    Upgraded(GatewayRequest),
+    Gateway(Box<GatewayCall>),
+}
+
+impl HttpSession {
+    pub fn new(door: Door, context: &Context) -> HttpSession {
+        let is_peers_port = door == Door::Peer;
+        let fields = if is_peers_port { &[][..] } else { CORS_FIELDS };
+        let mut http = Http1::with_fields(fields);
+        if door == Door::Client {
+            let size_bytes_max = gateway::body_size_bytes_max(context);
+            http.bound_bodies(BodyBound { size_bytes_max, refusal: gateway::too_large() });
+        }
+        HttpSession {
+            http,
+            is_peers_port,
+            is_clients_port: door == Door::Client,
+            reserved_bytes: 0,
+            asked: None,
+            number: 0,
+        }
+    }
+
+    pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
+        self.http.feed(bytes);
+        self.reserve(context);
+        self.run(connection, context);
+        self.reserve(context);
+    }
+
+    /// Takes what the request holds from the core's budget, or gives it back. A probe is never refused
+    /// for what others hold.
+    fn reserve(&mut self, context: &mut Context) {
+        let held_bytes = self.http.held_size_bytes().saturating_sub(FREE_SIZE_BYTES);
+        if held_bytes <= self.reserved_bytes {
+            context.release_input(self.reserved_bytes - held_bytes);
+        } else if !context.reserve_input(held_bytes - self.reserved_bytes) {
+            self.http.refuse(503);
+            return self.on_closed(context);
+        }
+        self.reserved_bytes = held_bytes;
+    }
+
+    /// Takes what came, as far as it can be taken now.
+    fn run(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.take_requests(connection, context);
+        if self.http.is_upgraded() {
+            self.take_messages(connection, context);
+        }
+    }
+
+    fn take_messages(&mut self, connection: ConnectionId, context: &mut Context) {
+        while !matches!(&self.asked, Some(Asked::Gateway(call)) if !call.takes_more())
+            && let Some(message) = self.http.next_message()
+        {
+            match self.asked.take() {
+                Some(Asked::Upgraded(request)) => {
+                    self.call(Ok(request), &message, connection, context)
+                }
+                Some(Asked::Gateway(mut call)) => {
+                    call.on_more(&message, &mut self.http, context);
+                    self.asked = (!call.is_over()).then_some(Asked::Gateway(call));
+                }
+                Some(Asked::Probe(_)) | None => unreachable!("a WebSocket ends with its call"),
+            }
+        }
+        if self.http.is_finished() {
+            self.on_closed(context);
+        }
+    }
+
+    /// Takes requests until one has to wait.
+    fn take_requests(&mut self, connection: ConnectionId, context: &mut Context) {
+        while self.asked.is_none() {
+            let Some(request) = self.http.next_request() else { return };
+            self.number += 1;
+            if request.verb == "OPTIONS" && !self.is_peers_port {
+                // Browsers ask what the headers of every answer say.
+                self.http.respond(200, "", b"");
+                continue;
+            } else if gateway::is_path(request.path)
+                && self.is_clients_port
+                && context.config.has_gateway
+            {
+                let timeout =
+                    Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
+                let asked = GatewayRequest::new(
+                    if request.asks_for_websocket { "POST" } else { request.verb },
+                    request.path,
+                    strip_bearer(request.authorization.as_bytes()),
+                    timeout.map(decode_timeout),
+                    context.now_us,
+                );
+                if request.asks_for_websocket {
+                    return self.upgrade(asked);
+                }
+                let body = request.body.to_vec();
+                self.call(asked, &body, connection, context);
+                continue;
+            }
+            let target = match request.query {
+                "" => request.path.to_string(),
+                query => format!("{}?{query}", request.path),
+            };
+            let probe = probe::parse(request.verb.as_bytes(), target.as_bytes());
+            let probe = if self.is_peers_port { probe.of_peers() } else { probe.of_clients() };
+            match probe.ask((connection, self.number), context) {
+                Some(reply) => self.respond(&reply),
+                None => self.asked = Some(Asked::Probe(probe)),
+            }
+        }
+    }
+
+    /// A refusal is told in a message too, as by etcd: a page cannot read the answer to a handshake.
+    fn upgrade(&mut self, asked: Result<GatewayRequest, Status>) {
+        if self.http.upgrade() {
+            match asked {
+                Ok(request) => self.asked = Some(Asked::Upgraded(request)),
+                Err(status) => gateway::refuse(&mut self.http, &status),
+            }
+        }
+    }
+
+    /// A call of the JSON gateway.
+    fn call(
+        &mut self,
+        asked: Result<GatewayRequest, Status>,
+        body: &[u8],
+        connection: ConnectionId,
+        context: &mut Context,
+    ) {
+        let place = (connection, self.number);
+        match asked {
+            Ok(request) => {
+                let call = GatewayCall::begin(request, body, place, &mut self.http, context);
+                self.asked = (!call.is_over()).then(|| Asked::Gateway(Box::new(call)));
+            }
+            Err(status) => gateway::refuse(&mut self.http, &status),
+        }
+    }
+
+    /// Goes on with the gateway's call, if it is the one of request `number`; once it is over, with the
+    /// next request.
+    fn go_on(
+        &mut self,
+        (connection, number): (ConnectionId, u64),
+        context: &mut Context,
+        work: impl FnOnce(&mut GatewayCall, &mut dyn Reply, &mut Context),
+    ) {
+        let Some(Asked::Gateway(call)) = &mut self.asked else { return };
+        if !call.is_for(number) {
+            return;
+        }
+        work(call, &mut self.http, context);
+        if call.is_over() {
+            self.asked = None;
+            self.run(connection, context);
+        }
+    }
+
+    pub fn on_events(
+        &mut self,
+        batch: &WatchBatch,
+        delivery: &WatchDelivery,
+        context: &mut Context,
+    ) {
+        let place = (delivery.origin.connection, delivery.origin.stream);
+        self.go_on(place, context, |call, http, context| {
+            call.on_events(batch, delivery, http, context);
+        });
+        if let Some(Asked::Gateway(call)) = &mut self.asked
+            && self.http.output().is_empty()
+        {
+            // Nothing will be taken that could tell of room.
+            call.credit(context);
+        }
+    }
+
+    pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
+        let place = (notice.origin.connection, notice.origin.stream);
+        self.go_on(place, context, |call, http, context| call.on_notice(notice, http, context));
+    }
+
+    /// The client is gone, or is sent away: nothing waits for it any more.
+    pub fn on_closed(&mut self, context: &mut Context) {
+        context.release_input(std::mem::take(&mut self.reserved_bytes));
+        if let Some(Asked::Gateway(call)) = self.asked.take() {
+            call.abandon(context);
+        }
+    }
+
+    #[inline(never)]
+    pub fn on_answer(&mut self, answer: &Answer, context: &mut Context) {
+        if answer.origin.stream != self.number {
+            return;
+        }
+        let Some(Asked::Probe(asked)) = &self.asked else {
+            let place = (answer.origin.connection, answer.origin.stream);
+            return self.go_on(place, context, |call, http, context| {
+                call.on_answer(answer, http, context);
+            });
+        };
+        let reply = asked.reply_to(answer, context);
+        if let Probe::Members = asked {
+            let cluster_id = format!("{:x}", context.config.cluster_id);
+            self.http.set_header("X-Etcd-Cluster-Id", cluster_id);
+            // Who joins has to live in the same one.
+            self.http.set_header(EPOCH_HEADER, context.config.epoch.to_string());
+            if context.config.checks_peer_addresses {
+                self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
+            }
+        }
+        self.asked = None;
+        self.respond(&reply);
+        self.run(answer.origin.connection, context);
+    }
+
+    pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {
+        if let Some(Asked::Probe(Probe::Metrics)) = self.asked {
+            self.asked = None;
+            self.respond(&probe::metrics_reply(text));
+            self.run(connection, context);
+        }
+    }
+
+    #[inline(never)]
+    pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+        let bytes = std::mem::take(self.http.output());
+        if !bytes.is_empty() {
+            if let Some(Asked::Gateway(call)) = &mut self.asked {
+                call.credit(context);
+            }
+            // Requests behind the one that was answered may have waited for room.
+            self.run(connection, context);
+            self.reserve(context);
+        }
+        bytes
+    }
+
+    pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.http.tick(context.now_us / 1_000);
+        self.go_on((connection, self.number), context, |call, http, context| {
+            if call.is_late(context.now_us) {
+                call.fail(&DEADLINE_EXCEEDED, http, context);
+            }
+        });
+        if self.http.is_upgraded() {
+            // Of a client that does not read no output is taken, and nothing else would let go of what it holds.
+            self.take_messages(connection, context);
+            self.reserve(context);
+        }
+    }
+
+    /// No call begins any more.
+    pub fn drain(&mut self) {
+        self.http.drain();
+        if self.asked.take_if(|asked| matches!(asked, Asked::Upgraded(_))).is_some() {
+            gateway::refuse(&mut self.http, &STOPPED);
+        }
+    }
+
+    /// Tells a call that still runs that the member stops.
+    pub fn end_call(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.go_on((connection, self.number), context, |call, http, context| {
+            call.fail(&STOPPED, http, context);
+        });
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.asked.is_none() && self.http.is_finished()
+    }
+
+    /// Bytes of answers that wait for the client.
+    pub fn held_bytes(&self) -> usize {
+        self.http.unsent_bytes()
+    }
+
+    /// Whether a probe waits for its answer.
+    pub fn is_probed(&self) -> bool {
+        matches!(self.asked, Some(Asked::Probe(_)))
+    }
+
+    pub fn wants_input(&self) -> bool {
+        !self.is_probed() && self.http.wants_input()
+    }
+
+    fn respond(&mut self, reply: &HttpReply) {
+        if reply.status == 405 {
+            self.http.set_header("Allow", "GET".to_string());
+        }
+        self.http.respond(reply.status, reply.content_type, &reply.body);
+    }
+}
+
+/// etcd's answer to browsers: any page may ask.
+pub(super) const CORS_FIELDS: HttpFields = &[
+    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+    ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
+    ("Access-Control-Allow-Origin", "*"),
+];

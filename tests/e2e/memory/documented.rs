@@ -1,0 +1,187 @@
+//! The tables of docs/limits.md state the values of the constants in the code.
+//!
+//! The constants are read from the source files, since many of them are private.
+
+use std::path::Path;
+
+use Unit::{Bytes, Count, Microseconds, Milliseconds};
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Count,
+    Bytes,
+    Milliseconds,
+    Microseconds,
+}
+
+/// A constant, and the first cell of the row that states it.
+type Bound = (&'static str, Unit, &'static str);
+
+#[rustfmt::skip]
+const BOUNDS: &[(&str, &[Bound])] = &[
+    ("api/src/memory.rs", &[
+        ("UNCHARGED_RESPONSE_BYTES_MAX", Bytes, "Tiny response"),
+        ("LARGE_RESPONSE_BYTES_MIN", Bytes, "Small response"),
+    ]),
+    ("engine/src/limits.rs", &[
+        ("TXN_DEPTH_MAX", Count, "Nesting of transactions"),
+        ("AUTH_CHANGE_SIZE_BYTES_MAX", Bytes, "Change of a user or role"),
+        ("LEASE_TTL_S_MAX", Count, "Longest TTL"),
+    ]),
+    ("engine/src/page/limits.rs", &[
+        ("KEY_SIZE_BYTES_MAX", Bytes, "Key"),
+        ("VALUE_SIZE_BYTES_MAX", Bytes, "Value"),
+        ("VALUE_SIZE_BYTES_MAX_OF_V1", Bytes, "Value at cluster version 1"),
+    ]),
+    ("engine/src/watch/catch_up.rs", &[
+        ("CATCH_UP_REVISIONS_MAX", Count, "Revisions per response from history"),
+    ]),
+    ("engine/src/watch/registry.rs", &[
+        ("WATCHERS_MAX", Count, "Watches per keyspace of a member"),
+        ("WATCHED_SIZE_BYTES_MAX", Bytes, "Keys and range ends of all watches"),
+    ]),
+    ("net/src/etcd/check/mod.rs", &[
+        ("REQUEST_SIZE_BYTES_MAX", Bytes, "Size of a write"),
+        ("TXN_OPS_MAX", Count, "Guards or operations in one list of a transaction"),
+    ]),
+    ("net/src/etcd/decode/txn.rs", &[("TXN_ELEMENTS_MAX", Count, "Elements of a transaction")]),
+    ("net/src/etcd/json/reader.rs", &[("DEPTH_MAX", Count, "Nesting of JSON")]),
+    ("net/src/http1.rs", &[
+        ("HEAD_SIZE_BYTES_MAX", Bytes, "HTTP/1 request head"),
+        ("HEAD_FIELDS_MAX", Count, "HTTP/1 header fields"),
+        ("REQUEST_MS_MAX", Milliseconds, "Time to send a request"),
+    ]),
+    ("net/src/http2/limits.rs", &[
+        ("INFLATED_RATIO_FREE", Count, "Free gzip expansion"),
+        ("INFLATED_SIZE_BYTES_FREE", Bytes, "Gzip excess per flood point"),
+        ("BUDGET_MAX", Count, "Flood points"),
+        ("BUDGET_PER_SECOND", Count, "Flood points regained"),
+        ("BUDGET_PER_MESSAGE", Count, "Flood points regained"),
+        ("STREAMS_SIZE_BYTES_FREE", Bytes, "Memory of open streams"),
+        ("HEADER_LIST_SIZE_BYTES_MAX", Bytes, "HTTP/2 header list"),
+        ("HEADER_BLOCK_SIZE_BYTES_MAX", Bytes, "HTTP/2 header block"),
+        ("HEADER_BLOCK_MS_MAX", Milliseconds, "Time for a header block"),
+        ("FRAME_SIZE_BYTES_MAX", Bytes, "HTTP/2 frame"),
+        ("SETTINGS_ENTRIES_MAX", Count, "Entries of a SETTINGS frame"),
+        ("PREFACE_MS_MAX", Milliseconds, "Time to begin a protocol"),
+        ("STALLED_WRITE_MS_MAX", Milliseconds, "Time without reading a pending gRPC response"),
+        ("STALLED_PROGRESS_MS_MAX", Milliseconds, "Time without progress on held-back input"),
+    ]),
+    ("api/src/wire/limits.rs", &[
+        ("FRAME_SLACK_BYTES", Bytes, "Binary frame"),
+        ("REQUESTS_IN_FLIGHT_MAX", Count, "Binary requests in progress per connection"),
+        ("OUTPUT_PENDING_BYTES_MAX", Bytes, "Unread binary responses per connection"),
+        ("INPUT_PENDING_BYTES_MAX", Bytes, "Binary input that waits"),
+        ("WATCHES_MAX", Count, "Binary watches per connection"),
+        ("WATCH_CREDIT_BYTES_MAX", Bytes, "Credit of a binary watch"),
+        ("REPLY_SIZE_BYTES_MAX", Bytes, "Response that `corestone-client` accepts"),
+        ("MEMBER_URLS_MAX", Count, "URLs of a member in a binary message"),
+    ]),
+    ("raft/src/quorum.rs", &[("MEMBERS_COUNT_MAX", Count, "Members")]),
+    ("server/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
+    ("server/src/driver/net/slots.rs", &[
+        ("FILES_HELD_BACK", Count, "Client connections"),
+        ("FILES_PER_CORE", Count, "Client connections"),
+    ]),
+    ("shard/src/limits.rs", &[
+        ("QUOTA_DEFAULT_BYTES", Bytes, "Size of the store"),
+        ("REQUEST_TIMEOUT_BASE_US", Microseconds, "Time for a request"),
+        ("SESSIONS_MAX", Count, "Connections per core"),
+        ("READS_MAX", Count, "Reads in progress"),
+        ("READS_LOCAL_RESERVED", Count, "Of those, reserved for serializable reads"),
+        ("STALLED_CLIENT_US_MAX", Microseconds, "Time without reading, while half of the budget is in use"),
+        ("STALLED_CLIENT_BYTES", Bytes, "Least that counts as reading in that time"),
+        ("GATEWAY_LIST_BYTES_MAX", Bytes, "List through the gateway"),
+        ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
+        ("WATCH_CREDIT_BYTES", Bytes, "Unread events per stream"),
+    ]),
+    ("shard/src/replica/auth/early.rs", &[
+        ("CALLS_MAX", Count, "Requests that wait for their token to reach this member"),
+    ]),
+    ("shard/src/replica/auth/passwords.rs", &[("PASSWORDS_MAX", Count, "Password checks in progress")]),
+    ("shard/src/replica/auth/signed.rs", &[
+        ("ORDERS_MAX", Count, "Signed tokens being signed or verified"),
+        ("TOKEN_SIZE_BYTES_MAX", Bytes, "Signed token"),
+    ]),
+    ("shard/src/replica/auth/tokens.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),
+    ("shard/src/replica/background.rs", &[
+        ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
+    ]),
+    ("shard/src/replica/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
+    ("shard/src/replica/forward.rs", &[
+        ("HELD_SIZE_BYTES_MAX", Bytes, "Writes that wait for a leader"),
+        ("ASKS_MAX", Count, "Lease requests forwarded to the leader"),
+    ]),
+    ("shard/src/replica/growth.rs", &[
+        ("HELD_MAX", Count, "Additions of members that wait for a checkpoint"),
+    ]),
+    ("shard/src/replica/look_ahead.rs", &[
+        ("LOOKS_MAX", Count, "Writes that wait for a page check after a start"),
+    ]),
+    ("shard/src/replica/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
+    ("shard/src/replica/watches.rs", &[
+        ("COMPACTED_MAX", Count, "Compacted watches whose ids a stream keeps"),
+    ]),
+    ("shard/src/session/context.rs", &[("INPUT_BUDGET_BYTES", Bytes, "Unfinished requests per core")]),
+    ("shard/src/session/http/gateway.rs", &[
+        ("REQUESTS_MAX", Count, "Requests in one body of a stream"),
+        ("BODY_ROOM_BYTES", Bytes, "Body or WebSocket message"),
+    ]),
+    ("shard/src/session/grpc/mod.rs", &[("MESSAGE_SLACK_BYTES", Bytes, "Size of a gRPC request message")]),
+    ("shard/src/session/grpc/request.rs", &[
+        ("PEER_URLS_SIZE_BYTES_MAX", Bytes, "Peer URLs of a member"),
+    ]),
+];
+
+fn read(file: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+/// The value of a constant that is a product of numbers, which may be shifted left.
+fn constant(source: &str, name: &str) -> Option<u64> {
+    let definition = source.split_once(&format!("const {name}: "))?.1;
+    let expression = definition.split_once(';')?.0.split_once('=')?.1;
+    let product = |text: &str| -> Option<u64> {
+        text.split('*').map(|number| number.trim().replace('_', "").parse::<u64>().ok()).product()
+    };
+    let (base, shift) = expression.split_once("<<").unwrap_or((expression, "0"));
+    Some(product(base)? << product(shift)?)
+}
+
+fn written(value: u64, unit: Unit) -> String {
+    match unit {
+        Count if value < 1_000 => value.to_string(),
+        Count => format!("{},{:03}", written(value / 1_000, Count), value % 1_000),
+        Bytes => {
+            let power = value.ilog(1024);
+            let name = ["bytes", "KiB", "MiB", "GiB"][power as usize];
+            format!("{} {name}", value as f64 / 1024_u64.pow(power) as f64)
+        }
+        Milliseconds => format!("{} s", value as f64 / 1e3),
+        Microseconds => format!("{} s", value as f64 / 1e6),
+    }
+}
+
+#[test]
+fn the_page_of_limits_states_the_constants() {
+    let page = read("docs/limits.md").replace("; ", " ").replace(", ", " ");
+    let mut faults = Vec::new();
+    for (file, bounds) in BOUNDS {
+        let source = read(file);
+        for (name, unit, row) in *bounds {
+            let start = format!("| {} |", row.replace(", ", " "));
+            let cells = page.lines().find_map(|line| line.strip_prefix(&start));
+            let stated = cells.and_then(|cells| cells.split('|').next());
+            let value = constant(&source, name).map(|value| written(value, *unit));
+            if !stated
+                .zip(value.as_ref())
+                .is_some_and(|(cell, value)| cell.contains(&format!(" {value} ")))
+            {
+                faults
+                    .push(format!("{name} in {file} is {value:?}, row \"{row}\" says {stated:?}"));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "docs/limits.md differs from the code:\n{}", faults.join("\n"));
+}

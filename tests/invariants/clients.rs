@@ -1,0 +1,238 @@
+//! Clients' connections over HTTP/2: many streams, big answers, and how both end.
+
+use api::PutRequest;
+use api::wire::{Request, WatchCreateRequest};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb as pb;
+use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
+use net::http2::StreamId;
+use net::http2::frame::{self, kind};
+use prost::Message;
+use shard::input::{ConnectionId, Door};
+use tests::sim::clients::binary::{SimClient, WatchSaid};
+use tests::sim::clients::grpc::http2::{Event, Http2, Manners};
+use tests::sim::member::{SimMember, Storage, config};
+
+/// One member and one connection to it.
+struct Talk {
+    member: SimMember,
+    connection: ConnectionId,
+    http2: Http2,
+    events: Vec<Event>,
+}
+
+/// With that many values of 100,000 bytes.
+fn talk(values: usize) -> Talk {
+    let mut member =
+        SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
+    let mut client = SimClient::connect(&mut member);
+    for number in 0..values {
+        let (key, value) = (format!("key-{number:04}"), [7; 100_000]);
+        let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+        client.call(&mut member, &Request::Put(put)).expect("it is written");
+    }
+    let manners = Manners {
+        uses_table: true,
+        allows_table: true,
+        window_bytes: 1 << 20,
+        connection_window_bytes: 1 << 30,
+        // Room is made by `tick` alone.
+        is_slow: true,
+    };
+    let connection = member.connect(Door::Client);
+    let mut talk = Talk { member, connection, http2: Http2::new(manners), events: Vec::new() };
+    talk.exchange();
+    talk
+}
+
+impl Talk {
+    /// Bytes flow both ways until there are none.
+    fn exchange(&mut self) {
+        loop {
+            let asked = self.http2.take_output();
+            let is_quiet = asked.is_empty();
+            self.member.receive(self.connection, asked);
+            self.member.settle();
+            let told = self.member.take_sent(self.connection);
+            self.http2.feed(&told, &mut |event| self.events.push(event));
+            if is_quiet && told.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn open(&mut self, method: Method) -> u32 {
+        self.http2.open(method.path(), &[])
+    }
+
+    fn send(&mut self, stream: u32, message: &impl Message, is_last: bool) {
+        let body = message.encode_to_vec();
+        let bytes = [&message_prefix(body.len())[..], &body].concat();
+        self.http2.send(stream, &bytes, is_last);
+    }
+
+    /// The messages that came on a stream.
+    fn messages<M: Message + Default>(&self, stream: u32) -> Vec<M> {
+        let data = self.events.iter().filter_map(|event| match event {
+            Event::Data(id, bytes) if *id == stream => Some(&bytes[..]),
+            _ => None,
+        });
+        let bytes = data.collect::<Vec<_>>().concat();
+        let (mut rest, mut messages) = (&bytes[..], Vec::new());
+        while let Some(prefix) = decode_prefix(rest) {
+            let end = PREFIX_SIZE_BYTES + prefix.size_bytes;
+            let Some(body) = rest.get(PREFIX_SIZE_BYTES..end) else { break };
+            messages.push(M::decode(body).expect("the member's messages decode"));
+            rest = &rest[end..];
+        }
+        messages
+    }
+
+    /// The status that a stream ended with, if it has.
+    fn status(&self, stream: u32) -> Option<&str> {
+        self.events.iter().find_map(|event| match event {
+            Event::Fields(id, fields, true) if *id == stream => {
+                fields.iter().find(|(name, _)| name == "grpc-status").map(|(_, code)| &**code)
+            }
+            _ => None,
+        })
+    }
+
+    fn put(&mut self) -> u32 {
+        let stream = self.open(Method::Put);
+        let put = pb::PutRequest { key: b"key".to_vec().into(), ..pb::PutRequest::default() };
+        self.send(stream, &put, true);
+        self.exchange();
+        stream
+    }
+}
+
+fn watch(request: pb::watch_request::RequestUnion) -> pb::WatchRequest {
+    pb::WatchRequest { request_union: Some(request) }
+}
+
+fn create() -> pb::WatchRequest {
+    let create =
+        pb::WatchCreateRequest { key: b"key".to_vec().into(), ..pb::WatchCreateRequest::default() };
+    watch(pb::watch_request::RequestUnion::CreateRequest(create))
+}
+
+fn cancel(watch_id: i64) -> pb::WatchRequest {
+    let cancel = pb::WatchCancelRequest { watch_id };
+    watch(pb::watch_request::RequestUnion::CancelRequest(cancel))
+}
+
+fn everything() -> pb::RangeRequest {
+    let (key, range_end) = (vec![0].into(), vec![0].into());
+    pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() }
+}
+
+#[test]
+fn five_thousand_watches_with_a_stream_each_leave_room_for_calls() {
+    let mut talk = talk(0);
+    let streams: Vec<u32> = (0..5_000).map(|_| talk.open(Method::Watch)).collect();
+    for &stream in &streams {
+        talk.send(stream, &create(), false);
+    }
+    talk.exchange();
+    let put = talk.put();
+    assert_eq!(talk.status(put), Some("0"));
+    let told: Vec<pb::WatchResponse> = talk.messages(streams[4_999]);
+    assert!(told[0].created && told[1].events.len() == 1, "{told:?}");
+}
+
+#[test]
+fn a_watch_stream_whose_client_said_all_ends_with_its_last_watch() {
+    let mut talk = talk(0);
+    let [done, alive, empty] = [0; 3].map(|_| talk.open(Method::Watch));
+    talk.send(done, &create(), false);
+    talk.send(alive, &create(), false);
+    talk.send(alive, &create(), false);
+    talk.exchange();
+    // As jetcd closes a watcher.
+    talk.send(done, &cancel(0), true);
+    talk.send(alive, &cancel(0), true);
+    talk.http2.send(empty, &[], true);
+    talk.exchange();
+    assert_eq!(
+        [done, alive, empty].map(|stream| talk.status(stream)),
+        [Some("0"), None, Some("0")]
+    );
+    let told: Vec<pb::WatchResponse> = talk.messages(done);
+    assert!(told.last().is_some_and(|last| last.canceled), "{told:?}");
+    // As etcd does: a watch lives on though its client has nothing more to say.
+    talk.put();
+    let told: Vec<pb::WatchResponse> = talk.messages(alive);
+    assert!(told.last().is_some_and(|last| last.events.len() == 1), "{told:?}");
+}
+
+#[test]
+fn a_connection_that_is_over_is_closed_behind_the_last_byte_of_its_answers() {
+    let mut talk = talk(50);
+    talk.http2.tick();
+    let list = talk.open(Method::Range);
+    talk.send(list, &everything(), true);
+    talk.exchange();
+    // The client asks for no more, and takes what is left in one go.
+    let mut bytes = Vec::new();
+    frame::write(kind::GOAWAY, 0, StreamId(0), &[0; 8], &mut bytes);
+    frame::write_window_update(StreamId(list), 1 << 24, &mut bytes);
+    talk.member.receive(talk.connection, bytes);
+    talk.member.settle();
+    let told = talk.member.take_sent(talk.connection);
+    assert!(!talk.member.is_connected(talk.connection));
+    let size_bytes: usize = frames(&told).filter(|(of, _)| *of == kind::DATA).map(|it| it.1).sum();
+    assert!(50 * 100_000 - (1 << 20) < size_bytes, "{size_bytes} came of the last four megabytes");
+    assert!(frames(&told).any(|(of, _)| of == kind::HEADERS), "no trailers");
+}
+
+/// Type and size of each frame.
+fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (u8, usize)> {
+    std::iter::from_fn(move || {
+        let (head, behind) = bytes.split_first_chunk()?;
+        let header = frame::FrameHeader::decode(head);
+        bytes = &behind[header.size_bytes..];
+        Some((header.kind, header.size_bytes))
+    })
+}
+
+#[test]
+fn a_streamed_list_that_nobody_takes_holds_up_no_other_call() {
+    let mut talk = talk(120);
+    let list = talk.open(Method::RangeStream);
+    talk.send(list, &everything(), true);
+    talk.exchange();
+    assert_eq!(talk.status(list), None, "twelve megabytes do not fit into its window");
+    let put = talk.put();
+    assert_eq!(talk.status(put), Some("0"));
+    while talk.status(list).is_none() {
+        talk.http2.tick();
+        talk.exchange();
+    }
+    let told: Vec<pb::RangeStreamResponse> = talk.messages(list);
+    let parts: Vec<_> = told.into_iter().map(|message| message.range_response.unwrap()).collect();
+    assert_eq!(parts.iter().map(|part| part.kvs.len()).sum::<usize>(), 120);
+    let headers = parts.iter().map(|part| (part.header.is_some(), part.count));
+    let last = parts.len() - 1;
+    assert!(
+        headers
+            .enumerate()
+            .all(|(place, it)| it == (place == last, 120 * i64::from(place == last)))
+    );
+}
+
+/// The watch is created when its client is no longer interested, by a member that stops.
+#[test]
+fn a_watch_is_given_up_while_its_member_stops() {
+    let mut member =
+        SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
+    let mut client = SimClient::connect(&mut member);
+    let create = WatchCreateRequest { key: b"key", ..WatchCreateRequest::default() };
+    let watch = client.send(&Request::WatchCreate(create));
+    client.flush(&mut member);
+    member.shut_down();
+    client.cancel(watch);
+    client.exchange(&mut member);
+    let said: Vec<_> = client.watched.iter().map(|(_, said)| said).collect();
+    assert!(matches!(said[..], [WatchSaid::Created(_), WatchSaid::Canceled(..)]), "{said:?}");
+}

@@ -1,0 +1,556 @@
+//! Replication, "Membership" 3: with several keyspaces the default one says who belongs to the cluster.
+//!
+//! Each member is two cores here, one for each keyspace, and the wires between members are held apart: a
+//! member may be cut off in one keyspace and not in the other.
+
+use api::wire::{Answer, ClusterRequest, Request};
+use api::{Member, PutRequest, RangeRequest};
+use net::peer::{Hello, PeerConnection};
+use shard::config::{Config, Origin};
+use shard::input::{CoreId, Door};
+use shard::keyspace::Keyspace;
+use tests::sim::clients::binary::Failure;
+use tests::sim::random::Random;
+
+use super::group::{Group, founders, id_of, url_of};
+use super::scripted::hello_of;
+
+const DEFAULT: CoreId = CoreId(0);
+const EVENTS: CoreId = CoreId(1);
+const SLICE_US: u64 = 2_000;
+/// Long enough for whoever leads to ask, propose and apply.
+const SOON_US: u64 = 3_000_000;
+/// Of the test that leaves it to chance: runs, and what happens in each.
+const SEEDS: u64 = 5;
+const STRIKES: u64 = 15;
+
+/// The two groups of the same members.
+struct Twins {
+    default: Group,
+    events: Group,
+    /// The members that run, or will again.
+    present: Vec<usize>,
+    /// Disks take their time while there is one: it draws which write of whom is durable next.
+    syncs: Option<Random>,
+}
+
+fn config_on(core: CoreId, config: &Config) -> Config {
+    let cluster_id = config.cluster_id;
+    let keyspaces = vec![Keyspace::of_cluster(cluster_id), Keyspace::named("events", cluster_id)];
+    Config { cores: 2, keyspaces, ..config.clone() }.on_core(core)
+}
+
+impl Twins {
+    /// `count` founders that were never started, and one more place for who joins.
+    fn new(count: usize) -> Twins {
+        let [default, events] = [Group::new(count + 1), Group::new(count + 1)];
+        let mut twins = Twins { default, events, present: (0..count).collect(), syncs: None };
+        for (core, group) in [(DEFAULT, &mut twins.default), (EVENTS, &mut twins.events)] {
+            for config in &mut group.configs {
+                config.origin = Origin::Founder { members: founders(count) };
+                *config = config_on(core, config);
+            }
+            group.configs[count].origin = Origin::Joiner { members: founders(count) };
+        }
+        twins
+    }
+
+    /// The same, started, and serving.
+    fn serving(count: usize) -> Twins {
+        Twins::new(count).started(count)
+    }
+
+    /// The same, on disks that take their time.
+    fn serving_slowly(count: usize, random: &mut Random) -> Twins {
+        let mut twins = Twins::new(count);
+        twins.syncs = Some(random.fork());
+        twins.started(count)
+    }
+
+    fn started(mut self, count: usize) -> Twins {
+        (0..count).for_each(|slot| self.start(slot));
+        self.run_until("all serve in both", |twins| {
+            serve(&mut twins.default, count) && serve(&mut twins.events, count)
+        });
+        self
+    }
+
+    fn start(&mut self, slot: usize) {
+        for group in [&mut self.default, &mut self.events] {
+            group.start(slot);
+            group.member(slot).hold_disk(self.syncs.is_some());
+        }
+    }
+
+    /// Some of the writes under way are durable, one after the other, and what follows happens in between.
+    fn sync_some(&mut self) {
+        let Some(mut random) = self.syncs.take() else { return };
+        for _ in 0..random.between(0, 2 * self.present.len() as u64 + 1) {
+            let group = if random.chance(500) { &mut self.default } else { &mut self.events };
+            let slots = group.slots();
+            if !slots.is_empty() && group.member(*random.pick(&slots)).sync_one() {
+                group.pump();
+                self.cross();
+            }
+        }
+        self.syncs = Some(random);
+    }
+
+    /// What one core of a member said to the other is heard.
+    fn cross(&mut self) {
+        loop {
+            let mut has_moved = false;
+            for slot in self.default.slots() {
+                let default = self.default.member(slot);
+                if !self.events.slots().contains(&slot) {
+                    // The member was started without that keyspace.
+                    default.forwarded.clear();
+                    continue;
+                }
+                let events = self.events.member(slot);
+                for (to, message) in std::mem::take(&mut default.forwarded) {
+                    assert_eq!(to, EVENTS);
+                    events.hear(DEFAULT, message);
+                    has_moved = true;
+                }
+                for (to, message) in std::mem::take(&mut events.forwarded) {
+                    assert_eq!(to, DEFAULT);
+                    default.hear(EVENTS, message);
+                    has_moved = true;
+                }
+            }
+            if !has_moved {
+                return;
+            }
+            self.default.pump();
+            self.events.pump();
+        }
+    }
+
+    fn advance(&mut self, us: u64) {
+        for _ in 0..us / SLICE_US {
+            self.default.advance(SLICE_US);
+            self.events.advance(SLICE_US);
+            self.cross();
+            self.sync_some();
+        }
+    }
+
+    fn run_until(&mut self, what: &str, holds: impl Fn(&mut Twins) -> bool) {
+        let until_us = self.default.now_us + 10_000_000;
+        while !holds(self) {
+            assert!(self.default.now_us < until_us, "it never came: {what}");
+            self.advance(SLICE_US);
+        }
+    }
+
+    /// Changes the members where that is decided.
+    fn change(&mut self, request: &ClusterRequest<'_>) -> Answer {
+        self.try_to_change(request).expect("the change is made")
+    }
+
+    /// Adds the member of that place, which is not started yet, and returns its id.
+    fn add(&mut self, slot: usize, is_learner: bool) -> u64 {
+        let url = url_of(slot);
+        let add = ClusterRequest::MemberAdd { is_learner, peer_urls: vec![&url] };
+        let Answer::MemberAdd { id, .. } = self.change(&add) else { panic!("it is added") };
+        for group in [&mut self.default, &mut self.events] {
+            group.configs[slot].member_id = id;
+        }
+        id
+    }
+
+    fn try_to_change(&mut self, request: &ClusterRequest<'_>) -> Result<Answer, Failure> {
+        let leader = self.default.leader().expect("there is one");
+        let mut client = self.default.connect(leader);
+        let id = self.default.ask(leader, &mut client, request);
+        loop {
+            if let Some(outcome) = self.default.answer(leader, &mut client, id) {
+                return outcome.map(|(_, answer)| answer);
+            }
+            self.advance(SLICE_US);
+        }
+    }
+
+    /// Disks take their time from now on, or not any more.
+    fn slow_down(&mut self, syncs: Option<Random>) {
+        for group in [&mut self.default, &mut self.events] {
+            for slot in group.slots() {
+                group.member(slot).hold_disk(syncs.is_some());
+            }
+        }
+        self.syncs = syncs;
+    }
+
+    /// Things that happen to a cluster, with some time between them.
+    fn suffer(&mut self, random: &mut Random) {
+        let syncs = random.chance(500).then(|| random.fork());
+        self.slow_down(syncs);
+        for number in 0..STRIKES {
+            self.strike(random, number);
+            self.advance(random.between(0, 400_000));
+        }
+    }
+
+    fn strike(&mut self, random: &mut Random, number: u64) {
+        let slot = *random.pick(&self.present);
+        let is_running = self.default.slots().contains(&slot);
+        let is_held = random.chance(500);
+        match random.between(0, 7) {
+            0 => self.default.isolate(slot, is_held),
+            1 => self.events.isolate(slot, is_held),
+            2 | 3 if !is_running => self.start(slot),
+            2 => {
+                self.default.kill(slot);
+                self.events.kill(slot);
+            }
+            3 => {
+                // Everything that was not synced goes with it.
+                self.default.lose_power(slot);
+                self.events.lose_power(slot);
+            }
+            _ => self.ask_for_change(slot, random, number),
+        }
+    }
+
+    /// Nothing stands in anybody's way any more.
+    fn recover(&mut self) {
+        self.slow_down(None);
+        for slot in self.present.clone() {
+            self.default.isolate(slot, false);
+            self.events.isolate(slot, false);
+            if !self.default.slots().contains(&slot) {
+                self.start(slot);
+            }
+        }
+        self.run_until("somebody leads", |twins| {
+            twins.default.leader().is_some() && twins.events.leader().is_some()
+        });
+    }
+
+    /// Every member of the cluster knows the same ones in both keyspaces.
+    fn assert_equal_soon(&mut self) {
+        self.run_until("they agree", |twins| {
+            let known: Vec<_> = twins.present.clone().into_iter().collect();
+            known.into_iter().all(|slot| {
+                let is_serving =
+                    twins.default.member(slot).is_serving && twins.events.member(slot).is_serving;
+                if !is_serving {
+                    return false;
+                }
+                let there = members(&mut twins.events, slot);
+                there.len() == twins.present.len() && there == members(&mut twins.default, slot)
+            })
+        });
+    }
+
+    /// A change that nobody waits for: a member has another address, or another one leads the keyspace that
+    /// follows.
+    fn ask_for_change(&mut self, slot: usize, random: &mut Random, number: u64) {
+        if !self.default.slots().contains(&slot) {
+            return;
+        }
+        let of = *random.pick(&self.present);
+        let id = self.default.configs[of].member_id;
+        if random.chance(300) {
+            let mut client = self.events.connect(slot);
+            self.events.ask(slot, &mut client, &ClusterRequest::MoveLeader { target_id: id });
+            return;
+        }
+        // One by which it can be reached stays.
+        let (reached, other) = (url_of(of), format!("http://{number}:2380"));
+        let mut client = self.default.connect(slot);
+        let request = ClusterRequest::MemberUpdate { id, peer_urls: vec![&reached, &other] };
+        self.default.ask(slot, &mut client, &request);
+    }
+}
+
+/// Ids and peer URLs, as a member of the group knows them.
+fn members(group: &mut Group, slot: usize) -> Vec<(u64, Vec<String>)> {
+    let mut client = group.connect(slot);
+    let request = ClusterRequest::MemberList { is_linearizable: false };
+    let (_, answer) = group.call(slot, &mut client, &request).expect("it is local");
+    let Answer::MemberList(members) = answer else { panic!("{answer:?}") };
+    let known = |member: &Member| (member.id, member.peer_urls.clone());
+    members.iter().map(known).collect()
+}
+
+fn serve(group: &mut Group, count: usize) -> bool {
+    (0..count).all(|slot| group.member(slot).is_serving)
+}
+
+fn voters(group: &mut Group, slot: usize) -> usize {
+    group.member(slot).raft_status().configuration.voters.len()
+}
+
+#[test]
+fn replication_membership_3_the_other_keyspaces_follow_whoever_comes_and_goes() {
+    let mut twins = Twins::serving(3);
+    let id = twins.add(3, true);
+    twins.advance(SOON_US);
+    let leader = twins.events.leader().unwrap();
+    assert_eq!(members(&mut twins.events, leader).len(), 3, "nobody has heard of it there");
+    twins.start(3);
+    let is_there = |group: &mut Group| group.member(3).is_serving;
+    let is_in_both =
+        |twins: &mut Twins| is_there(&mut twins.default) && is_there(&mut twins.events);
+    twins.run_until("it serves in both", is_in_both);
+    assert_eq!(voters(&mut twins.events, 3), 3, "it learns there as well");
+    twins.change(&ClusterRequest::MemberPromote { id });
+    twins.run_until("it votes there too", |twins| voters(&mut twins.events, 3) == 4);
+
+    let gone = (0..3).find(|slot| twins.events.leader() == Some(*slot)).expect("a founder leads");
+    twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
+    twins.run_until("it is gone there too", |twins| voters(&mut twins.events, 3) == 3);
+    for slot in (0..4).filter(|slot| *slot != gone) {
+        assert_eq!(members(&mut twins.events, slot), members(&mut twins.default, slot));
+    }
+}
+
+/// The default keyspace elects its first leader after the other one, whose leader asks who belongs to the cluster
+/// before it has written that down.
+#[test]
+fn replication_membership_3_nobody_is_removed_because_the_default_keyspace_has_no_members_yet() {
+    let mut twins = Twins::new(3);
+    (0..3).for_each(|slot| twins.events.start(slot));
+    while !serve(&mut twins.events, 3) {
+        twins.events.advance(SLICE_US);
+    }
+    for slot in 0..3 {
+        twins.default.start(slot);
+        twins.default.member(slot).hold_disk(true);
+    }
+    // Each entry is durable somewhere before the next one, and the other keyspace hears of it.
+    while !serve(&mut twins.default, 3) {
+        twins.advance(SLICE_US);
+        for slot in 0..3 {
+            twins.default.member(slot).sync_one();
+            twins.default.pump();
+            twins.cross();
+        }
+    }
+    (0..3).for_each(|slot| twins.default.member(slot).hold_disk(false));
+    twins.advance(SOON_US);
+    for slot in 0..3 {
+        assert_eq!(voters(&mut twins.events, slot), 3);
+        assert_eq!(members(&mut twins.events, slot), members(&mut twins.default, slot));
+    }
+}
+
+/// Two members: the one that is removed has a vote that the other one needs, until the last keyspace has
+/// let it go.
+#[test]
+fn replication_membership_3_who_is_removed_stays_until_every_keyspace_has_let_it_go() {
+    let mut twins = Twins::serving(2);
+    let (stays, goes) = (0, 1);
+    twins.events.isolate(goes, true);
+    twins.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
+    twins.advance(SOON_US);
+    assert_eq!(voters(&mut twins.default, stays), 1);
+    assert_eq!(voters(&mut twins.events, stays), 2, "a quorum takes both");
+    assert!(!twins.default.member(goes).is_over, "its process has to go on");
+    twins.events.isolate(goes, false);
+    twins.run_until("the process ends", |twins| twins.default.member(1).is_over);
+    let mut client = twins.events.connect(stays);
+    let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
+    twins.events.call(stays, &mut client, &put).expect("one is a quorum of one");
+}
+
+/// A keyspace that only one member has so far: it takes its data with it.
+#[test]
+fn replication_membership_3_nobody_is_removed_whom_another_keyspace_cannot_do_without() {
+    let mut twins = Twins::serving(1);
+    // The first one to be added never comes, and holds nobody up.
+    let absent = "http://absent:2380";
+    let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![absent] };
+    twins.change(&add);
+    twins.add(1, false);
+    twins.default.start(1);
+    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
+    let remove = ClusterRequest::MemberRemove { id: id_of(0) };
+    let refused = twins.try_to_change(&remove).expect_err("the events would go with it");
+    assert!(refused.message.contains("not enough started members"), "{refused:?}");
+
+    twins.events.start(1);
+    twins.run_until("it serves there too", |twins| twins.events.member(1).is_serving);
+    twins.advance(SOON_US);
+    twins.change(&remove);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+    assert_eq!(voters(&mut twins.events, 1), 1);
+}
+
+/// The same after a start, before that keyspace has said who has it.
+#[test]
+fn replication_membership_3_nobody_is_removed_before_all_keyspaces_were_heard() {
+    let mut twins = Twins::serving(1);
+    twins.add(1, false);
+    twins.default.start(1);
+    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
+    twins.default.kill(0);
+    twins.events.kill(0);
+    twins.default.start(0);
+    twins.run_until("somebody leads", |twins| twins.default.leader().is_some());
+    twins.advance(SOON_US);
+    let remove = ClusterRequest::MemberRemove { id: id_of(0) };
+    let refused = twins.try_to_change(&remove).expect_err("the events may go with it");
+    assert!(refused.message.contains("not enough started members"), "{refused:?}");
+
+    twins.events.start(0);
+    twins.events.start(1);
+    twins.run_until("both vote there", |twins| voters(&mut twins.events, 1) == 2);
+    twins.advance(SOON_US);
+    twins.change(&remove);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+}
+
+/// It votes in the default keyspace as soon as it is asked to; the other one may be large.
+#[test]
+fn replication_membership_3_a_keyspace_is_left_to_nobody_who_has_nothing_of_it_yet() {
+    let mut twins = Twins::serving(1);
+    twins.add(1, false);
+    twins.start(1);
+    twins.events.member(1).hold_disk(true);
+    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
+    twins.advance(SOON_US);
+    assert_eq!(members(&mut twins.events, 0).len(), 2);
+    assert_eq!(voters(&mut twins.events, 0), 1);
+    let mut client = twins.events.connect(0);
+    let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
+    twins.events.call(0, &mut client, &put).expect("nobody waits for the new one");
+    let remove = ClusterRequest::MemberRemove { id: id_of(0) };
+    let refused = twins.try_to_change(&remove).expect_err("the events would go with it");
+    assert!(refused.message.contains("not enough started members"), "{refused:?}");
+
+    twins.events.member(1).hold_disk(false);
+    twins.run_until("it votes there too", |twins| voters(&mut twins.events, 0) == 2);
+    twins.advance(SOON_US);
+    twins.change(&remove);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+    assert_eq!(voters(&mut twins.events, 1), 1);
+}
+
+/// Its replica there has nobody to tell it that it was removed.
+#[test]
+fn replication_membership_3_who_never_came_into_a_keyspace_ends_all_the_same() {
+    let mut twins = Twins::serving(2);
+    let id = twins.add(2, false);
+    twins.events.isolate(2, true);
+    twins.start(2);
+    twins.run_until("it serves", |twins| twins.default.member(2).is_serving);
+    twins.change(&ClusterRequest::MemberRemove { id });
+    twins.advance(SOON_US);
+    assert!(!twins.default.member(2).is_over, "somebody may be about to add it there");
+    twins.advance(4 * SOON_US);
+    assert!(twins.default.member(2).is_over);
+}
+
+/// Who leads there may know an older list of the default keyspace than its predecessor did.
+#[test]
+fn replication_membership_3_a_leader_that_lags_in_the_default_keyspace_does_not_go_back() {
+    let mut twins = Twins::serving(3);
+    let first = twins.events.leader().unwrap();
+    let lagging = (0..3).find(|slot| ![Some(first), twins.default.leader()].contains(&Some(*slot)));
+    let lagging = lagging.expect("three members");
+    twins.default.isolate(lagging, true);
+    let (moved, url) = (id_of(first), "http://moved:2380");
+    twins.change(&ClusterRequest::MemberUpdate { id: moved, peer_urls: vec![url] });
+    let is_moved = |members: &[(u64, Vec<String>)]| {
+        members.iter().any(|(id, urls)| (*id, urls.as_slice()) == (moved, &[url.to_string()]))
+    };
+    twins.run_until("they follow", |twins| is_moved(&members(&mut twins.events, first)));
+    assert!(!is_moved(&members(&mut twins.default, lagging)), "it does not know yet");
+
+    let mut client = twins.events.connect(first);
+    let transfer = ClusterRequest::MoveLeader { target_id: id_of(lagging) };
+    twins.events.call(first, &mut client, &transfer).expect("it is a voter");
+    twins.advance(SOON_US);
+    assert_eq!(twins.events.leader(), Some(lagging));
+    assert!(is_moved(&members(&mut twins.events, lagging)), "its own old list did not count");
+    twins.default.isolate(lagging, false);
+    twins.advance(SOON_US);
+    assert!(is_moved(&members(&mut twins.events, lagging)));
+}
+
+/// Whatever is cut off, killed or changed meanwhile, also while a member is being replaced: in the end they
+/// agree.
+#[test]
+fn replication_membership_3_all_keyspaces_have_the_same_members_in_the_end() {
+    for seed in 1..=SEEDS {
+        let mut random = Random::new(seed);
+        let mut twins = match random.chance(500) {
+            true => Twins::serving_slowly(3, &mut random),
+            false => Twins::serving(3),
+        };
+        twins.suffer(&mut random);
+        twins.recover();
+        twins.assert_equal_soon();
+
+        let gone = random.slot(3);
+        twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
+        // Its process ends when both keyspaces have let it go, whatever comes between.
+        twins.suffer(&mut random);
+        twins.recover();
+        twins.run_until("the removed one ends", |twins| twins.default.member(gone).is_over);
+        twins.default.kill(gone);
+        twins.events.kill(gone);
+        twins.present.retain(|slot| *slot != gone);
+        twins.assert_equal_soon();
+
+        twins.add(3, false);
+        twins.present.push(3);
+        twins.start(3);
+        twins.suffer(&mut random);
+        twins.recover();
+        twins.assert_equal_soon();
+    }
+}
+
+#[test]
+fn replication_membership_3_members_are_changed_in_the_default_keyspace_alone() {
+    let mut twins = Twins::serving(1);
+    let mut client = twins.events.connect(0);
+    let add = ClusterRequest::MemberAdd { is_learner: false, peer_urls: vec!["http://x:2380"] };
+    let refused = twins.events.call(0, &mut client, &add).expect_err("it follows");
+    assert!(refused.message.contains("default keyspace"), "{refused:?}");
+    // They have nothing else in common.
+    let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
+    twins.events.call(0, &mut client, &put).expect("it is a store");
+    let mut client = twins.default.connect(0);
+    let range = Request::Range(RangeRequest { key: b"a", ..RangeRequest::default() });
+    let (_, answer) = twins.default.call(0, &mut client, &range).expect("so is this");
+    assert!(matches!(&answer, Answer::Range(found) if found.count == 0), "{answer:?}");
+}
+
+/// What it lacks in the default keyspace others have; an empty cluster in its place would look like a loss.
+#[test]
+fn replication_membership_3_a_forced_member_founds_the_keyspaces_that_it_never_got_and_no_cluster()
+{
+    for (core, is_founded) in [(DEFAULT, false), (EVENTS, true)] {
+        let mut group = Group::new(1);
+        group.configs[0].origin = Origin::Joiner { members: founders(3)[1..].to_vec() };
+        group.configs[0].is_force_new_cluster = true;
+        group.configs[0] = config_on(core, &group.configs[0]);
+        group.start(0);
+        group.advance(SOON_US);
+        assert_eq!(group.member(0).is_serving, is_founded, "{core:?}");
+        assert_eq!(group.member(0).is_over, !is_founded, "{core:?}");
+    }
+}
+
+/// All keyspaces share the peers' port: who dials says which one it means.
+#[test]
+fn replication_membership_3_a_dialer_for_another_keyspace_is_handed_on_whole() {
+    let mut twins = Twins::serving(1);
+    let cluster_id = Keyspace::named("events", 0xcd).cluster_id;
+    let mut dialer = PeerConnection::dialer(&Hello { cluster_id, ..hello_of(2) });
+    let hello = dialer.take_frame(Vec::new()).expect("it is there at once");
+    for cut in [1, 9, 40, 55, 56, hello.len() - 1, hello.len()] {
+        let member = twins.default.member(0);
+        let connection = member.connect(Door::Peer);
+        member.receive(connection, hello[..cut].to_vec());
+        member.receive(connection, hello[cut..].to_vec());
+        member.settle();
+        let handed = std::mem::take(&mut member.handed_over);
+        assert_eq!(handed, [(EVENTS, hello.clone())], "cut at {cut}");
+    }
+}

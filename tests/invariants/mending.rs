@@ -1,0 +1,144 @@
+//! Replication, "Damage" 1, where members changed since the checkpoint of the member whose log is
+//! damaged: those it has to ask are not the ones that the checkpoint names.
+
+use api::PutRequest;
+use api::wire::{Answer, ClusterRequest, Request};
+use engine::wal::position::GroupId;
+use engine::wal::recovery::recover;
+use engine::wal::writer::SegmentSizes;
+use shard::config::Origin;
+use tests::sim::clients::binary::SimClient;
+use tests::sim::member::SimMember;
+
+use super::group::{Group, founders, id_of, url_of};
+use super::scripted::refuse_dials;
+use super::start_over::{with_a_hole, with_a_hole_behind};
+use super::transfer::puts;
+
+const GROUP: GroupId = GroupId(1);
+
+/// `founded` members that serve, and others that are going to be added to them.
+fn founded(founded: usize, count: usize) -> Group {
+    let mut group = Group::new(count);
+    for slot in 0..count {
+        let members = founders(founded);
+        group.configs[slot].origin = match slot < founded {
+            true => Origin::Founder { members },
+            false => Origin::Joiner { members },
+        };
+    }
+    (0..founded).for_each(|slot| group.start(slot));
+    group.run_until("all serve", |group| (0..founded).all(|slot| group.member(slot).is_serving));
+    group
+}
+
+fn add(group: &mut Group, asked: usize, client: &mut SimClient, slot: usize) {
+    let url = url_of(slot);
+    let add = ClusterRequest::MemberAdd { is_learner: false, peer_urls: vec![&url] };
+    let added = group.call(asked, client, &add).expect("it is added");
+    let (_, Answer::MemberAdd { id, .. }) = added else { panic!("{added:?}") };
+    group.configs[slot].member_id = id;
+    group.start(slot);
+    group.run_until("the new one serves", |group| group.member(slot).is_serving);
+}
+
+/// The member of a slot loses entries of its log and starts again; nobody has a checkpoint that
+/// says who the members are now, and without it there is no quorum to make one.
+fn loses_entries(group: &mut Group, slot: usize, other: usize) {
+    group.kill(slot);
+    let altered = with_a_hole(group.stored(slot));
+    group.restore(slot, altered);
+    group.start(slot);
+    group.run_until("its log is whole", |group| {
+        let applied = [slot, other].map(|slot| group.member(slot).raft_status().applied);
+        group.member(slot).is_serving && applied[0] == applied[1]
+    });
+    let mut client = group.connect(slot);
+    puts(group, slot, &mut client, 1);
+}
+
+#[test]
+fn replication_damage_1_a_hole_is_filled_by_a_member_that_the_checkpoint_does_not_know() {
+    let mut group = founded(3, 4);
+    let leader = group.leader().expect("they serve");
+    let mut client = group.connect(leader);
+    add(&mut group, leader, &mut client, 3);
+    for slot in (0..3).filter(|slot| *slot != leader) {
+        group
+            .call(leader, &mut client, &ClusterRequest::MemberRemove { id: id_of(slot) })
+            .expect("it is removed");
+        group.kill(slot);
+    }
+    puts(&mut group, leader, &mut client, 1);
+    loses_entries(&mut group, leader, 3);
+}
+
+#[test]
+fn replication_damage_1_who_was_alone_at_its_checkpoint_asks_those_who_joined_since() {
+    let mut group = founded(1, 2);
+    let mut client = group.connect(0);
+    add(&mut group, 0, &mut client, 1);
+    puts(&mut group, 0, &mut client, 1);
+    loses_entries(&mut group, 0, 1);
+}
+
+/// Where nobody has what was lost, another member's log takes the place of all behind the checkpoint. That is many
+/// writes: a process that ends between two of them must not take the part that is there for its log, since it
+/// would vote against entries that it had acknowledged.
+#[test]
+fn replication_damage_1_a_log_that_was_being_replaced_is_no_whole_log() {
+    let mut group = Group::new(3);
+    for config in &mut group.configs {
+        config.interval_bytes_max = 64 << 20;
+        config.wal_segment_sizes = SegmentSizes { first_bytes: 4 << 20, other_bytes: 4 << 20 };
+    }
+    (0..3).for_each(|slot| group.start(slot));
+    group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
+    // The checkpoints of a store at rest: the log behind them is short.
+    group.advance(6_000_000);
+    let damaged = group.leader().expect("they serve");
+    let mut client = group.connect(damaged);
+    let small = PutRequest { key: b"small", value: b"v", ..PutRequest::default() };
+    group.call(damaged, &mut client, &Request::Put(small)).expect("put");
+    let committed = group.member(damaged).raft_status().commit.0;
+    group.isolate(damaged, true);
+    for _ in 0..3 {
+        group.ask(damaged, &mut client, &Request::Put(small));
+        group.advance(5_000);
+    }
+    group.kill(damaged);
+    let altered = with_a_hole_behind(group.stored(damaged), committed);
+    group.restore(damaged, altered);
+    let other = group.next_leader(damaged);
+    let mut client = group.connect(other);
+    let large = vec![5; 900_000];
+    for _ in 0..4 {
+        let put = PutRequest { key: b"large", value: &large, ..PutRequest::default() };
+        group.call(other, &mut client, &Request::Put(put)).expect("put");
+    }
+    // All that it may have acknowledged lies before the end that its log had.
+    let end = recover(&group.stored(damaged).wal).unwrap().groups[&GROUP].state.last.index;
+    group.start(damaged);
+    group.member(damaged).hold_disk(true);
+    group.isolate(damaged, false);
+    let mut partial = 0;
+    while group.member(damaged).raft_status().last.index.0 < end {
+        if !group.member(damaged).sync_one() {
+            group.advance(2_000);
+            continue;
+        }
+        let storage = group.member(damaged).storage().clone();
+        let written = recover(&storage.wal).expect("the log is there");
+        let config = group.configs[damaged].clone();
+        let mut restarted = SimMember::start(config, storage, 1).expect("it starts");
+        refuse_dials(&mut restarted);
+        let is_whole = end <= restarted.raft_status().last.index.0;
+        let is_told = restarted.complaints.iter().any(|line| line.contains("the WAL is damaged"));
+        assert!(is_whole || is_told, "a part of the log is taken for all of it");
+        partial += usize::from(is_told && written.groups[&GROUP].missing.is_empty());
+        group.pump();
+    }
+    assert!(0 < partial, "it takes more than one write");
+    group.member(damaged).hold_disk(false);
+    group.run_until("it serves", |group| group.member(damaged).is_serving);
+}

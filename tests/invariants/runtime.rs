@@ -1,0 +1,457 @@
+//! Runtime, as far as one core shows it: budgets of a step, and answers that do not fit.
+
+use api::wire::{Answer, Request};
+use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
+use shard::effect::WriteWay;
+use tests::sim::clients::binary::{Outcome, SimClient};
+use tests::sim::member::{Deed, SimMember, Storage, config};
+
+use crate::group::Group;
+
+/// A member with that many keys.
+fn filled(config: shard::config::Config, keys: usize, value: &[u8]) -> (SimMember, SimClient) {
+    let mut member =
+        SimMember::start(config, Storage::default(), 1_000_000).expect("the member starts");
+    let mut client = SimClient::connect(&mut member);
+    fill(&mut member, &mut client, keys, value);
+    (member, client)
+}
+
+fn fill(member: &mut SimMember, client: &mut SimClient, keys: usize, value: &[u8]) {
+    for first in (0..keys).step_by(100) {
+        let names: Vec<String> =
+            (first..keys.min(first + 100)).map(|number| format!("key-{number:06}")).collect();
+        let ops = names.iter().map(|name| {
+            RequestOp::Put(PutRequest { key: name.as_bytes(), value, ..PutRequest::default() })
+        });
+        let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
+        client.call(member, &Request::Txn(txn)).expect("the transaction succeeds");
+    }
+}
+
+fn all() -> Request<'static> {
+    Request::Range(RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() })
+}
+
+#[test]
+fn runtime_step_1_a_long_list_lets_others_pass() {
+    let (mut member, mut client) = filled(config(), 24_000, &[7; 640]);
+    let mut other = SimClient::connect(&mut member);
+    let everything = RangeRequest {
+        key: b"\0",
+        range_end: b"\0",
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let list = client.send(&Request::Range(everything));
+    client.flush(&mut member);
+    member.step();
+    client.fetch(&mut member);
+    assert!(client.outcome(list).is_none(), "five thousand pages were read in one step");
+    let status = other.send(&Request::Status);
+    other.flush(&mut member);
+    member.step();
+    other.fetch(&mut member);
+    assert!(other.outcome(status).is_some_and(|outcome| outcome.is_ok()), "it waits for the list");
+    client.exchange(&mut member);
+    let Some(Ok((_, Answer::Range(range)))) = client.outcome(list) else { panic!("no list") };
+    assert_eq!(range.kvs.len(), 24_000);
+}
+
+/// Steps until a request is answered.
+fn step_until(member: &mut SimMember, client: &mut SimClient, id: u64) -> Outcome {
+    loop {
+        member.step();
+        client.fetch(member);
+        if let Some(outcome) = client.outcome(id) {
+            return outcome;
+        }
+    }
+}
+
+#[test]
+fn runtime_step_1_writes_pass_the_long_ranges_of_a_transaction_compactions_do_not() {
+    let (mut member, mut client) = filled(config(), 24_000, &[7; 640]);
+    let mut other = SimClient::connect(&mut member);
+    let put = |value| PutRequest { key: b"key-000000", value, ..PutRequest::default() };
+    let range = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };
+    let success = vec![RequestOp::Range(range), RequestOp::Put(put(b"first"))];
+    let txn = client.send(&Request::Txn(TxnRequest { success, ..TxnRequest::default() }));
+    client.flush(&mut member);
+    member.step();
+    let write = other.send(&Request::Put(put(b"second")));
+    other.flush(&mut member);
+    step_until(&mut member, &mut other, write).expect("it is written");
+    client.fetch(&mut member);
+    assert_eq!(client.outcome(txn), None, "the write waited for the ranges");
+    let compact = Request::Compact { revision: 24_000 / 100 + 3, physical: true };
+    let compact = other.send(&compact);
+    other.flush(&mut member);
+    step_until(&mut member, &mut other, compact).expect("it is compacted");
+    client.fetch(&mut member);
+    let Some(Ok((_, Answer::Txn(answer)))) = client.outcome(txn) else {
+        panic!("what the ranges see was compacted");
+    };
+    let [ResponseOp::Range(range), ResponseOp::Put(_)] = &answer.responses[..] else {
+        panic!("a range and a put");
+    };
+    let first = range.kvs.iter().next().expect("there are keys");
+    assert_eq!((range.kvs.len(), first.value), (24_000, &[7; 640][..]));
+}
+
+#[test]
+fn runtime_step_1_a_removal_has_the_log_synced_with_others_writes() {
+    let (mut member, mut client) = filled(config(), 12_000, &[7; 100]);
+    fill(&mut member, &mut client, 12_000, &[8; 100]);
+    let mut other = SimClient::connect(&mut member);
+    let compact = other.send(&Request::Compact { revision: 241, physical: true });
+    other.flush(&mut member);
+    member.deeds.clear();
+    let mut puts = 0;
+    while other.outcome(compact).is_none() {
+        let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
+        client.call(&mut member, &Request::Put(put)).expect("it is written");
+        member.advance(500);
+        other.fetch(&mut member);
+        puts += 1;
+    }
+    let writes = member.deeds.iter().filter(|deed| **deed == Deed::WalWrite).count();
+    assert!(10 < puts, "it was over after {puts} puts");
+    assert!(writes <= puts + puts / 10 + 2, "{writes} writes for {puts} puts");
+}
+
+#[test]
+fn runtime_memory_1_a_list_beyond_the_whole_budget_is_refused_and_others_are_not() {
+    let config = shard::config::Config { answer_budget_bytes: 300_000, ..config() };
+    let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
+    let refused = client.call(&mut member, &all()).expect_err("a megabyte does not fit");
+    assert_eq!(refused.code, 8, "RESOURCE_EXHAUSTED: {}", refused.message);
+    let some = RangeRequest { key: b"\0", range_end: b"\0", limit: 200, ..RangeRequest::default() };
+    let answer = client.call(&mut member, &Request::Range(some)).expect("a part of it fits");
+    let (_, Answer::Range(range)) = answer else { panic!("not a range") };
+    assert_eq!((range.kvs.len(), range.count), (200, 1_000));
+}
+
+#[test]
+fn runtime_memory_1_lists_in_a_transaction_count_as_others() {
+    let config = shard::config::Config { answer_budget_bytes: 3_000_000, ..config() };
+    let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
+    client.call(&mut member, &all()).expect("one of them fits");
+    let everything = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };
+    let txn =
+        TxnRequest { success: vec![RequestOp::Range(everything); 100], ..TxnRequest::default() };
+    let list = client.send(&Request::Txn(txn));
+    client.flush(&mut member);
+    let mut steps = 0;
+    let refused = loop {
+        member.step();
+        steps += 1;
+        client.fetch(&mut member);
+        if let Some(outcome) = client.outcome(list) {
+            break outcome.expect_err("a hundred megabytes do not fit");
+        }
+    };
+    assert_eq!(refused.code, 8, "RESOURCE_EXHAUSTED: {}", refused.message);
+    assert!(steps < 10, "it was read for {steps} steps");
+}
+
+#[test]
+fn runtime_memory_1_lists_that_nobody_takes_leave_room_for_others_small_answers_alone() {
+    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
+    let list = |limit| {
+        let request =
+            RangeRequest { key: b"\0", range_end: b"\0", limit, ..RangeRequest::default() };
+        Request::Range(request)
+    };
+    let mut deaf = SimClient::connect(&mut member);
+    member.stall(deaf.connection);
+    for _ in 0..3 {
+        deaf.send(&list(300));
+    }
+    deaf.exchange(&mut member);
+    let refused = client.call(&mut member, &list(300)).expect_err("900,000 bytes are held");
+    assert_eq!(refused.message, "etcdserver: too many requests");
+    client.call(&mut member, &list(10)).expect("a small one has room");
+    let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
+    client.call(&mut member, &Request::Put(put)).expect("writes are taken");
+    member.disconnect(deaf.connection);
+    client.call(&mut member, &list(300)).expect("nothing is held any more");
+}
+
+#[test]
+fn runtime_memory_1_what_a_write_reads_counts_too() {
+    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
+    let txn = |key, lists, limit| {
+        let put = RequestOp::Put(PutRequest { key, value: b"value", ..PutRequest::default() });
+        let list = RangeRequest { key: b"key", range_end: b"l", limit, ..RangeRequest::default() };
+        let success = [vec![put], vec![RequestOp::Range(list); lists]].concat();
+        Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+    };
+    let is_there = |member: &mut SimMember, client: &mut SimClient, key| {
+        let get = Request::Range(RangeRequest { key, ..RangeRequest::default() });
+        let (_, Answer::Range(range)) = client.call(member, &get).expect("it is read") else {
+            panic!("not a range");
+        };
+        !range.kvs.is_empty()
+    };
+    // More than there is memory for: it is applied before anybody knows.
+    let lost = client.call(&mut member, &txn(b"a", 100, 0)).expect_err("a hundred megabytes");
+    assert!(lost.message.contains("the transaction is done"), "{}", lost.message);
+    assert!(is_there(&mut member, &mut client, b"a"));
+    let mut deaf = SimClient::connect(&mut member);
+    member.stall(deaf.connection);
+    for _ in 0..10 {
+        deaf.send(&txn(b"b", 1, 300));
+    }
+    deaf.exchange(&mut member);
+    assert!(is_there(&mut member, &mut client, b"b"));
+    // From now on nobody writes who would not hear what he reads.
+    let refused = client.call(&mut member, &txn(b"c", 1, 300)).expect_err("900,000 bytes are held");
+    assert_eq!(refused.message, "etcdserver: too many requests");
+    assert!(!is_there(&mut member, &mut client, b"c"));
+    client.call(&mut member, &txn(b"c", 1, 1)).expect("a single key has room");
+    member.disconnect(deaf.connection);
+    member.advance(250_000);
+    client.call(&mut member, &txn(b"c", 1, 300)).expect("nothing is held any more");
+}
+
+/// A member with that many leases.
+fn leased(config: shard::config::Config, leases: usize) -> (SimMember, SimClient) {
+    let (mut member, mut client) = filled(config, 0, &[]);
+    for _ in 0..leases / 1_000 {
+        for _ in 0..1_000 {
+            client.send(&Request::LeaseGrant { id: 0, ttl_s: 1_000 });
+        }
+        client.exchange(&mut member);
+        assert!(client.outcomes.drain(..).all(|(_, outcome)| outcome.is_ok()));
+    }
+    (member, client)
+}
+
+#[test]
+fn runtime_memory_1_lists_of_leases_count_as_others() {
+    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let (mut member, mut client) = leased(config, 24_000);
+    let mut deaf = SimClient::connect(&mut member);
+    member.stall(deaf.connection);
+    for _ in 0..20 {
+        deaf.send(&Request::Leases);
+    }
+    deaf.flush(&mut member);
+    member.step();
+    let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
+    let put = client.send(&Request::Put(put));
+    client.flush(&mut member);
+    let mut steps = 0;
+    while client.outcome(put).is_none() {
+        member.step();
+        steps += 1;
+        client.fetch(&mut member);
+    }
+    assert!(steps < 10, "a write waited for lists during {steps} steps");
+    member.settle();
+    let refused = client.call(&mut member, &Request::Leases).expect_err("a million bytes are held");
+    assert_eq!(refused.message, "etcdserver: too many requests");
+    member.disconnect(deaf.connection);
+    let (_, answer) = client.call(&mut member, &Request::Leases).expect("nothing is held any more");
+    let Answer::Leases(ids) = answer else { panic!("not a list of leases: {answer:?}") };
+    assert_eq!(ids.len(), 24_000);
+}
+
+#[test]
+fn runtime_step_1_a_core_waits_for_its_disk_only_where_nobody_else_waits_for_it() {
+    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
+    let mut other = SimClient::connect(&mut member);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    member.advance(1_000_000);
+    member.settle();
+    let mut write = |member: &mut SimMember, count: usize| {
+        for _ in 0..count {
+            let _ = client.send(&put);
+        }
+        client.flush(member);
+        let before = member.lone_writes;
+        member.settle();
+        before < member.lone_writes
+    };
+    let quick = (0..40).position(|_| write(&mut member, 1));
+    assert!(quick.is_some(), "one client, one put at a time, on a disk that is quick");
+    assert!(write(&mut member, 20), "nobody else could be answered meanwhile");
+    other.send(&Request::Status);
+    other.flush(&mut member);
+    member.settle();
+    assert!(!write(&mut member, 1), "who asked may ask again");
+    member.advance(20_000);
+    assert!(write(&mut member, 1));
+    // A disk that was slow once is not waited for until it has been quick for a while.
+    member.hold_disk(true);
+    write(&mut member, 1);
+    member.advance(50_000);
+    member.hold_disk(false);
+    member.settle();
+    let quick = (0..40).position(|_| write(&mut member, 1));
+    assert!(quick.is_some_and(|writes| 10 < writes), "{quick:?}");
+    // Where a sync takes longer than a turn, there is time to take what many send.
+    for _ in 0..100 {
+        member.hold_disk(true);
+        write(&mut member, 1);
+        member.advance(500);
+        member.hold_disk(false);
+        member.settle();
+    }
+    assert!(!write(&mut member, 20));
+    assert!(write(&mut member, 1));
+}
+
+#[test]
+fn runtime_step_1_who_follows_waits_for_its_disk_and_a_leader_of_others_never() {
+    let mut group = Group::serving(3);
+    let leader = group.leader().expect("it serves");
+    let mut client = group.connect(leader);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    for _ in 0..40 {
+        group.call(leader, &mut client, &put).expect("the others are there");
+        // The one that the quorum does without gets it alone as well.
+        group.advance(10_000);
+    }
+    let lone_writes = [0, 1, 2].map(|slot| group.member(slot).lone_writes);
+    for (slot, count) in lone_writes.into_iter().enumerate() {
+        assert_eq!(0 < count, slot != leader, "{leader} leads: {lone_writes:?}");
+    }
+    // One that is asked something itself has others to answer.
+    let follower = group.follower();
+    let mut reader = group.connect(follower);
+    group.call(follower, &mut reader, &Request::Status).expect("it serves");
+    let before = group.member(follower).lone_writes;
+    group.call(leader, &mut client, &put).expect("the others are there");
+    assert_eq!(group.member(follower).lone_writes, before);
+}
+
+/// The disk works while entries are applied, and nobody's answer waits for more than one step.
+#[test]
+fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    for (batch, is_read_beside, way) in
+        [(63, false, None), (64, false, Some(WriteWay::Beside)), (64, true, Some(WriteWay::Beside))]
+    {
+        let (mut member, mut client) = filled(config(), 100, &[7; 10]);
+        member.advance(1_000_000);
+        member.hold_disk(true);
+        let send = |member: &mut SimMember, client: &mut SimClient| {
+            let ids: Vec<_> = (0..batch).map(|_| client.send(&put)).collect();
+            client.flush(member);
+            ids
+        };
+        let answered = |member: &mut SimMember, client: &mut SimClient, ids: &[u64]| {
+            member.step();
+            client.fetch(member);
+            ids.iter().filter(|id| client.outcome(**id).is_some()).count()
+        };
+        if is_read_beside {
+            client.send(&Request::Status);
+        }
+        let first = send(&mut member, &mut client);
+        assert_eq!(answered(&mut member, &mut client, &first), 0);
+        let second = send(&mut member, &mut client);
+        assert!(member.sync_one());
+        let at_once = answered(&mut member, &mut client, &first);
+        assert_eq!(member.deeds.last(), Some(&Deed::WalWrite));
+        let Some(way) = way else {
+            assert_eq!(at_once, batch);
+            continue;
+        };
+        assert_eq!((at_once, member.write_way()), (0, way));
+        // A disk that is done already, and more to write: apply is not put off again.
+        send(&mut member, &mut client);
+        assert!(member.sync_one());
+        assert_eq!(answered(&mut member, &mut client, &[first, second].concat()), 2 * batch);
+    }
+}
+
+#[test]
+fn runtime_step_1_clients_wait_together_only_where_nobody_could_be_answered_sooner() {
+    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
+    let mut reader = SimClient::connect(&mut member);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    // What was read while the keys were laid down is long ago.
+    member.advance(1_000_000);
+    member.settle();
+    member.hold_disk(true);
+    let mut write = |member: &mut SimMember, count: usize| {
+        for _ in 0..count {
+            let _ = client.send(&put);
+        }
+        client.flush(member);
+        member.step();
+        member.gather_until_us()
+    };
+    assert_eq!(write(&mut member, 15), None, "nothing waits behind the write in flight");
+    let begun_us = member.now_us();
+    let until_us = write(&mut member, 5).expect("twenty puts wait, five behind the write");
+    assert!(begun_us < until_us && until_us <= begun_us + 200, "a read may come at any time");
+    assert_eq!(write(&mut member, 32), None, "so many come together without waiting");
+    assert!(write(&mut member, 1).is_some());
+    reader.send(&Request::Status);
+    reader.flush(&mut member);
+    member.step();
+    assert_eq!(member.gather_until_us(), None, "who asks without writing is not kept waiting");
+    assert_eq!(write(&mut member, 1), None, "and may ask again");
+    member.advance(20_000);
+    assert!(write(&mut member, 1).is_some());
+    member.hold_disk(false);
+    member.settle();
+    assert_eq!(write(&mut member, 1), None, "all is answered");
+}
+
+#[test]
+fn runtime_step_1_bulk_writes_are_coalesced_while_nobody_reads() {
+    let (mut member, mut client) = filled(config(), 0, b"");
+    let mut reader = SimClient::connect(&mut member);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    // Whether the last of so many bursts, 5 ms apart, lets the driver wait.
+    let mut write = |member: &mut SimMember, bursts: usize, puts: usize| {
+        let mut until_us = None;
+        for _ in 0..bursts {
+            member.advance(5_000);
+            for _ in 0..puts {
+                let _ = client.send(&put);
+            }
+            client.flush(member);
+            member.step();
+            until_us = member.coalesce_until_us();
+            client.exchange(member);
+        }
+        until_us.is_some()
+    };
+    assert!(write(&mut member, 30, 128), "its caller is away for milliseconds");
+    reader.call(&mut member, &Request::Status).expect("it serves");
+    assert!(!write(&mut member, 10, 128), "who asked without writing may ask again");
+    assert!(write(&mut member, 20, 128));
+    assert!(!write(&mut member, 10, 1), "the bulk is over");
+}
+
+#[test]
+fn runtime_step_1_lists_of_a_leases_keys_let_others_pass() {
+    let (mut member, mut client) = filled(config(), 0, b"");
+    client.call(&mut member, &Request::LeaseGrant { id: 7, ttl_s: 600 }).expect("granted");
+    for first in (0..30_000).step_by(100) {
+        let names: Vec<String> = (first..first + 100).map(|n| format!("key-{n:06}")).collect();
+        let ops = names.iter().map(|name| {
+            let key = name.as_bytes();
+            RequestOp::Put(PutRequest { key, lease: 7, ..PutRequest::default() })
+        });
+        let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
+        client.call(&mut member, &Request::Txn(txn)).expect("the transaction succeeds");
+    }
+    let lists: Vec<_> =
+        (0..20).map(|_| client.send(&Request::LeaseTimeToLive { id: 7, keys: true })).collect();
+    client.flush(&mut member);
+    member.step();
+    client.fetch(&mut member);
+    let told = lists.iter().filter(|id| client.outcome(**id).is_some()).count();
+    assert!(told < 5, "{told} lists of 30,000 keys were made in one step");
+    client.exchange(&mut member);
+    assert_eq!(client.outcomes.len(), lists.len() - told);
+}

@@ -1,0 +1,412 @@
+//! Storage, as a whole member shows it: what its disk is asked for, and in which order.
+
+use api::wire::{Answer, Request};
+use api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use engine::wal::source::SegmentSource;
+use engine::wal::writer::SegmentSizes;
+use shard::StartError;
+use shard::config::{AutoCompaction, Config};
+use tests::sim::clients::binary::SimClient;
+use tests::sim::member::{Deed, SimMember, Storage, config};
+
+use super::group::Group;
+
+fn started(storage: Storage) -> (SimMember, SimClient) {
+    let mut member = SimMember::start(config(), storage, 1_000_000).expect("the member starts");
+    let client = SimClient::connect(&mut member);
+    (member, client)
+}
+
+fn puts(member: &mut SimMember, client: &mut SimClient, count: usize, size_bytes: usize) {
+    let value = vec![5; size_bytes];
+    for number in 0..count {
+        let key = format!("key-{number:06}");
+        let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+        client.call(member, &Request::Put(put)).expect("the put succeeds");
+    }
+}
+
+fn count(member: &SimMember, wanted: impl Fn(&Deed) -> bool) -> usize {
+    member.deeds.iter().filter(|deed| wanted(deed)).count()
+}
+
+#[test]
+fn storage_wal_3_the_last_frame_is_covered_after_ten_milliseconds_and_then_rests() {
+    let (mut member, mut client) = started(Storage::default());
+    // At rest: no checkpoint is due any more.
+    member.advance(5_000_000);
+    for _ in 0..1_000 {
+        member.advance(10_000);
+    }
+    puts(&mut member, &mut client, 1, 10);
+    member.deeds.clear();
+    for _ in 0..9 {
+        member.advance(1_000);
+    }
+    let writes = |member: &SimMember| count(member, |deed| *deed == Deed::WalWrite);
+    assert_eq!(writes(&member), 0);
+    member.advance(2_000);
+    assert_eq!(writes(&member), 1, "what was acknowledged is told from a torn tail now");
+    for _ in 0..40 {
+        member.advance(10_000);
+    }
+    // A cover that carries the commit index is covered once more, by an empty one.
+    let covers = writes(&member);
+    assert!(covers <= 2, "{covers} covers");
+    for _ in 0..40 {
+        member.advance(10_000);
+    }
+    assert_eq!(writes(&member), covers, "an empty cover needs none");
+}
+
+#[test]
+fn storage_wal_5_a_log_that_begins_behind_the_checkpoint_refuses_the_start() {
+    let (mut member, mut client) = started(Storage::default());
+    puts(&mut member, &mut client, 400, 900);
+    member.advance(3_000_000);
+    let mut storage = member.kill();
+    // The page file goes back to its beginning, the log does not.
+    storage.pages = Default::default();
+    let refused = SimMember::start(config(), storage, 9_000_000).err().expect("pages are missing");
+    let is_named = matches!(refused, StartError::PagesLost | StartError::WalGap { .. });
+    assert!(is_named, "{refused}");
+}
+
+#[test]
+fn storage_pages_1_a_clean_stop_makes_no_checkpoint_of_its_own() {
+    let (mut member, mut client) = started(Storage::default());
+    puts(&mut member, &mut client, 5, 100);
+    member.deeds.clear();
+    member.shut_down();
+    member.settle();
+    for _ in 0..500 {
+        member.advance(10_000);
+    }
+    assert!(member.is_stopped);
+    let pages = count(&member, |deed| !matches!(deed, Deed::WalWrite | Deed::WalSynced));
+    assert_eq!(pages, 0, "it would be a boundary of one member: {:?}", member.deeds);
+    let (mut member, mut client) = started(member.kill());
+    let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
+    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    assert_eq!(deleted.deleted, 5, "everything is in the log");
+}
+
+#[test]
+fn storage_pages_3_pages_are_synced_before_the_meta_page_and_meta_pages_take_turns() {
+    let (mut member, mut client) = started(Storage::default());
+    puts(&mut member, &mut client, 600, 900);
+    member.advance(1_000_000);
+    let deeds = member.deeds.iter().filter(|d| !matches!(d, Deed::WalWrite | Deed::WalSynced));
+    let (mut unsynced, mut metas) = (0, Vec::new());
+    for deed in deeds {
+        match deed {
+            Deed::PageWrite => unsynced += 1,
+            Deed::PageSync => unsynced = 0,
+            Deed::MetaWrite { slot } => {
+                assert_eq!(unsynced, 0, "it would name pages that a power cut loses");
+                metas.push(*slot);
+            }
+            _ => {}
+        }
+    }
+    assert!(5 < metas.len(), "only {} checkpoints", metas.len());
+    assert!(metas.windows(2).all(|pair| pair[0] != pair[1]), "{metas:?}");
+}
+
+#[test]
+fn storage_pages_3_a_first_meta_page_that_was_torn_costs_nothing_while_the_log_is_whole() {
+    let (mut member, mut client) = started(Storage::default());
+    let mut written = 0;
+    while count(&member, |deed| matches!(deed, Deed::MetaWrite { .. })) == 0 {
+        let (key, value) = (format!("key-{written}"), [5; 2_000]);
+        let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+        client.call(&mut member, &Request::Put(put)).expect("the put succeeds");
+        written += 1;
+    }
+    let mut storage = member.kill();
+    let slots = storage.pages.meta_slots();
+    assert!(slots[0].iter().all(|byte| *byte == 0), "one checkpoint, in slot 1");
+    // The power went while it was written: its first sectors are there.
+    storage.pages.bytes_mut()[4_096 + 1_024..8_192].fill(0);
+    let (mut member, mut client) = started(storage.clone());
+    let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
+    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    assert_eq!(deleted.deleted, written, "everything is in the log");
+    // Without the log nothing says what the checkpoint held.
+    storage.wal = Default::default();
+    let refused = SimMember::start(config(), storage, 9_000_000).err().expect("all is lost");
+    assert!(matches!(refused, StartError::Wal(_) | StartError::Meta(_)), "{refused}");
+}
+
+#[test]
+fn storage_pages_1_a_store_is_idle_by_what_is_applied_whoever_was_asked() {
+    let mut group = Group::serving(3);
+    group.advance(5_000_000);
+    let (leader, follower) = (group.leader().expect("it serves"), group.follower());
+    let mut client = group.connect(follower);
+    let metas = |group: &mut Group, slot: usize| {
+        count(group.member(slot), |deed| matches!(deed, Deed::MetaWrite { .. }))
+    };
+    let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
+    let before = metas(&mut group, leader);
+    for _ in 0..20 {
+        group.call(follower, &mut client, &Request::Put(put)).expect("put");
+        group.advance(250_000);
+    }
+    assert_eq!(metas(&mut group, leader), before, "writes by a follower keep a store from rest");
+    group.advance(5_000_000);
+    let at_rest: Vec<usize> = (0..3).map(|slot| metas(&mut group, slot)).collect();
+    assert_eq!(at_rest[leader], before + 3, "then it comes to rest");
+    // Another leader knows that.
+    group.isolate(leader, true);
+    group.next_leader(leader);
+    group.advance(5_000_000);
+    for slot in (0..3).filter(|slot| *slot != leader) {
+        assert_eq!(metas(&mut group, slot), at_rest[slot], "member {slot}");
+    }
+}
+
+fn all_keys() -> Request<'static> {
+    Request::DeleteRange(DeleteRangeRequest { key: b"key-", range_end: b"key.", prev_kv: false })
+}
+
+#[test]
+fn storage_pages_6_every_member_gives_freed_space_back_at_rest() {
+    let mut group = Group::serving(3);
+    let leader = group.leader().expect("it serves");
+    let mut client = group.connect(leader);
+    for n in 0..600 {
+        let key = format!("key-{n:03}");
+        let put = PutRequest { key: key.as_bytes(), value: &[7; 4_000], ..PutRequest::default() };
+        group.call(leader, &mut client, &Request::Put(put)).expect("put");
+    }
+    let everything = DeleteRangeRequest { key: b"key-", range_end: b"key.", prev_kv: false };
+    group.call(leader, &mut client, &Request::DeleteRange(everything)).expect("deleted");
+    // The events of the compact revision itself are kept: let it be another's.
+    let mark = PutRequest { key: b"mark", ..PutRequest::default() };
+    let (header, _) = group.call(leader, &mut client, &Request::Put(mark)).expect("put");
+    let compact = Request::Compact { revision: header.revision, physical: true };
+    group.call(leader, &mut client, &compact).expect("compacted");
+    for slot in 0..3 {
+        group.member(slot).deeds.clear();
+    }
+    group.advance(15_000_000);
+    for slot in 0..3 {
+        let given_back = group.member(slot).deeds.iter().map(|deed| match deed {
+            Deed::PunchHole { pages } => *pages,
+            _ => 0,
+        });
+        let pages: u64 = given_back.sum();
+        assert!(500 < pages, "member {slot} gave {pages} pages back");
+    }
+}
+
+#[test]
+fn storage_pages_7_a_full_disk_is_foreseen_by_any_member_and_told_to_all() {
+    let mut group = Group::serving(3);
+    let leader = group.leader().expect("it serves");
+    let follower = (leader + 1) % 3;
+    let put = Request::Put(PutRequest { key: b"key-1", value: b"v", ..PutRequest::default() });
+    let mut clients: Vec<_> = (0..3).map(|slot| group.connect(slot)).collect();
+    group.call(follower, &mut clients[follower], &put).expect("there is room");
+    group.member(follower).tell_space(true);
+    group.advance(100_000);
+    for (slot, client) in clients.iter_mut().enumerate() {
+        let refused = group.call(slot, client, &put).expect_err("no room");
+        assert_eq!(refused.message, "etcdserver: mvcc: database space exceeded");
+        group.call(slot, client, &all_keys()).expect("what makes room is done");
+    }
+    // Room alone changes nothing: somebody has to say that it stays.
+    group.member(follower).tell_space(false);
+    group.advance(100_000);
+    group.call(leader, &mut clients[leader], &put).expect_err("the alarm is up");
+}
+
+/// Three members with intervals as they are in life, and a log of small segments.
+fn with_small_segments() -> Group {
+    let mut group = Group::new(3);
+    for config in &mut group.configs {
+        config.interval_bytes_max = 64 << 20;
+        config.interval_pages_max = 24_576;
+        config.wal_segment_sizes = SegmentSizes { first_bytes: 256 << 10, other_bytes: 256 << 10 };
+    }
+    (0..3).for_each(|slot| group.start(slot));
+    group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
+    group
+}
+
+/// Of the member that keeps most.
+fn most_segments(group: &mut Group) -> usize {
+    let kept = (0..3).map(|slot| group.member(slot).storage().wal.segments().len());
+    kept.max().expect("three members")
+}
+
+/// A write alone takes a block of the log and more, however small it is: an interval full of such writes would
+/// hold more segments than are kept.
+#[test]
+fn storage_wal_6_small_writes_by_themselves_do_not_fill_the_log() {
+    let mut group = with_small_segments();
+    let leader = group.leader().expect("it serves");
+    let mut client = group.connect(leader);
+    let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
+    let mut most = 0;
+    for _ in 0..4_500 {
+        group.call(leader, &mut client, &Request::Put(put)).expect("the log has room");
+        group.advance(24_000);
+        most = most.max(most_segments(&mut group));
+    }
+    assert!((16..64).contains(&most), "{most} segments were kept");
+}
+
+/// Writes that a full disk refuses are in the log all the same, and what is held back for it is a few segments.
+#[test]
+fn storage_wal_6_refused_writes_do_not_fill_the_log_of_a_full_disk() {
+    let mut group = with_small_segments();
+    let leader = group.leader().expect("it serves");
+    let mut client = group.connect(leader);
+    let put = Request::Put(PutRequest { key: b"key", value: b"v", ..PutRequest::default() });
+    for _ in 0..100 {
+        group.call(leader, &mut client, &put).expect("there is room");
+        group.advance(24_000);
+    }
+    let before = most_segments(&mut group);
+    group.member((leader + 1) % 3).tell_space(true);
+    group.advance(100_000);
+    let mut most = 0;
+    for _ in 0..1_500 {
+        group.call(leader, &mut client, &put).expect_err("no room");
+        group.advance(24_000);
+        most = most.max(most_segments(&mut group));
+    }
+    assert!(most <= before + 5, "{before} segments were kept, then {most}");
+}
+
+/// Each start begins a segment, and a member without a quorum makes no checkpoint that would let one go.
+#[test]
+fn storage_wal_6_a_member_alone_may_start_any_number_of_times() {
+    let mut group = Group::serving(3);
+    let leader = group.leader().expect("it serves");
+    let mut client = group.connect(leader);
+    for value in 0..40 {
+        let put = PutRequest { key: b"key", value: &[value; 900], ..PutRequest::default() };
+        group.call(leader, &mut client, &Request::Put(put)).expect("put");
+    }
+    group.advance(100_000);
+    (0..3).for_each(|slot| group.kill(slot));
+    let mut most = 0;
+    for _ in 0..300 {
+        group.start(0);
+        group.advance(30_000);
+        group.kill(0);
+        most = most.max(group.stored(0).wal.segments().len());
+    }
+    assert!(most < 48, "{most} segments were kept");
+    (0..3).for_each(|slot| group.start(slot));
+    group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
+    let mut client = group.connect(0);
+    let range = RangeRequest { key: b"key", ..RangeRequest::default() };
+    let (_, answer) = group.call(0, &mut client, &Request::Range(range)).expect("a range");
+    let Answer::Range(found) = answer else { panic!("{answer:?}") };
+    assert_eq!(found.kvs.iter().next().expect("it was put").version, 40);
+}
+
+/// Figures of a member's store: what it takes of the disk, and what of that is in use.
+fn sizes(group: &mut Group, slot: usize) -> (u64, u64) {
+    let status = group.http_post(slot, "/v3/maintenance/status", "{}");
+    let figure = |name: &str| {
+        let (_, rest) = status.split_once(&format!("\"{name}\":\"")).expect("it is told");
+        rest.split('"').next().expect("a number").parse::<u64>().expect("a number")
+    };
+    (figure("dbSize"), figure("dbSizeInUse"))
+}
+
+#[test]
+fn storage_pages_6_who_asks_for_defragmentation_gets_space_back_from_a_store_that_never_rests() {
+    let mut group = Group::serving(1);
+    let mut client = group.connect(0);
+    let mut fill = |group: &mut Group, count: usize, value: &[u8]| {
+        let mut revision = 0;
+        for n in 0..count {
+            let key = format!("key-{n:03}");
+            let put = PutRequest { key: key.as_bytes(), value, ..PutRequest::default() };
+            let (header, _) = group.call(0, &mut client, &Request::Put(put)).expect("put");
+            revision = header.revision;
+        }
+        let compact = Request::Compact { revision, physical: true };
+        group.call(0, &mut client, &compact).expect("compacted");
+    };
+    fill(&mut group, 600, &[7; 4_000]);
+    // Enough that the older checkpoints do not reach what is free any more.
+    for _ in 0..5 {
+        fill(&mut group, 600, &[7; 200]);
+    }
+    let (before, in_use) = sizes(&mut group, 0);
+    assert!(3 * in_use < before, "{in_use} of {before} bytes are in use");
+    let done = group.http_post(0, "/v3/maintenance/defragment", "{}");
+    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
+    group.advance(100_000);
+    let (after, _) = sizes(&mut group, 0);
+    assert!(2 * after < before, "{after} bytes are left of {before}");
+}
+
+#[test]
+fn storage_pages_6_who_asks_for_defragmentation_gets_single_pages_back_too() {
+    let mut group = Group::serving(1);
+    let mut client = group.connect(0);
+    let keys = (0..4_000).map(|n| format!("key-{n:04}")).collect::<Vec<_>>();
+    for key in &keys {
+        let put = PutRequest { key: key.as_bytes(), value: &[7; 1_900], ..PutRequest::default() };
+        group.call(0, &mut client, &Request::Put(put)).expect("put");
+    }
+    let mut revision = 0;
+    for (n, key) in keys.iter().enumerate() {
+        // What stays lies between what goes.
+        if n % 8 != 0 {
+            let delete =
+                DeleteRangeRequest { key: key.as_bytes(), ..DeleteRangeRequest::default() };
+            let (header, _) =
+                group.call(0, &mut client, &Request::DeleteRange(delete)).expect("deleted");
+            revision = header.revision;
+        }
+    }
+    group.call(0, &mut client, &Request::Compact { revision, physical: true }).expect("compacted");
+    let done = group.http_post(0, "/v3/maintenance/defragment", "{}");
+    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
+    // Its checkpoints let go of the rest.
+    group.advance(60_000_000);
+    let (size, in_use) = sizes(&mut group, 0);
+    assert!(size < in_use + in_use / 4, "{in_use} of {size} bytes are in use");
+}
+
+/// Whether a revision can still be read.
+fn is_readable(member: &mut SimMember, client: &mut SimClient, revision: i64) -> bool {
+    let read = RangeRequest { key: b"key", revision, ..RangeRequest::default() };
+    match client.call(member, &Request::Range(read)) {
+        Ok(_) => true,
+        Err(refused) => {
+            let text = "etcdserver: mvcc: required revision has been compacted";
+            assert_eq!(refused.message, text);
+            false
+        }
+    }
+}
+
+#[test]
+fn history_of_a_day_is_kept_for_a_day_and_an_hour() {
+    const MINUTE_US: u64 = 60_000_000;
+    let retention_us = 24 * 60 * MINUTE_US;
+    let config = Config { auto_compaction: AutoCompaction::Periodic { retention_us }, ..config() };
+    let mut member = SimMember::start(config, Storage::default(), 1_000_000).expect("it starts");
+    let mut client = SimClient::connect(&mut member);
+    let mut revisions = Vec::new();
+    for _ in 0..30 * 60 {
+        let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
+        let (header, _) = client.call(&mut member, &Request::Put(put)).expect("put");
+        revisions.push(header.revision);
+        member.advance(MINUTE_US);
+    }
+    // One compaction an hour, to what was there a day before, give or take the distance of two notes.
+    let hours_ago = |hours: usize| revisions[revisions.len() - 60 * hours];
+    assert!(is_readable(&mut member, &mut client, hours_ago(24)));
+    assert!(!is_readable(&mut member, &mut client, hours_ago(26)));
+}

@@ -1,0 +1,251 @@
+//! Storage, "State transfer": a member that lags behind the log is given pages, and then the log.
+
+use api::wire::Request;
+use api::{DeleteRangeRequest, PutRequest};
+use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::meta::{check_meta, choose_meta};
+use net::peer::{Hello, PeerMessage, Purpose};
+use raft::{Body, Configuration, EntryId, Index, ReplicaId, Snapshot, Term};
+use tests::sim::clients::binary::SimClient;
+use tests::sim::member::{Deed, Storage};
+
+use super::group::Group;
+use super::scripted::{Scripted, acknowledges, append, hello_of, start};
+
+/// Puts by the hundred, all answered.
+pub fn puts(group: &mut Group, slot: usize, client: &mut SimClient, hundreds: usize) {
+    for hundred in 0..hundreds {
+        let value = vec![hundred as u8; 200];
+        for number in 0..100 {
+            let key = format!("key-{:03}-{number:02}", hundred % 7);
+            let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+            client.send(&Request::Put(put));
+        }
+        client.flush(group.member(slot));
+        group.pump();
+        client.fetch(group.member(slot));
+        while client.outcomes.len() < 100 {
+            group.advance(2_000);
+            client.fetch(group.member(slot));
+        }
+        assert!(client.outcomes.drain(..).all(|(_, outcome)| outcome.is_ok()));
+    }
+}
+
+/// Leader and a follower that was away for so long that the log does not reach back to it; it is back.
+fn with_one_behind() -> (Group, [usize; 2], SimClient) {
+    let mut group = Group::serving(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    group.kill(follower);
+    puts(&mut group, leader, &mut client, 70);
+    group.start(follower);
+    (group, [leader, follower], client)
+}
+
+#[test]
+fn storage_transfer_2_a_member_that_lags_gets_pages_and_then_the_entries_written_meanwhile() {
+    let (mut group, [leader, follower], mut client) = with_one_behind();
+    // Writes go on while the pages travel.
+    puts(&mut group, leader, &mut client, 10);
+    let caught_up = |group: &mut Group| {
+        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
+    };
+    group.run_until("it has caught up", caught_up);
+    assert!(group.member(follower).deeds.contains(&Deed::PagesInstall), "by entries alone");
+    puts(&mut group, leader, &mut client, 1);
+    group.advance(6_000_000);
+    group.run_until("it follows", caught_up);
+    let metas = [leader, follower].map(|slot| group.member(slot).storage().pages.meta_slots());
+    assert!(metas[0] == metas[1], "the same pages at the same checkpoints");
+}
+
+#[test]
+fn storage_transfer_1_the_meta_page_from_before_an_install_is_never_chosen() {
+    let mut group = Group::serving(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    // A checkpoint of its own first, in both slots.
+    puts(&mut group, leader, &mut client, 20);
+    group.kill(follower);
+    puts(&mut group, leader, &mut client, 70);
+    group.start(follower);
+    group.run_until("it is installed", |group| {
+        let deeds = &group.member(follower).deeds;
+        let installed = deeds.iter().position(|deed| *deed == Deed::PagesInstall);
+        installed.is_some_and(|at| matches!(deeds[at..], [_, Deed::MetaWrite { .. }, ..]))
+    });
+    group.kill(follower);
+    let mut storage = group.stored(follower).clone();
+    let [first, second] = storage.pages.meta_slots();
+    let newest = choose_meta(&first, &second).unwrap().unwrap();
+    let other = check_meta([&first, &second][1 - newest.slot() as usize], 1 - newest.slot());
+    let other = other.expect("the other slot holds an own checkpoint, whose pages are gone");
+    assert!(other.interval < newest.interval);
+    let at = newest.slot() as usize * PAGE_SIZE_BYTES;
+    storage.pages.bytes_mut()[at..at + PAGE_SIZE_BYTES].fill(0);
+    group.restore(follower, storage);
+    group.start(follower);
+    // Another member's state is given to it, instead of what is left under the other meta page.
+    let caught_up = |group: &mut Group| {
+        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
+    };
+    group.run_until("it has caught up", caught_up);
+    let complaints = &group.member(follower).complaints;
+    assert!(complaints[0].contains("the store is lost"), "{complaints:?}");
+    assert!(complaints[0].contains("the WAL begins at entry"), "{complaints:?}");
+}
+
+#[test]
+fn storage_transfer_2_a_state_that_is_known_already_is_answered_for() {
+    let mut member = start(Storage::default(), 1_000_000);
+    let mut leader = Scripted::join(&mut member, 2);
+    leader.say(&mut member, 1, append(EntryId::default(), &[1, 1], 2));
+    assert_eq!(member.raft_status().commit, Index(2));
+    // Its answer to the state, or to these entries, was lost: the leader offers what it has.
+    let last = EntryId { index: Index(2), term: Term(1) };
+    let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
+    let offer = Body::Snapshot { snapshot: Snapshot { last, configuration } };
+    let said = leader.say(&mut member, 1, offer);
+    assert!(said.iter().any(|body| acknowledges(body, 2)), "{said:?}");
+}
+
+#[test]
+fn storage_transfer_1_what_was_copied_and_is_not_there_is_copied_once_more() {
+    let mut group = Group::serving(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    puts(&mut group, leader, &mut client, 20);
+    group.kill(follower);
+    puts(&mut group, leader, &mut client, 70);
+    group.start(follower);
+    group.member(follower).lose_installs(1);
+    let caught_up = |group: &mut Group| {
+        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
+    };
+    group.run_until("it has caught up", caught_up);
+    let member = group.member(follower);
+    let installs = member.deeds.iter().filter(|deed| **deed == Deed::PagesInstall).count();
+    assert_eq!((installs, member.is_over), (2, false));
+    assert!(member.complaints[0].contains("copying it again"), "{:?}", member.complaints);
+}
+
+/// A second copy does not help where it is lost too, or where the first one landed on a page that the
+/// member kept from its own store.
+#[test]
+fn storage_transfer_1_a_state_that_a_second_copy_leaves_corrupt_is_repaired_from_the_others() {
+    for is_misdirected in [true, false] {
+        let mut group = Group::serving(3);
+        let (leader, follower) = (group.leader().unwrap(), group.follower());
+        let mut client = group.connect(leader);
+        puts(&mut group, leader, &mut client, 20);
+        group.kill(follower);
+        let [first, second] = group.stored(follower).pages.meta_slots();
+        // Puts without leases leave the system tree as it is.
+        let kept = choose_meta(&first, &second).unwrap().unwrap().trees[2].root.0;
+        puts(&mut group, leader, &mut client, 70);
+        group.start(follower);
+        match is_misdirected {
+            true => group.member(follower).misdirect_install(kept),
+            false => group.member(follower).lose_installs(2),
+        }
+        let caught_up = |group: &mut Group| {
+            assert!(!group.member(follower).is_over, "{:?}", group.member(follower).complaints);
+            let applied = [follower, leader].map(|slot| group.member(slot).raft_status().applied);
+            group.member(follower).is_serving && applied[0] == applied[1]
+        };
+        group.run_until("it has caught up", caught_up);
+        puts(&mut group, leader, &mut client, 1);
+        group.run_until("it follows", caught_up);
+        let complaints = group.member(follower).complaints.join("\n");
+        assert!(complaints.contains("repairing it from other members"), "{complaints}");
+        let mut client = group.connect(follower);
+        puts(&mut group, follower, &mut client, 1);
+    }
+}
+
+/// What is free in the store that goes may be in use in the one that comes.
+#[test]
+fn storage_transfer_1_no_space_is_given_back_while_a_state_takes_its_place() {
+    let mut group = Group::serving(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    for n in 0..200 {
+        let key = format!("large-{n:03}");
+        let put = PutRequest { key: key.as_bytes(), value: &[7; 4_000], ..PutRequest::default() };
+        group.call(leader, &mut client, &Request::Put(put)).expect("put");
+    }
+    let all = DeleteRangeRequest { key: b"large", range_end: b"largf", prev_kv: false };
+    let (header, _) = group.call(leader, &mut client, &Request::DeleteRange(all)).expect("deleted");
+    puts(&mut group, leader, &mut client, 1);
+    let compact = Request::Compact { revision: header.revision + 1, physical: true };
+    group.call(leader, &mut client, &compact).expect("compacted");
+    // At rest most of the store is free.
+    group.advance(15_000_000);
+    group.kill(follower);
+    puts(&mut group, leader, &mut client, 70);
+    group.start(follower);
+    group.member(follower).stick_installs();
+    group.run_until("it is being installed", |group| {
+        group.member(follower).deeds.last() == Some(&Deed::PagesInstall)
+    });
+    let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
+    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
+    group.advance(1_000_000);
+    let deeds = &group.member(follower).deeds;
+    let begun = deeds.iter().rposition(|deed| *deed == Deed::PagesInstall).expect("just seen");
+    let is_hole = |deed: &Deed| matches!(deed, Deed::PunchHole { .. });
+    assert!(!deeds[begun..].iter().any(is_hole), "{:?}", &deeds[begun..]);
+}
+
+/// It votes as before, and what it was sent takes no space; once there is room it catches up.
+#[test]
+fn storage_transfer_1_a_state_that_the_disk_has_no_room_for_is_fetched_again_later() {
+    let (mut group, [leader, follower], _) = with_one_behind();
+    group.member(follower).shorten_side(true);
+    group.advance(30_000_000);
+    let is_told = |line: &&String| line.contains("the disk has no room for the state");
+    let member = group.member(follower);
+    assert!(!member.is_over && !member.deeds.contains(&Deed::PagesInstall));
+    assert_eq!(member.complaints.iter().filter(is_told).count(), 1, "{:?}", member.complaints);
+    member.shorten_side(false);
+    group.advance(35_000_000);
+    let caught_up = |group: &mut Group| {
+        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
+    };
+    group.run_until("it has caught up", caught_up);
+}
+
+#[test]
+fn storage_transfer_1_a_connection_that_comes_too_late_for_its_attempt_is_closed() {
+    let mut member = start(Storage::default(), 1_000_000);
+    let mut leader = Scripted::join(&mut member, 2);
+    let last = EntryId { index: Index(9), term: Term(1) };
+    let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
+    leader.say(&mut member, 1, Body::Snapshot { snapshot: Snapshot { last, configuration } });
+    let url = &hello_of(2).peer_urls[0];
+    assert!(member.dials.iter().any(|(_, dialed)| dialed == url), "{:?}", member.dials);
+    member.advance(6_000_000);
+    let late = Hello { purpose: Purpose::Transfer, ..hello_of(2) };
+    let late = Scripted::accept(&mut member, &late);
+    assert!(!member.is_connected(late.connection));
+}
+
+/// Raft speaks by the same connection.
+#[test]
+fn storage_transfer_2_who_repairs_a_page_beside_many_transfers_keeps_its_connection() {
+    let mut member = start(Storage::default(), 1_000_000);
+    let mut repairs = Scripted::join(&mut member, 2);
+    let transfers = Hello { purpose: Purpose::Transfer, ..hello_of(3) };
+    let mut transfer = Scripted::dial(&mut member, &transfers);
+    let request = |sequence| PeerMessage::PageRequest { sequence, pages: Vec::new() };
+    (0..64).for_each(|sequence| transfer.send(&request(sequence)));
+    transfer.flush(&mut member);
+    repairs.send(&request(1));
+    repairs.exchange(&mut member);
+    assert!(member.is_connected(repairs.connection));
+    assert!(member.is_connected(transfer.connection));
+    (0..65).for_each(|sequence| transfer.send(&request(sequence)));
+    transfer.exchange(&mut member);
+    assert!(!member.is_connected(transfer.connection), "one of its own is cut off");
+}

@@ -1,0 +1,86 @@
+//! A store that goes wrong behind the member's back: pages that rot after they were verified, and a
+//! store that diverges with all its checksums right.
+//!
+//! Fault model: one member of the run, as for `rot`. A divergence sets a reserved bit in the root of the
+//! system tree. Every later copy of that page inherits the bit, so the member's checkpoints differ from
+//! the others' until it re-seeds, while its responses stay right and the history can be judged as usual.
+
+use engine::page::layout::{header_mut, seal_page};
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
+use engine::page::meta::{Meta, choose_meta};
+
+use crate::check::Complaint;
+use crate::sim::coverage::Sight;
+use crate::sim::trace::Level;
+use crate::sim::world::World;
+
+const META_PAGES: u64 = 2;
+/// Position of the system tree among the roots.
+const SYSTEM_TREE: usize = 2;
+
+impl World {
+    /// A bit of a page changes on the disk, and the running process sees that on its next read.
+    pub(crate) fn rot_live_page(&mut self) {
+        let slot = self.plan.rotten;
+        let member = &mut self.members[slot];
+        let Some(process) = &mut member.process else { return };
+        let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
+        let file = member.disk.pages_mut();
+        let count = file.size_bytes().min(map.bytes().len() as u64) / PAGE_SIZE_BYTES as u64;
+        if count <= META_PAGES {
+            return;
+        }
+        let page = self.random.between(META_PAGES, count);
+        let (byte, bit) = (self.random.slot(PAGE_SIZE_BYTES), self.random.slot(8) as u32);
+        file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
+        map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
+        self.coverage.add(Sight::LivePageRotten);
+        self.trace.say(Level::Faults, self.now_us, || {
+            format!("a bit of page {page} changed under running member {slot}")
+        });
+    }
+
+    /// The member is killed, and its newest checkpoint becomes a different, valid one.
+    pub(crate) fn diverge(&mut self) {
+        let slot = self.plan.rotten;
+        self.kill(slot);
+        let Some(mut meta) = self.newest_meta(slot) else { return };
+        let tree = &mut meta.trees[SYSTEM_TREE];
+        let (root, mut page) = (tree.root.0, vec![0; PAGE_SIZE_BYTES]);
+        let disk = &mut self.members[slot].disk;
+        let is_read = disk.pages_mut().read(root * PAGE_SIZE_BYTES as u64, &mut page).is_ok();
+        if tree.height == 0 || !is_read || checksum(&page) != tree.checksum {
+            return;
+        }
+        header_mut(&mut page).reserved[0] = 1;
+        tree.checksum = seal_page(&mut page);
+        disk.write_pages(root, &page);
+        disk.write_pages(meta.slot(), &meta.encode());
+        disk.pages_mut().sync();
+        self.coverage.add(Sight::StoreDiverged);
+        self.trace.say(Level::Faults, self.now_us, || format!("member {slot}'s store diverged"));
+    }
+
+    /// At rest, members with a checkpoint of the same entry have the same checkpoint.
+    pub(crate) fn judge_convergence(&self) -> Result<(), Complaint> {
+        let metas: Vec<Meta> =
+            self.present.iter().filter_map(|slot| self.newest_meta(*slot)).collect();
+        let differs = |one: &&Meta| {
+            metas
+                .iter()
+                .any(|it| it.applied_index == one.applied_index && it.encode() != one.encode())
+        };
+        match metas.iter().find(differs) {
+            Some(meta) => {
+                let what = format!("the stores still differ at entry {}", meta.applied_index);
+                Err(Complaint::new("replicas", what))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn newest_meta(&self, slot: usize) -> Option<Meta> {
+        let [first, second] = self.members[slot].disk.meta_slots().map(Option::unwrap_or_default);
+        choose_meta(&first, &second).ok().flatten()
+    }
+}

@@ -1,0 +1,136 @@
+//! Faults that an operator causes: a data directory put back from a copy, and a forced new cluster.
+//!
+//! Fault model:
+//! - One member of at least three is rolled back, and only to a copy that every other member can tell from
+//!   the watermark in its WAL. A newer copy looks like a crash to them, and no protocol can detect it.
+//! - A new cluster is forced from a member with the most complete log, so no acknowledged write may be
+//!   lost. That member may be a voter, a learner or a removed one. The others never come back.
+
+use engine::wal::position::GroupId;
+use engine::wal::recovery::recover;
+use net::peer::Watermark;
+
+use crate::sim::clients::Program;
+use crate::sim::coverage::Sight;
+use crate::sim::trace::Level;
+use crate::sim::world::World;
+use crate::sim::world::process::Standing;
+use crate::sim::world::sectors::Survival;
+use crate::sim::world::storage::DiskImage;
+
+/// The default keyspace's group.
+const GROUP: GroupId = GroupId(1);
+
+/// Where a disk's log ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct LogEnd {
+    last_term: u64,
+    last_index: u64,
+    term: u64,
+}
+
+fn log_end(disk: &DiskImage) -> LogEnd {
+    let recovered = recover(disk).ok();
+    let group = recovered.as_ref().and_then(|recovered| recovered.groups.get(&GROUP));
+    group.map_or(LogEnd::default(), |group| LogEnd {
+        last_term: group.state.last.term,
+        last_index: group.state.last.index,
+        term: group.state.hard_state.term,
+    })
+}
+
+impl World {
+    /// Takes a copy of one member's disk, or puts the copy back once the others can notice.
+    pub(crate) fn roll_back(&mut self) {
+        let slot = self.plan.rotten;
+        if self.present.len() < 3 {
+            return;
+        }
+        let Some(copy) = self.copy.take() else {
+            self.copy = Some(self.durable_disk(slot));
+            return;
+        };
+        if !self.can_all_notice(slot, log_end(&copy)) {
+            self.copy = Some(copy);
+            return;
+        }
+        self.coverage.add(Sight::RolledBack);
+        self.trace.say(Level::Faults, self.now_us, || format!("member {slot} is rolled back"));
+        // An operator may use the same copy again.
+        self.copy = self.random.chance(300).then(|| copy.clone());
+        let is_silent = self.random.chance(300);
+        self.end_process(slot, is_silent);
+        self.members[slot].disk = copy;
+        self.members[slot].wal_written.clear();
+        self.log_book.on_rolled_back(slot as u64);
+        self.start_later(slot);
+        // What the member forgot is in most danger when its only other holder is away.
+        let leader = self.present.iter().copied().find(|other| self.members[*other].is_leading);
+        if let Some(leader) = leader.filter(|_| self.random.chance(500)) {
+            self.kill(leader);
+        }
+    }
+
+    fn durable_disk(&mut self, slot: usize) -> DiskImage {
+        let mut disk = self.members[slot].disk.clone();
+        disk.lose_power(Survival::Nothing, &mut self.random);
+        disk
+    }
+
+    /// Whether every other member has durably seen `slot` beyond the end of `copy`.
+    fn can_all_notice(&mut self, slot: usize, copy: LogEnd) -> bool {
+        let id = self.members[slot].config.member_id;
+        self.present.clone().into_iter().filter(|other| *other != slot).all(|other| {
+            let recovered = recover(&self.durable_disk(other)).ok();
+            let note = recovered.as_ref().and_then(|recovered| recovered.notes.get(&id));
+            let watermark = note.and_then(|note| note.last_chunk()).map(Watermark::from_bytes);
+            watermark.is_some_and(|seen| copy.term < seen.term || copy.last_index < seen.index)
+        })
+    }
+
+    /// Ends all members for good but one, which is started with `--force-new-cluster`.
+    pub(crate) fn force_new_cluster(&mut self) {
+        let slots: Vec<usize> = (0..self.members.len())
+            .filter(|slot| self.members[*slot].standing == Standing::Present)
+            .collect();
+        let voters = self.configuration().map(|configuration| configuration.voters);
+        let rank = |slot: &usize| {
+            let member = &self.members[*slot];
+            let LogEnd { last_term, last_index, .. } = log_end(&member.disk);
+            let is_voter = voters.iter().flatten().any(|id| id.0 == member.config.member_id);
+            (last_term, last_index, !is_voter)
+        };
+        let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
+        self.coverage.add(Sight::Forced);
+        self.trace.say(Level::Faults, self.now_us, || format!("member {chosen} is forced"));
+        for slot in 0..self.members.len() {
+            self.end_process(slot, false);
+            if slot != chosen {
+                self.dismiss(slot);
+            }
+        }
+        let member = &mut self.members[chosen];
+        member.disk.sync_all();
+        member.is_removed = false;
+        member.config.is_force_new_cluster = true;
+        member.config.epoch += 1;
+        for client in &mut self.clients {
+            if let Program::Steward(steward) = &mut client.program {
+                steward.retire(member.config.member_id);
+            }
+        }
+        self.present = vec![chosen];
+        self.start_later(chosen);
+    }
+
+    /// A member serves. If it was forced, the operator takes the flag away and often restarts it.
+    pub(crate) fn on_serving(&mut self, slot: usize) {
+        let was_forced = std::mem::take(&mut self.members[slot].config.is_force_new_cluster);
+        if was_forced
+            && self.phase == crate::sim::clients::session::Phase::Faults
+            && self.random.chance(500)
+        {
+            self.kill(slot);
+        }
+    }
+}

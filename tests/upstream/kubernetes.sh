@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Runs the storage tests of Kubernetes' API server against corestone: tests/upstream/kubernetes.sh SOURCES
+#
+# SOURCES is the module k8s.io/apiserver (v0.37.4), as Go keeps it or as a clone, and stays as it is. Its tests
+# start an etcd inside of themselves; here each gets a member of its own instead. What failed is printed, and
+# the exit status is 1 then.
+# Needed: Go; CORESTONE may name another program, an etcd for instance.
+set -euo pipefail
+
+[ $# = 1 ] || { sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 2; }
+here=$(dirname "$(realpath "$0")")
+work=${WORK:-$(mktemp -d)}
+if [ -z "${CORESTONE:-}" ]; then
+    cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
+    CORESTONE=$(realpath "${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone")
+fi
+export CORESTONE
+cp -r "$(realpath "$1")" "$work/apiserver"
+chmod -R u+w "$work/apiserver"
+cd "$work/apiserver"
+sed -i 's/^func RunEtcd(/func runEmbeddedEtcd(/' pkg/storage/etcd3/testserver/test_server.go
+cp "$here/run_member.go" pkg/storage/etcd3/testserver/
+
+status=0
+for package in storage/etcd3 storage/cacher storage/storagebackend/factory; do
+    log="$work/${package##*/}.log"
+    if go test -v -timeout 20m "./pkg/$package" > "$log" 2>&1; then
+        echo "$package: passed"
+    else
+        status=1
+        echo "$package: FAILED, see $log"
+        grep -hE '^ *--- FAIL' "$log" || true
+    fi
+done
+exit $status
