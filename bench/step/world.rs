@@ -94,8 +94,7 @@ impl World {
                 self.wal_writes += u64::from(self.is_measured);
                 self.inputs.push(Input::WalSynced {
                     end: write.end,
-                    buffer: write.buffer,
-                    waited_us: 0,
+                    buffer: write.buffer
                 });
             }
             Effect::WalSegmentPrepare { segment, .. } => {

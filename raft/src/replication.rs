@@ -250,10 +250,6 @@ impl RaftNode {
         self.reads.flush_again();
     }
 
-    /// Whether more would be committed if all that is in the log were durable here.
-    pub fn awaits_own_disk(&self) -> bool {
-        self.role != Role::Leader || self.log.commit() < self.reached_with(self.log.last().index)
-    }
 
     /// What a quorum holds if this replica has everything up to `persisted`.
     fn reached_with(&self, persisted: Index) -> Index {

@@ -10,6 +10,7 @@ use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 
 use crate::call::Message;
+use crate::io_policy::IoHint;
 use crate::input::{ConnectionId, CoreId, DialId};
 
 /// How bad a log line is.
@@ -264,40 +265,16 @@ pub enum Effect {
     Stop,
 }
 
-/// How the driver may go about a write of the log. An offer too: the first is always right.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum WriteWay {
-    /// Other things happen meanwhile.
-    #[default]
-    Beside,
-    /// Who waits for this core waits for it, and for nothing else: it may be done in place, which saves
-    /// handing it over and being woken.
-    InPlace,
-}
 
 /// What a step asked for. Reused from step to step.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// In order.
     pub list: Vec<Effect>,
-    /// Work is left over: poll without waiting and step again.
-    pub step_again: bool,
+    /// What the driver does before the next step.
+    pub hint: IoHint,
     /// Step again at this time (microseconds of the driver's monotonic clock) at the latest.
     pub wake_at_us: Option<u64>,
-    /// Until this time what clients send need not be looked at, as long as nothing else happens: it
-    /// could only wait. An offer, which saves the driver turns; it may be ignored.
-    pub gather_until_us: Option<u64>,
-    /// Until this time clients need not be heard, whatever else happens: they write in bulk, and are better
-    /// heard together. Members are heard. An offer too.
-    pub coalesce_until_us: Option<u64>,
-    /// How the driver may go about the log's write of this step.
-    pub write_way: WriteWay,
-    /// Until this time the end of a write of the log changes nothing for anybody: it is no reason for a
-    /// step by itself. An offer too.
-    pub sync_may_wait_until_us: Option<u64>,
-    /// More came from clients than this step could take: none of them is to be read before a later step
-    /// says otherwise. Members are.
-    pub is_crowded: bool,
     /// Input buffers that may be filled again.
     pub spent: Vec<Vec<u8>>,
     /// Buffers whose bytes were sent, empty: the driver puts some here for the next steps to fill.
@@ -308,13 +285,13 @@ impl Effects {
     /// Forgets what the last step asked for and keeps the memory.
     pub fn begin_step(&mut self) {
         self.list.clear();
-        self.step_again = false;
+        self.hint = IoHint::Wait;
         self.wake_at_us = None;
-        self.gather_until_us = None;
-        self.coalesce_until_us = None;
-        self.write_way = WriteWay::default();
-        self.sync_may_wait_until_us = None;
-        self.is_crowded = false;
+    }
+
+    /// Requests another step at once, because work is left.
+    pub fn step_again(&mut self) {
+        self.hint = self.hint.max(IoHint::Continue);
     }
 
     /// Adds one.

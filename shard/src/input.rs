@@ -179,8 +179,6 @@ pub enum Input {
         end: WalPosition,
         /// The buffer, to be filled again.
         buffer: WalBuffer,
-        /// So long ago, as far as the driver knows.
-        waited_us: u64,
     },
     /// A segment file is pre-written and synced.
     WalSegmentReady {

@@ -8,7 +8,7 @@
 
 pub mod bootstrap;
 pub mod call;
-mod coalescing;
+pub mod io_policy;
 pub mod config;
 pub mod effect;
 pub mod input;

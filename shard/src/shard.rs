@@ -15,8 +15,8 @@ use engine::wal::writer::Writer;
 use net::etcd::method::Method;
 use net::peer::{self, AskFailure, PeerMessage, SendError};
 
-use crate::call::{Answer, LeaderNews, Message, PutAnswer, REMOTE_CORE, REPLICA_ITSELF};
-use crate::coalescing::Coalescing;
+use crate::call::{Answer, LeaderNews, Message, REMOTE_CORE, REPLICA_ITSELF};
+use crate::io_policy::IoHint;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Door, Input};
@@ -38,7 +38,6 @@ const STOP_STREAMS_US: u64 = 1_000_000;
 /// One core's program.
 pub struct Shard<M> {
     front: Front,
-    coalescing: Coalescing,
     /// The keyspace of this core, if it owns one: core 0 has the default one.
     home: Option<Home<M>>,
     core: CoreId,
@@ -116,10 +115,8 @@ impl<M: PageMap> Shard<M> {
             home.replica.limit_responses(&front.context.memory);
         }
         let (told, parted) = (LeaderNews::default(), BTreeSet::new());
-        let coalescing = Coalescing::default();
         Shard {
             front,
-            coalescing,
             home,
             core,
             told,
@@ -139,7 +136,6 @@ impl<M: PageMap> Shard<M> {
         }
         assert!(self.front.context.now_us <= now_us, "time does not go back");
         self.front.context.now_us = now_us;
-        self.coalescing.begin_step(now_us);
         if inputs.iter().any(Input::is_of_disk) {
             self.on_completions(inputs, fx);
         }
@@ -165,17 +161,21 @@ impl<M: PageMap> Shard<M> {
         self.front.flush(fx);
         // What flushing made room for may have asked for something.
         self.route_calls(fx);
-        fx.coalesce_until_us = self.coalescing.until_us();
+        let mut is_write_first = false;
         if let Some(home) = &mut self.home {
             home.peers.flush(fx);
             home.peers.publish(&mut self.front.context.metrics);
-            home.replica.offer_ways(&home.wal, fx);
-            fx.step_again |= home.replica.needs_step_again();
+            is_write_first = home.replica.is_write_first();
+            if home.replica.needs_step_again() {
+                fx.step_again();
+            }
             if home.replica.waits_for_memory() {
                 fx.wake_at(now_us + MEMORY_POLL_US);
             }
         }
-        fx.is_crowded = self.front.is_crowded();
+        let has_deferred_input = self.front.is_crowded();
+        let metrics = &mut self.front.context.metrics;
+        fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, metrics);
         self.front.context.metrics.settle();
         self.front.context.tell_rest(fx);
     }
@@ -207,9 +207,9 @@ impl<M: PageMap> Shard<M> {
         let now_us = self.front.context.now_us;
         let metrics = &mut self.front.context.metrics;
         inputs.retain_mut(|input| match input {
-            Input::WalSynced { end, buffer, waited_us } => {
-                let (buffer, ended_us) = (std::mem::take(buffer), now_us - *waited_us);
-                if let Some(number) = home.wal.on_synced(*end, buffer, ended_us, metrics) {
+            Input::WalSynced { end, buffer } => {
+                let buffer = std::mem::take(buffer);
+                if let Some(number) = home.wal.on_synced(*end, buffer, now_us, metrics) {
                     home.replica.on_persisted(number);
                 }
                 home.wal.release(fx);
@@ -377,13 +377,6 @@ impl<M: PageMap> Shard<M> {
             (Message::Answer(answer), Some(home)) if answer.origin.connection == REPLICA_ITSELF => {
                 home.replica.on_default_answer(answer, &home.peers);
             }
-            (
-                Message::Answer(Answer { origin, .. }) | Message::Put(PutAnswer { origin, .. }),
-                _,
-            ) => {
-                self.coalescing.on_answer(*origin);
-                self.front.on_message(message);
-            }
             _ => self.front.on_message(message),
         }
     }
@@ -395,7 +388,6 @@ impl<M: PageMap> Shard<M> {
         }
         let mut calls = std::mem::take(&mut self.front.context.calls);
         for (origin, call) in calls.drain(..) {
-            self.coalescing.on_call(origin, &call);
             let Some(home) = &mut self.home else {
                 let message = Box::new(Message::Call(origin, call));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
@@ -484,7 +476,7 @@ impl<M: PageMap> Shard<M> {
             outbox.messages = messages;
         } else {
             // An answer to the replica itself was answered at once.
-            fx.step_again = true;
+            fx.step_again();
         }
     }
 

@@ -21,10 +21,6 @@ use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// A frame is covered by an empty one after this long without a next one.
 const COVER_DELAY_US: u64 = 10_000;
-/// A write and its sync that take less are quick: so long a core may stand still.
-const QUICK_SYNC_US: u64 = 1_000;
-/// So many in a row make a quick disk.
-const QUICK_SYNCS_MIN: u64 = 16;
 /// Released segment files kept for recycling; more are deleted.
 const SPARE_SEGMENTS_MAX: usize = 2;
 
@@ -62,8 +58,6 @@ pub(crate) struct ShardWal {
     /// Bytes of the log so far, those that this run found included.
     size_bytes: u64,
     sync_median_us: u64,
-    /// Writes since the last one that was not quick.
-    quick_syncs: u64,
 }
 
 #[derive(Debug)]
@@ -116,7 +110,6 @@ impl ShardWal {
             is_run_durable: false,
             size_bytes,
             sync_median_us: 0,
-            quick_syncs: 0,
         }
     }
 
@@ -361,7 +354,6 @@ impl ShardWal {
         self.is_run_durable = true;
         let took_us = now_us - flight.started_us;
         metrics.observe_us(Histogram::WalSync, took_us);
-        self.quick_syncs = if took_us < QUICK_SYNC_US { self.quick_syncs + 1 } else { 0 };
         // Half of the writes push it up and half down, so it settles at their median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
             Ordering::Greater if self.sync_median_us == 0 => took_us,
@@ -401,35 +393,15 @@ impl ShardWal {
         self.sync_median_us
     }
 
-    /// Whether a write is in flight.
-    pub fn is_in_flight(&self) -> bool {
-        self.flight.is_some()
-    }
 
     /// Whether there is something to write, and no write in flight for it to wait for.
     pub fn is_write_due(&self) -> bool {
         self.flight.is_none() && !self.writer.is_empty()
     }
 
-    /// Whether a write is in flight and more waits for its end.
-    pub fn is_gathering(&self) -> bool {
-        self.flight.is_some() && !self.writer.is_empty()
-    }
 
-    /// Whether a write is in flight and nothing waits for its end.
-    pub fn is_all_in_flight(&self) -> bool {
-        self.flight.is_some() && self.writer.is_empty()
-    }
 
-    /// Whether a write began in this step that has all that there is to write.
-    pub fn begins_all_at(&self, now_us: u64) -> bool {
-        self.writer.is_empty() && self.flight.as_ref().is_some_and(|it| it.started_us == now_us)
-    }
 
-    /// Whether the disk has synced without a delay worth speaking of for a while.
-    pub fn is_quick(&self) -> bool {
-        QUICK_SYNCS_MIN <= self.quick_syncs
-    }
 
     /// Whether half of what may wait to be written waits.
     pub fn is_half_full(&self) -> bool {

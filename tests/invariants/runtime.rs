@@ -2,7 +2,7 @@
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
-use shard::effect::WriteWay;
+use shard::io_policy::IoHint;
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{Deed, SimMember, Storage, config};
 
@@ -260,81 +260,14 @@ fn runtime_memory_1_lists_of_leases_count_as_others() {
     assert_eq!(ids.len(), 24_000);
 }
 
-#[test]
-fn runtime_step_1_a_core_waits_for_its_disk_only_where_nobody_else_waits_for_it() {
-    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
-    let mut other = SimClient::connect(&mut member);
-    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    member.advance(1_000_000);
-    member.settle();
-    let mut write = |member: &mut SimMember, count: usize| {
-        for _ in 0..count {
-            let _ = client.send(&put);
-        }
-        client.flush(member);
-        let before = member.lone_writes;
-        member.settle();
-        before < member.lone_writes
-    };
-    let quick = (0..40).position(|_| write(&mut member, 1));
-    assert!(quick.is_some(), "one client, one put at a time, on a disk that is quick");
-    assert!(write(&mut member, 20), "nobody else could be answered meanwhile");
-    other.send(&Request::Status);
-    other.flush(&mut member);
-    member.settle();
-    assert!(!write(&mut member, 1), "who asked may ask again");
-    member.advance(20_000);
-    assert!(write(&mut member, 1));
-    // A disk that was slow once is not waited for until it has been quick for a while.
-    member.hold_disk(true);
-    write(&mut member, 1);
-    member.advance(50_000);
-    member.hold_disk(false);
-    member.settle();
-    let quick = (0..40).position(|_| write(&mut member, 1));
-    assert!(quick.is_some_and(|writes| 10 < writes), "{quick:?}");
-    // Where a sync takes longer than a turn, there is time to take what many send.
-    for _ in 0..100 {
-        member.hold_disk(true);
-        write(&mut member, 1);
-        member.advance(500);
-        member.hold_disk(false);
-        member.settle();
-    }
-    assert!(!write(&mut member, 20));
-    assert!(write(&mut member, 1));
-}
 
-#[test]
-fn runtime_step_1_who_follows_waits_for_its_disk_and_a_leader_of_others_never() {
-    let mut group = Group::serving(3);
-    let leader = group.leader().expect("it serves");
-    let mut client = group.connect(leader);
-    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    for _ in 0..40 {
-        group.call(leader, &mut client, &put).expect("the others are there");
-        // The one that the quorum does without gets it alone as well.
-        group.advance(10_000);
-    }
-    let lone_writes = [0, 1, 2].map(|slot| group.member(slot).lone_writes);
-    for (slot, count) in lone_writes.into_iter().enumerate() {
-        assert_eq!(0 < count, slot != leader, "{leader} leads: {lone_writes:?}");
-    }
-    // One that is asked something itself has others to answer.
-    let follower = group.follower();
-    let mut reader = group.connect(follower);
-    group.call(follower, &mut reader, &Request::Status).expect("it serves");
-    let before = group.member(follower).lone_writes;
-    group.call(leader, &mut client, &put).expect("the others are there");
-    assert_eq!(group.member(follower).lone_writes, before);
-}
 
 /// The disk works while entries are applied, and nobody's answer waits for more than one step.
 #[test]
 fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
     for (batch, is_read_beside, way) in
-        [(63, false, None), (64, false, Some(WriteWay::Beside)), (64, true, Some(WriteWay::Beside))]
+        [(63, false, None), (64, false, Some(IoHint::WriteFirst)), (64, true, Some(IoHint::WriteFirst))]
     {
         let (mut member, mut client) = filled(config(), 100, &[7; 10]);
         member.advance(1_000_000);
@@ -362,7 +295,7 @@ fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
             assert_eq!(at_once, batch);
             continue;
         };
-        assert_eq!((at_once, member.write_way()), (0, way));
+        assert_eq!((at_once, member.hint()), (0, way));
         // A disk that is done already, and more to write: apply is not put off again.
         send(&mut member, &mut client);
         assert!(member.sync_one());
@@ -370,67 +303,7 @@ fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
     }
 }
 
-#[test]
-fn runtime_step_1_clients_wait_together_only_where_nobody_could_be_answered_sooner() {
-    let (mut member, mut client) = filled(config(), 100, &[7; 10]);
-    let mut reader = SimClient::connect(&mut member);
-    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    // What was read while the keys were laid down is long ago.
-    member.advance(1_000_000);
-    member.settle();
-    member.hold_disk(true);
-    let mut write = |member: &mut SimMember, count: usize| {
-        for _ in 0..count {
-            let _ = client.send(&put);
-        }
-        client.flush(member);
-        member.step();
-        member.gather_until_us()
-    };
-    assert_eq!(write(&mut member, 15), None, "nothing waits behind the write in flight");
-    let begun_us = member.now_us();
-    let until_us = write(&mut member, 5).expect("twenty puts wait, five behind the write");
-    assert!(begun_us < until_us && until_us <= begun_us + 200, "a read may come at any time");
-    assert_eq!(write(&mut member, 32), None, "so many come together without waiting");
-    assert!(write(&mut member, 1).is_some());
-    reader.send(&Request::Status);
-    reader.flush(&mut member);
-    member.step();
-    assert_eq!(member.gather_until_us(), None, "who asks without writing is not kept waiting");
-    assert_eq!(write(&mut member, 1), None, "and may ask again");
-    member.advance(20_000);
-    assert!(write(&mut member, 1).is_some());
-    member.hold_disk(false);
-    member.settle();
-    assert_eq!(write(&mut member, 1), None, "all is answered");
-}
 
-#[test]
-fn runtime_step_1_bulk_writes_are_coalesced_while_nobody_reads() {
-    let (mut member, mut client) = filled(config(), 0, b"");
-    let mut reader = SimClient::connect(&mut member);
-    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    // Whether the last of so many bursts, 5 ms apart, lets the driver wait.
-    let mut write = |member: &mut SimMember, bursts: usize, puts: usize| {
-        let mut until_us = None;
-        for _ in 0..bursts {
-            member.advance(5_000);
-            for _ in 0..puts {
-                let _ = client.send(&put);
-            }
-            client.flush(member);
-            member.step();
-            until_us = member.coalesce_until_us();
-            client.exchange(member);
-        }
-        until_us.is_some()
-    };
-    assert!(write(&mut member, 30, 128), "its caller is away for milliseconds");
-    reader.call(&mut member, &Request::Status).expect("it serves");
-    assert!(!write(&mut member, 10, 128), "who asked without writing may ask again");
-    assert!(write(&mut member, 20, 128));
-    assert!(!write(&mut member, 10, 1), "the bulk is over");
-}
 
 #[test]
 fn runtime_step_1_lists_of_a_leases_keys_let_others_pass() {

@@ -13,7 +13,8 @@ use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
 use shard::call::Message;
 use shard::config::{AutoCompaction, Config, InitialMember, Origin};
-use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin, WriteWay};
+use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin};
+use shard::io_policy::IoHint;
 use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
@@ -63,8 +64,6 @@ pub struct SimMember {
     pub handed_over: Vec<(CoreId, Vec<u8>)>,
     /// What was asked of the disk, and what of it is done.
     pub deeds: Vec<Deed>,
-    /// Writes of the log that the driver might have done in place.
-    pub lone_writes: usize,
     /// The shard said that clients may come.
     pub is_serving: bool,
     /// The shard said that the stop is complete.
@@ -221,7 +220,6 @@ impl SimMember {
             forwarded: Vec::new(),
             handed_over: Vec::new(),
             deeds: Vec::new(),
-            lone_writes: 0,
             is_serving: false,
             is_stopped: false,
             is_over: false,
@@ -390,7 +388,7 @@ impl SimMember {
     pub fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
-            if self.has_failed || self.inputs.is_empty() && !self.effects.step_again {
+            if self.has_failed || self.inputs.is_empty() && self.effects.hint == IoHint::Wait {
                 return;
             }
         }
@@ -402,19 +400,11 @@ impl SimMember {
         self.effects.wake_at_us.map(|at_us| at_us.saturating_sub(self.now_us))
     }
 
-    /// Until when the driver might have let clients' bytes gather, after the last step.
-    pub fn gather_until_us(&self) -> Option<u64> {
-        self.effects.gather_until_us
-    }
 
-    /// Until when it might have left clients unheard.
-    pub fn coalesce_until_us(&self) -> Option<u64> {
-        self.effects.coalesce_until_us
-    }
 
-    /// How the last step offered its write of the log to be done.
-    pub fn write_way(&self) -> WriteWay {
-        self.effects.write_way
+    /// The hint of the last step.
+pub fn hint(&self) -> IoHint {
+self.effects.hint
     }
 
     /// One step of the shard, and what it asked for.
@@ -442,7 +432,7 @@ impl SimMember {
     fn complete_write(&mut self, write: WalWrite) {
         self.storage.wal.sync(&write);
         self.deeds.push(Deed::WalSynced);
-        self.inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer, waited_us: 0 });
+        self.inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
     }
 
     fn submit(&mut self, effect: Effect) {
@@ -466,7 +456,6 @@ impl SimMember {
             Effect::WalWrite(write) => {
                 self.storage.wal.write(&write);
                 self.deeds.push(Deed::WalWrite);
-                self.lone_writes += usize::from(self.effects.write_way == WriteWay::InPlace);
                 self.unsynced.push(write);
             }
             Effect::WalSegmentPrepare { segment, size_bytes, origin } => {

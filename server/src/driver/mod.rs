@@ -39,7 +39,8 @@ use pages::space_reserve::{SpaceReserve, SpaceWatch};
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use rustls::ClientConfig;
 use shard::call::Message;
-use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder, WriteWay};
+use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder};
+use shard::io_policy::IoHint;
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::metrics::counters::Cells;
 use waker::Waker;
@@ -164,10 +165,6 @@ pub struct Core<P, W> {
     effects: Effects,
     /// The step's write of the WAL, until it is begun.
     wal_write: Option<WalWrite>,
-    /// One was done, and is not told yet.
-    is_written_in_place: bool,
-    /// A write of the WAL was seen to have ended, and its step waits since then.
-    sync_seen_us: Option<u64>,
     /// Messages for other cores that had no room yet, in order.
     unforwarded: VecDeque<(CoreId, Box<Message>)>,
     /// Pages written in this step.
@@ -232,8 +229,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             unforwarded: VecDeque::new(),
             effects: Effects::default(),
             wal_write: None,
-            is_written_in_place: false,
-            sync_seen_us: None,
             page_batch: Vec::new(),
             answers: Vec::new(),
             is_shutdown_told: false,
@@ -256,11 +251,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     pub fn turn(&mut self, next: Next) -> Result<Next, Fault> {
         let is_ready = self.wait(next)?;
         let now_us = self.gather(is_ready)?;
-        if let Some(seen_us) = self.sync_seen_us.take()
-            && let Some(Input::WalSynced { waited_us, .. }) = self.inputs.first_mut()
-        {
-            *waited_us = now_us - seen_us;
-        }
         self.effects.begin_step();
         self.program.step(now_us, &mut self.inputs, &mut self.effects);
         self.inputs.clear();
@@ -433,7 +423,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     /// What of a connection's readiness this turn has room for: not for what a client says while others wait
     /// in the program, and for few handshakes.
     fn flags_for_now(&mut self, id: ConnectionId, flags: EventFlags) -> EventFlags {
-        if self.effects.is_crowded && self.connections.is_of_client(id) {
+        if self.effects.hint == IoHint::Backpressure && self.connections.is_of_client(id) {
             return flags & EventFlags::OUT;
         }
         let is_in_turn = !self.connections.is_shaking_hands(id) || self.turns.has_room_for(id);
@@ -476,7 +466,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         // Few messages leave before it, since another member may begin its own write with one; many clients'
         // answers would hold it up.
         if SENDS_FIRST_MAX < self.connections.touched_count()
-            && self.effects.write_way != WriteWay::InPlace
+            || self.effects.hint == IoHint::WriteFirst
         {
             self.begin_wal_write()?;
         }
@@ -488,17 +478,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.begin_wal_write()
     }
 
-    /// The step's write of the WAL, in the way that was offered, if it is not begun yet.
+    /// Starts the step's WAL write, unless it has been started.
     fn begin_wal_write(&mut self) -> Result<(), Fault> {
-        let Some(write) = self.wal_write.take() else { return Ok(()) };
-        match self.effects.write_way {
-            WriteWay::Beside => self.wal.write(write),
-            // Last, so that nothing waits for it that was asked for before.
-            WriteWay::InPlace => {
-                self.is_written_in_place = true;
-                self.wal.write_in_place(write)
-            }
-        }
+        self.wal_write.take().map_or(Ok(()), |write| self.wal.write(write))
     }
 
     fn submit_one(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
@@ -647,8 +629,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 return Ok(Next::Stopped);
             }
         }
-        if self.effects.step_again
-            || self.effects.is_crowded
+        if self.effects.hint != IoHint::Wait
             || !self.answers.is_empty()
             || !self.unforwarded.is_empty()
             || self.connections.has_urgent_inputs()

@@ -19,7 +19,6 @@ use super::running::{Asked, Driver, PATIENCE, Running, echo, keep_house};
 on_both_drivers! {
     who_finds_no_seat_is_turned_away_and_no_peer_is
     clients_wait_while_the_program_is_crowded_and_peers_do_not
-    clients_wait_while_they_are_coalesced_and_peers_do_not
     few_handshakes_are_made_in_a_turn
 }
 
@@ -85,7 +84,7 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
                     _ => {}
                 }
             }
-            effects.is_crowded = is_crowded;
+            if is_crowded { effects.hint = shard::io_policy::IoHint::Backpressure; }
         }
     });
     running.await_serving();
@@ -100,46 +99,6 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// A peer is heard at once, a client when the time has come; and the core sleeps until then.
-fn clients_wait_while_they_are_coalesced_and_peers_do_not(driver: Driver) {
-    let (seen, heard) = channel();
-    let running = start_as(driver, Asked::default(), move || {
-        let (mut is_first, mut until_us, mut steps) = (true, 0, 0);
-        move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
-            steps += 1;
-            for input in inputs.drain(..) {
-                let Input::Received { bytes, .. } = input else { continue };
-                seen.send((bytes[0], now_us < until_us, steps)).unwrap();
-                until_us = match bytes[0] {
-                    // Longer than the test is patient.
-                    b'l' => now_us + 2 * PATIENCE.as_micros() as u64,
-                    b's' => now_us + 50_000,
-                    _ => 0,
-                };
-            }
-            effects.coalesce_until_us = Some(until_us);
-        }
-    });
-    running.await_serving();
-    let next = || {
-        let (word, is_early, steps) = heard.recv_timeout(PATIENCE).unwrap();
-        assert!(steps < 100, "the core does not sleep");
-        (word, is_early)
-    };
-    let mut client = running.connect();
-    drop(TcpStream::connect(running.peer_address).unwrap());
-    let mut peer = TcpStream::connect(running.peer_address).unwrap();
-    peer.write_all(b"p").unwrap();
-    assert_eq!(next(), (b'p', false));
-    client.write_all(b"l").unwrap();
-    assert_eq!(next(), (b'l', false));
-    client.write_all(b"c").unwrap();
-    peer.write_all(b"s").unwrap();
-    assert_eq!(next(), (b's', true));
-    assert_eq!(next(), (b'c', false));
-    running.stop().unwrap();
-}
 
 /// How clients are accepted, and what they come with.
 fn certified() -> (Acceptance, Arc<ClientConfig>) {

@@ -252,7 +252,7 @@ fn timers_fire(driver: Driver) {
             inputs.clear();
             if again < 100 {
                 again += 1;
-                effects.step_again = true;
+                effects.step_again();
                 return;
             }
             if due_us.is_some_and(|at_us| at_us <= now_us) {
@@ -313,7 +313,7 @@ fn metrics_are_rendered_from_what_was_published(driver: Driver) {
             keep_house(&mut is_first, inputs, effects);
             steps += 1;
             match steps {
-                1 => effects.step_again = true,
+                1 => effects.step_again(),
                 2 => effects.push(Effect::ReadMetrics { token: 5 }),
                 _ => {}
             }

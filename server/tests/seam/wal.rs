@@ -18,7 +18,7 @@ use server::driver::waker::Waker;
 use server::driver::wal::faults::WalFaults;
 use server::driver::wal::files::WalDirectory;
 use server::error::Fault;
-use shard::effect::{Effect, Effects, SegmentOrigin, WriteWay};
+use shard::effect::{Effect, Effects, SegmentOrigin};
 use shard::input::Input;
 
 use super::running::{Driver, PATIENCE, Running, keep_house};
@@ -99,66 +99,9 @@ fn wal_writes_complete_in_order(driver: Driver) {
     }
 }
 
-/// While a program lets calls gather, clients' bytes lie where they are; a write that became
-/// durable ends it, and so does the time.
-fn what_gathers_waits_for_a_write_or_the_time(driver: Driver) {
-    const GATHERING_US: u64 = 50_000;
-    let (told, steps) = channel();
-    let running = Running::start(driver, move |_| {
-        let mut is_first = true;
-        let mut until_us = 0;
-        let mut round = 0;
-        let mut kept = None;
-        move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
-            for input in inputs.drain(..) {
-                match input {
-                    Input::Received { connection, bytes } if round == 1 => {
-                        told.send((round, until_us <= now_us)).unwrap();
-                        kept = Some(Effect::Transmit { connection, bytes });
-                        effects.push(Effect::WalSegmentPrepare {
-                            segment: SegmentId(1),
-                            size_bytes: 1 << 20,
-                            origin: SegmentOrigin::Fresh,
-                        });
-                    }
-                    Input::Received { connection, bytes } => {
-                        told.send((round, until_us <= now_us)).unwrap();
-                        effects.push(Effect::Transmit { connection, bytes });
-                        until_us = now_us + GATHERING_US;
-                        effects.gather_until_us = (round == 0).then_some(until_us);
-                        round += 1;
-                    }
-                    Input::WalSegmentReady { .. } => {
-                        effects.push(Effect::WalWrite(wal_write(1, 0, 7)));
-                        effects.list.extend(kept.take());
-                        // Longer than the test is patient.
-                        until_us = now_us + 2 * PATIENCE.as_micros() as u64;
-                        effects.gather_until_us = Some(until_us);
-                        round += 1;
-                    }
-                    _ => {}
-                }
-            }
-        }
-    });
-    running.await_serving();
-    let mut stream = running.connect();
-    let mut byte = [0];
-    for round in 0..3 {
-        stream.write_all(&[round]).unwrap();
-        stream.read_exact(&mut byte).unwrap();
-        assert_eq!(byte, [round]);
-    }
-    running.stop().unwrap();
-    let told: Vec<_> = steps.iter().collect();
-    let expected = [(0, true), (1, true), (2, false)];
-    assert_eq!(told, expected, "the second waited for the time, the third for the write alone");
-}
 
-/// A write that a step ends with may be done in place: what the step sent is not held up by it, and it
-/// is told in the next one.
-fn a_write_that_is_awaited_alone_is_done_and_told(driver: Driver) {
+/// A step's sends do not wait for its WAL write, whose completion reaches a later step.
+fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
     const WRITES: u64 = 200;
     let (ready, segment) = channel();
     let running = Running::start(driver, move |_| {
@@ -180,10 +123,8 @@ fn a_write_that_is_awaited_alone_is_done_and_told(driver: Driver) {
                         assert!(asker.replace(connection).is_none());
                         effects.push(Effect::WalWrite(wal_write(1, slot, slot as u8)));
                         effects.push(Effect::Transmit { connection, bytes: vec![b'?'] });
-                        // The ways may alternate.
-                        effects.write_way = match slot % 5 {
-                            0 | 1 => WriteWay::Beside,
-                            _ => WriteWay::InPlace,
+                        // The order of the write and the send must not matter.
+if slot % 2 == 0 { effects.hint = shard::io_policy::IoHint::WriteFirst;
                         };
                         slot += 1;
                     }
@@ -216,23 +157,16 @@ fn a_write_that_is_awaited_alone_is_done_and_told(driver: Driver) {
     }
 }
 
-/// A core's WAL writer alone, to be given files that fail.
-fn faulty_write(driver: Driver, file: File) -> Fault {
-    let in_place = faulty_write_by(driver, file.try_clone().unwrap(), true);
-    let handed_over = faulty_write_by(driver, file, false);
-    assert_eq!(in_place.to_string(), handed_over.to_string());
-    handed_over
-}
 
-fn faulty_write_by(driver: Driver, file: File, is_in_place: bool) -> Fault {
+/// Drives a WAL writer alone, on a file that fails.
+fn faulty_write(driver: Driver, file: File) -> Fault {
     use server::driver::wal::open_segments::OpenSegment;
     use server::driver::wal::writer::{ThreadWalWriter, WalWriter};
     let drive = |writer: &mut dyn WalWriter, file: File| {
         writer.attach(SegmentId(1), OpenSegment::new(file, None));
         let began = Instant::now();
         let write = wal_write(1, 0, 5);
-        let begun = if is_in_place { writer.write_in_place(write) } else { writer.write(write) };
-        if let Err(fault) = begun {
+                if let Err(fault) = writer.write(write) {
             return fault;
         }
         loop {
@@ -391,8 +325,7 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
 
 on_both_drivers! {
     wal_writes_complete_in_order
-    what_gathers_waits_for_a_write_or_the_time
-    a_write_that_is_awaited_alone_is_done_and_told
+    sends_do_not_wait_for_the_wal_write
     failed_writes_and_syncs_are_faults
     a_short_write_is_a_fault
     a_stop_waits_for_io_in_flight

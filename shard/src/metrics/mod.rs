@@ -37,6 +37,10 @@ macro_rules! scalars {
     };
 }
 
+const IO_STEPS: &str = "Steps, by what the core did next: wait for input, continue at once, \
+    start a WAL write before applying, or stop reading from clients.";
+const THRIFTY_TIMEOUTS: &str =
+    "Times that a leader sent commit notices or entries because it had held them back long enough.";
 const PROMOTE_FAILURES: &str = "Promotions that were refused.";
 
 scalars! {
@@ -101,6 +105,14 @@ scalars! {
     BinarySentBytes, Counter, "corestone_binary_sent_bytes_total", "Binary protocol, out.";
     Connections, Gauge, "corestone_connections", "Open client connections.";
     Steps, Counter, "corestone_steps_total", "Steps of the shard loop.";
+    IoWait, Counter, "corestone_io_steps_total{mode=\"wait\"}", IO_STEPS;
+    IoContinue, Counter, "corestone_io_steps_total{mode=\"continue\"}", IO_STEPS;
+    IoWriteFirst, Counter, "corestone_io_steps_total{mode=\"write_first\"}", IO_STEPS;
+    IoBackpressure, Counter, "corestone_io_steps_total{mode=\"backpressure\"}", IO_STEPS;
+    ThriftyNoticeTimeouts, Counter, "corestone_thrifty_timeouts_total{held=\"commit_notice\"}",
+        THRIFTY_TIMEOUTS;
+    ThriftyQuorumTimeouts, Counter, "corestone_thrifty_timeouts_total{held=\"entries\"}",
+        THRIFTY_TIMEOUTS;
     WalWrites, Counter, "corestone_wal_writes_total", "WAL writes, each with its sync.";
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints made durable.";
     ApplyWaits, Counter, "corestone_apply_waits_total", "Steps that waited for a checkpoint.";

@@ -38,7 +38,7 @@ impl<M: PageMap> Replica<M> {
         if self.committed.is_empty() && self.engine.is_at_rest() {
             return self.health.observe_apply(false, self.now_us);
         }
-        if self.overlap.lets_write_go_first(self.committed.len(), wal.is_write_due()) {
+        if self.overlap.postpones_apply(self.committed.len(), wal.is_write_due()) {
             self.needs_step = true;
             return;
         }

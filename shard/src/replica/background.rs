@@ -329,7 +329,7 @@ impl<M: PageMap> Replica<M> {
         }
         // What a small compaction is done with are two steps: nobody is to wait between them.
         let is_second = (mark.main, mark.sub) == (self.engine.compact_revision(), 0);
-        let may_wait = !is_second && !self.gathering.has_appended();
+        let may_wait = !is_second && !self.has_appended;
         if may_wait && self.now_us < self.background.lone_removal_us {
             return fx.wake_at(self.background.lone_removal_us);
         }

@@ -293,7 +293,7 @@ impl<M: PageMap> Replica<M> {
             return self.append_change(command.clone());
         }
         self.raft.propose_taking(EntryKind::Command, command)?;
-        self.gathering.on_appended();
+        self.has_appended = true;
         Ok(())
     }
 

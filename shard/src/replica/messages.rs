@@ -45,10 +45,6 @@ impl Messages {
         }
     }
 
-    /// Whether something waits for the disk.
-    pub fn has_held(&self) -> bool {
-        !self.held.is_empty()
-    }
 
     /// Whether something is to be sent.
     pub fn has_released(&self) -> bool {
@@ -77,7 +73,7 @@ impl<M: PageMap> Replica<M> {
                 self.rollback.on_closed(member, &mut self.raft);
                 self.raft.report_closed(ReplicaId(member));
                 self.forwarding.on_closed(member);
-                self.commit_telling.on_closed(member);
+                self.thrifty.on_peer_closed(member);
                 self.raft.set_commit_news(ReplicaId(member), CommitNews::AtOnce);
             }
             PeerEvent::Removed => {

@@ -15,14 +15,12 @@ mod background;
 mod backup;
 mod checkpoint;
 mod cluster_version;
-mod commit_news;
 mod comparison;
 mod damage;
 mod farewells;
 mod figures;
 mod force;
 mod forward;
-mod gathering;
 mod growth;
 mod health;
 mod holes;
@@ -32,7 +30,6 @@ mod look_ahead;
 mod maintenance;
 mod membership;
 mod messages;
-mod overlap;
 mod pending;
 mod propose;
 mod read;
@@ -52,7 +49,6 @@ use authority::Following;
 use background::Background;
 use checkpoint::CheckpointState;
 use cluster_version::Versions;
-use commit_news::CommitTelling;
 use comparison::Comparison;
 use damage::alarm::CorruptPages;
 use damage::mending::Mending;
@@ -67,14 +63,13 @@ use engine::page::map::PageMap;
 use figures::Figures;
 use forward::Forwarding;
 pub(crate) use forward::reply_of;
-use gathering::Gathering;
 use growth::Growth;
 use health::Health;
 use lease_clock::LeaseClock;
 use lease_log::LeaseLog;
 use look_ahead::LookAhead;
 use messages::Messages;
-use overlap::Overlap;
+use crate::io_policy::{Overlap, Thrifty};
 use pending::{PendingProposals, Waiter};
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
 use reads::Reads;
@@ -175,9 +170,10 @@ pub(crate) struct Replica<M> {
     figures: Figures,
     health: Health,
     comparison: Comparison,
-    gathering: Gathering,
+    /// This leader appended a command in the current step.
+    has_appended: bool,
     overlap: Overlap,
-    commit_telling: CommitTelling,
+    thrifty: Thrifty,
     gate: Gate,
     random: Random,
     started_us: u64,
@@ -246,7 +242,7 @@ impl<M: PageMap> Replica<M> {
     pub fn begin_step(&mut self, now_us: u64) {
         assert!(self.now_us <= now_us);
         self.now_us = now_us;
-        self.gathering.begin_step();
+        self.has_appended = false;
         self.overlap.begin_step();
         self.engine.store_mut().evict_cold_pages();
     }
@@ -269,7 +265,8 @@ impl<M: PageMap> Replica<M> {
         peers.store_watermarks(wal);
         self.run_mending(wal, peers, fx);
         self.run_forwarding(wal, peers);
-        self.ask_for_commit_news(peers);
+        let is_unwatched = self.stage == Stage::Serving && self.watches.is_empty();
+        self.thrifty.update_preference(now_us, is_unwatched, &self.raft, peers);
         self.start_read_round();
         self.tick(wal, fx);
         self.run_page_repair(peers, metrics, fx);
@@ -283,8 +280,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_receiving(wal, peers, fx);
         self.run_raft(wal, peers, metrics, fx);
-        self.tell_commits_in_time();
-        self.release_entries_in_time(wal);
+        self.needs_step |= self.thrifty.release_overdue(now_us, wal.sync_median_us(), &mut self.raft, metrics);
         self.run_gate(fx);
         self.drop_unwanted(peers, fx);
         self.run_install(wal, fx);
@@ -359,7 +355,6 @@ impl<M: PageMap> Replica<M> {
             self.removed_since_us.is_none() && !self.gate.has_early() && self.outage.is_none();
         match call {
             Call::Propose { command, class } if is_way_free => {
-                self.gathering.on_proposal();
                 self.on_propose(origin, command, class, &Identity::Nobody);
             }
             call => self.on_other_call(origin, call),
@@ -387,7 +382,9 @@ impl<M: PageMap> Replica<M> {
             Some(_) => self.answer_in_outage(origin, call, &identity),
         };
         let Some(call) = call else { return };
-        self.gathering.on_call(&call, self.now_us);
+        if call.need() == crate::call::Need::Answer {
+            self.thrifty.on_read(self.now_us);
+        }
         match call {
             Call::Backup if self.interrupted_backups.contains(&origin) => {
                 return self.fail_call(origin, &call, Unavailable::Corrupt);
@@ -508,6 +505,11 @@ impl<M: PageMap> Replica<M> {
         let fields = vec![("member-id", format!("\"{:x}\"", self.config.member_id))];
         let message = "the member has been permanently removed from the cluster".to_string();
         fx.log(LogLevel::Warn, message, fields);
+    }
+
+    /// Whether this step left committed entries to the next, so that a WAL write starts first.
+    pub fn is_write_first(&self) -> bool {
+        self.overlap.is_write_first()
     }
 
     /// What Raft knows.
@@ -644,7 +646,6 @@ impl<M: PageMap> Replica<M> {
                 self.on_soft_state(soft, fx);
             }
             if ready.must_persist() {
-                self.gathering.on_entries(ready.entries.len());
                 wal.append(&ready, install);
             } else {
                 wal.note_commit(ready.commit.0);
@@ -698,8 +699,7 @@ impl<M: PageMap> Replica<M> {
         or_at(self.sending.next_wake_us());
         or_at(self.receiving.next_wake_us());
         or_at(self.next_gate_us());
-        or_at(self.commit_telling.due_us);
-        or_at(self.commit_telling.quorum_due.map(|(_, due_us)| due_us));
+        or_at(self.thrifty.next_wake_us());
         or_at(self.next_following_us());
         or_at(self.next_scrub_us());
         wake_us

@@ -22,7 +22,6 @@ use super::authority::Following;
 use super::background::Background;
 use super::checkpoint::CheckpointState;
 use super::cluster_version::Versions;
-use super::commit_news::CommitTelling;
 use super::comparison::Comparison;
 use super::damage::alarm::CorruptPages;
 use super::damage::mending::Mending;
@@ -32,7 +31,6 @@ use super::damage::telling::EntriesAnswered;
 use super::figures::Figures;
 use super::force::force;
 use super::forward::Forwarding;
-use super::gathering::Gathering;
 use super::growth::Growth;
 use super::health::Health;
 use super::lease_clock::LeaseClock;
@@ -40,7 +38,7 @@ use super::lease_log::LeaseLog;
 use super::look_ahead::LookAhead;
 use super::membership::configuration_of;
 use super::messages::Messages;
-use super::overlap::Overlap;
+use crate::io_policy::{Overlap, Thrifty};
 use super::pending::PendingProposals;
 use super::reads::Reads;
 use super::rollback::Rollback;
@@ -297,11 +295,11 @@ impl<M: PageMap> Replica<M> {
             are_leases_stale: false,
             opening,
             forwarding: Forwarding::default(),
-            commit_telling: CommitTelling::default(),
+            thrifty: Thrifty::default(),
             figures: Figures::default(),
             health: Health::default(),
             comparison: Comparison::default(),
-            gathering: Gathering::default(),
+            has_appended: false,
             overlap: Overlap::default(),
             gate: Gate::default(),
             random: Random::new(config.seed ^ 0x6d65_6d62),

@@ -166,7 +166,7 @@ impl Front {
     pub fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
         if self.context.is_step_full() || !self.deferred.is_empty() {
             self.deferred.push_back((connection, bytes));
-            fx.step_again = true;
+            fx.step_again();
             return;
         }
         self.feed(connection, bytes, fx);
@@ -185,7 +185,7 @@ impl Front {
             self.feed(connection, bytes, fx);
         }
         if !self.deferred.is_empty() {
-            fx.step_again = true;
+            fx.step_again();
         }
     }
 
@@ -197,7 +197,7 @@ impl Front {
         }
         bytes.drain(..bytes.len() - left_bytes);
         self.deferred.push_front((connection, bytes));
-        fx.step_again = true;
+        fx.step_again();
     }
 
     /// Returns how many bytes at the end are left.
@@ -582,7 +582,9 @@ impl Session {
         };
         if 0 < self.unsent_bytes && context.now_us < self.taken_us + patience_us {
             // The driver makes no step of its own to tell that little was sent at once.
-            fx.step_again |= !std::mem::replace(&mut self.is_step_asked, true);
+            if !std::mem::replace(&mut self.is_step_asked, true) {
+                fx.step_again();
+            }
         } else if !self.is_close_sent {
             self.is_close_sent = true;
             fx.push(Effect::Close { connection });

@@ -88,7 +88,7 @@ impl World {
         }
         let mut effects = std::mem::take(&mut core.effects.list);
         let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
-        let steps_again = core.effects.step_again;
+        let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
         core.steps_at_once = if steps_again { core.steps_at_once + 1 } else { 0 };
         let steps_at_once = core.steps_at_once;
         let who = (number as u64) << 48 | (slot as u64) << 32;

@@ -201,7 +201,7 @@ impl World {
                 let size_bytes = write.buffer.as_bytes().len() as u64;
                 let (segment, offset_bytes) = (write.segment, write.offset_bytes);
                 self.on_wal_written(slot, Written { segment, offset_bytes, size_bytes });
-                Input::WalSynced { end: write.end, buffer: write.buffer, waited_us: 0 }
+                Input::WalSynced { end: write.end, buffer: write.buffer }
             }
             Happening::SegmentReady { segment, fresh_size_bytes, .. } => {
                 match fresh_size_bytes {

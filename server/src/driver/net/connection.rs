@@ -32,8 +32,6 @@ pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
     count: usize,
-    /// Slots of those that are no client's.
-    members: Vec<u32>,
     /// Empty buffers to read into.
     pool: Vec<Vec<u8>>,
     /// Buffers whose bytes were sent, empty.
@@ -133,7 +131,6 @@ impl Connections {
             slots: Vec::new(),
             free: Vec::new(),
             count: 0,
-            members: Vec::new(),
             pool: Vec::new(),
             emptied: Vec::new(),
             touched: Vec::new(),
@@ -308,9 +305,6 @@ impl Connections {
             self.free.push(slot);
             return Err(error.into());
         }
-        if !connection.is_of_client() {
-            self.members.push(slot);
-        }
         entry.connection = Some(connection);
         self.count += 1;
         Ok(id)
@@ -477,16 +471,6 @@ impl Connections {
         self.find(id).is_some_and(|connection| connection.is_of_client())
     }
 
-    /// The sockets that are no client's, with what each waits for.
-    pub fn of_members(&self) -> impl Iterator<Item = PollFd<'_>> {
-        self.members.iter().map(|slot| {
-            let connection = self.slots[*slot as usize].connection.as_ref().expect("it is listed");
-            let mut flags = PollFlags::empty();
-            flags.set(PollFlags::IN, connection.interest.contains(EventFlags::IN));
-            flags.set(PollFlags::OUT, connection.interest.contains(EventFlags::OUT));
-            PollFd::new(&connection.socket, flags)
-        })
-    }
 
     /// Whether it was accepted and still shakes hands, or may be about to begin.
     pub fn is_shaking_hands(&mut self, id: ConnectionId) -> bool {
@@ -636,7 +620,6 @@ impl Connections {
     /// Takes the connection out of its slot, which is free then.
     fn vacate(&mut self, slot: u32) -> Connection {
         let connection = self.slots[slot as usize].connection.take().expect("the caller found it");
-        self.members.retain(|member| *member != slot);
         self.free.push(slot);
         self.count -= 1;
         connection

@@ -40,8 +40,6 @@ pub struct RingWalWriter {
     first_number: u64,
     /// Wait for room in the ring.
     backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
-    /// Done in place, not told yet.
-    done: Option<WalWrite>,
     /// The eventfd was ready: the ring is to be entered, then the eventfd read.
     has_event: bool,
 }
@@ -72,7 +70,6 @@ impl RingWalWriter {
             chains: VecDeque::new(),
             first_number: 0,
             backlog: VecDeque::new(),
-            done: None,
             has_event: false,
         })
     }
@@ -168,14 +165,6 @@ impl WalWriter for RingWalWriter {
         self.start_backlog().map_err(Fault::Wait)
     }
 
-    fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault> {
-        if !self.is_idle() {
-            return self.write(write);
-        }
-        self.segments.get(write.segment).write_and_sync(&write)?;
-        self.done = Some(write);
-        Ok(())
-    }
 
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         Some(self.event_file())
@@ -186,9 +175,6 @@ impl WalWriter for RingWalWriter {
     }
 
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
-        if let Some(write) = self.done.take() {
-            inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer, waited_us: 0 });
-        }
         if !self.has_work() {
             return Ok(());
         }
@@ -211,19 +197,18 @@ impl WalWriter for RingWalWriter {
             chain.open.finish(&chain.write, written, || synced.map(drop))?;
             inputs.push(Input::WalSynced {
                 end: chain.write.end,
-                buffer: chain.write.buffer,
-                waited_us: 0,
+                buffer: chain.write.buffer
             });
         }
         self.start_backlog().map_err(Fault::Wait)
     }
 
     fn is_quiet(&mut self) -> bool {
-        self.done.is_none() && (self.chains.is_empty() || !self.has_work())
+        self.chains.is_empty() || !self.has_work()
     }
 
     fn is_idle(&self) -> bool {
-        self.done.is_none() && self.chains.is_empty() && self.backlog.is_empty()
+        self.chains.is_empty() && self.backlog.is_empty()
     }
 }
 

@@ -77,10 +77,6 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
         self.writer.write(write)
     }
 
-    fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault> {
-        // A disk that is slow or hangs must not be waited for.
-        self.writer.write(write)
-    }
 
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         self.writer.wake_file()

@@ -26,8 +26,6 @@ pub trait WalWriter {
     fn detach(&mut self, segment: SegmentId);
     /// Starts a write and its sync.
     fn write(&mut self, write: WalWrite) -> Result<(), Fault>;
-    /// Does a write and its sync before it returns, if no other is under way; `completed` tells of it.
-    fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault>;
     /// A file that is ready when it has something to do, unless it wakes the core itself.
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         None
@@ -75,15 +73,13 @@ impl Worker for WalWorker {
 pub struct ThreadWalWriter {
     segments: OpenSegments,
     thread: FileThread<WalWorker>,
-    /// Done in place, not told yet.
-    done: Option<WalWrite>,
 }
 
 impl ThreadWalWriter {
     /// Starts its thread.
     pub fn start(waker: Waker) -> io::Result<ThreadWalWriter> {
         let thread = FileThread::start(WalWorker, waker)?;
-        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread, done: None })
+        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread, })
     }
 }
 
@@ -102,30 +98,19 @@ impl WalWriter for ThreadWalWriter {
         Ok(())
     }
 
-    fn write_in_place(&mut self, write: WalWrite) -> Result<(), Fault> {
-        if !self.is_idle() {
-            return self.write(write);
-        }
-        self.segments.get(write.segment).write_and_sync(&write)?;
-        self.done = Some(write);
-        Ok(())
-    }
 
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
-        if let Some(write) = self.done.take() {
-            inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer, waited_us: 0 });
-        }
         while let Some(write) = self.thread.report()? {
-            inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer, waited_us: 0 });
+            inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
         }
         Ok(())
     }
 
     fn is_quiet(&mut self) -> bool {
-        self.done.is_none() && self.thread.is_quiet()
+        self.thread.is_quiet()
     }
 
     fn is_idle(&self) -> bool {
-        self.done.is_none() && self.thread.is_idle()
+        self.thread.is_idle()
     }
 }
