@@ -11,6 +11,7 @@ mod auth;
 mod cluster_version;
 mod memory;
 mod packed;
+pub mod random;
 pub mod status;
 pub mod wire;
 

@@ -18,7 +18,6 @@ pub mod line_budget;
 pub mod metrics;
 mod peers;
 pub mod placement;
-mod random;
 mod replica;
 mod session;
 mod shard;

@@ -10,7 +10,7 @@ use super::link::{Link, Phase};
 use super::{Dialing, HANDSHAKE_US_MAX, LINKS_MAX, Peer, PeerEvent, Peers};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, DialFailure, DialId};
-use crate::random::Random;
+use api::random::Random;
 
 /// First wait after a failed dial.
 const BACKOFF_US_MIN: u64 = 50_000;
@@ -20,7 +20,7 @@ const BACKOFF_US_MAX: u64 = 1_000_000;
 impl Peer {
     pub(super) fn back_off(&mut self, now_us: u64, random: &mut Random) {
         self.backoff_us = (2 * self.backoff_us).clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
-        self.redial_at_us = now_us + self.backoff_us / 2 + random.next() % (self.backoff_us / 2);
+        self.redial_at_us = now_us + self.backoff_us / 2 + random.bits() % (self.backoff_us / 2);
         self.url_next = (self.url_next + 1) % self.urls.len().max(1);
     }
 }

@@ -27,7 +27,7 @@ use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::line_budget::LineBudget;
-use crate::random::Random;
+use api::random::Random;
 use crate::wal::ShardWal;
 
 /// Members known here that the configuration does not name; more are refused until it does.

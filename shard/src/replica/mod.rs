@@ -90,7 +90,7 @@ use crate::effect::{Effects, LogLevel};
 use crate::input::{CoreId, Input};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
-use crate::random::Random;
+use api::random::Random;
 use crate::wal::ShardWal;
 
 /// The default keyspace's group.
@@ -434,7 +434,7 @@ impl<M: PageMap> Replica<M> {
                 self.fail(origin, Unavailable::NotDefaultKeyspace);
             }
             Call::MemberChange(change) => {
-                let added = self.random.next().max(1);
+                let added = self.random.bits().max(1);
                 self.on_member_change(origin, change, added);
             }
             Call::ClusterUpgrade => self.on_cluster_upgrade(origin),

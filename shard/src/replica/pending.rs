@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use api::ProposalId;
 
 use crate::call::{Origin, ProposalClass};
-use crate::random::Random;
+use api::random::Random;
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(super) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;
@@ -69,7 +69,7 @@ impl PendingProposals {
     /// Counters begin at a random number, because a data directory that was put back from a copy uses an
     /// incarnation for the second time, and must not take an old entry for one of its own.
     pub fn new(member_id: u64, incarnation: u64, seed: u64) -> PendingProposals {
-        let counter_first = 1 + (Random::new(seed).next() >> 2);
+        let counter_first = 1 + (Random::new(seed).bits() >> 2);
         let (ring, waiting) = (VecDeque::new(), 0);
         PendingProposals { member_id, incarnation, counter_first, ring, waiting }
     }

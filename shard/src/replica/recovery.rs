@@ -48,7 +48,7 @@ use super::transfer::send::Sending;
 use super::watches::Watches;
 use super::{Outbox, Replica, Stage};
 use crate::config::Config;
-use crate::random::Random;
+use api::random::Random;
 use crate::wal::{ShardWal, kind_from_number};
 
 /// What recovery has of a group before its replica is made.

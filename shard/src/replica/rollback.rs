@@ -19,7 +19,7 @@ use raft::{RaftNode, RecoveryStage};
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::peers::Peers;
-use crate::random::Random;
+use api::random::Random;
 use crate::wal::ShardWal;
 
 /// A peer is sent a changed watermark this often.

@@ -15,7 +15,7 @@ use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
-use crate::random::Random;
+use api::random::Random;
 
 /// Input that unfinished requests of a core may hold, bytes.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
@@ -147,7 +147,7 @@ impl Context {
 
     /// A positive id that nobody will have chosen before.
     pub fn random_lease_id(&mut self) -> i64 {
-        let id = (self.random.next() >> 1) as i64;
+        let id = (self.random.bits() >> 1) as i64;
         if id == 0 { 1 } else { id }
     }
 

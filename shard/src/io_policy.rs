@@ -1,0 +1,235 @@
+//! Decides when a core writes, applies, replicates and polls. All timing rules of the write path
+//! are here.
+//!
+//! Batches form without timers: one WAL write is in flight, and everything that arrives meanwhile
+//! goes into the next one (group commit). Three rules go beyond that:
+//!
+//! - **Overlap.** A step that would apply many entries while the disk is idle starts the next WAL
+//!   write first, and the following step applies them while the disk works.
+//! - **Thrifty replication.** A leader sends entries at once to a quorum only. The other followers,
+//!   and commit notices for followers without readers or watches, wait for a bounded time.
+//! - **Backpressure.** While received requests wait for a step, the driver reads no client socket.
+//!
+//! Invariants:
+//! - Each step ends with one [`IoHint`], and each hint is counted in `corestone_io_steps_total`.
+//! - Overlap postpones applying by one step, never by two in a row.
+//! - A follower learns of a commit within [`COMMIT_NOTICE_DELAY_US_MAX`].
+//!
+//! Source: docs/design/write-path.md.
+
+use net::peer::{PeerMessage, SendError};
+use raft::{CommitNews, RaftNode, ReplicaId, Role};
+
+use crate::metrics::{Metrics, Scalar};
+use crate::peers::Peers;
+
+/// Applying this many entries takes about 130 us, three times as long as the extra step.
+const OVERLAP_ENTRIES_MIN: usize = 64;
+/// The longest that a leader holds back a commit notice.
+const COMMIT_NOTICE_DELAY_US_MAX: u64 = 5_000;
+/// A quorum has this many median syncs to acknowledge an entry, within the two bounds below. Then
+/// the leader sends the entry to all followers.
+const QUORUM_WAIT_SYNCS: u64 = 8;
+const QUORUM_WAIT_US_MIN: u64 = 1_000;
+const QUORUM_WAIT_US_MAX: u64 = 10_000;
+/// A follower that served a read this recently expects another, and wants commits at once.
+const RECENT_READ_US: u64 = 1_000_000;
+
+/// What the driver does between one step and the next. If several apply, the last one listed wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IoHint {
+    /// Sleep until there is input, or until `Effects::wake_at_us`.
+    #[default]
+    Wait,
+    /// Work is left: poll without sleeping, and step again.
+    Continue,
+    /// Start this step's WAL write before sending anything, then continue.
+    WriteFirst,
+    /// Continue, but read from no client. Peers are still read.
+    Backpressure,
+}
+
+impl IoHint {
+    /// Combines what the parts of a shard need after a step, and counts the result.
+    pub(crate) fn decide(
+        requested: IoHint,
+        is_write_first: bool,
+        has_deferred_input: bool,
+        metrics: &mut Metrics,
+    ) -> IoHint {
+        let hint = match (has_deferred_input, is_write_first) {
+            (true, _) => IoHint::Backpressure,
+            (false, true) => IoHint::WriteFirst,
+            (false, false) => requested,
+        };
+        let counter = match hint {
+            IoHint::Wait => Scalar::IoWait,
+            IoHint::Continue => Scalar::IoContinue,
+            IoHint::WriteFirst => Scalar::IoWriteFirst,
+            IoHint::Backpressure => Scalar::IoBackpressure,
+        };
+        metrics.add(counter, 1);
+        hint
+    }
+}
+
+/// Whether the current step lets the WAL write go ahead of applying.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overlap {
+    /// The step applies entries unless it finds that a write should go first.
+    #[default]
+    Undecided,
+    /// The step ends with a WAL write and applies nothing more.
+    WriteFirst,
+    /// The step applies what the previous one postponed.
+    MustApply,
+}
+
+impl Overlap {
+    pub fn begin_step(&mut self) {
+        *self = if self.is_write_first() { Overlap::MustApply } else { Overlap::Undecided };
+    }
+
+    /// Returns whether `entries` committed entries are left to the next step.
+    pub fn postpones_apply(&mut self, entries: usize, is_write_due: bool) -> bool {
+        if *self == Overlap::Undecided && is_write_due && OVERLAP_ENTRIES_MIN <= entries {
+            *self = Overlap::WriteFirst;
+        }
+        self.is_write_first()
+    }
+
+    pub fn is_write_first(self) -> bool {
+        self == Overlap::WriteFirst
+    }
+}
+
+/// The timers of thrifty replication. Raft decides what may be held back; this bounds how long.
+#[derive(Debug, Default)]
+pub(crate) struct Thrifty {
+    /// When this member last received a call that does not write.
+    last_read_us: Option<u64>,
+    /// The preference that this follower last sent, with the leader and term that it was sent to.
+    preference: Option<(ReplicaId, u64, CommitNews)>,
+    /// When this leader must send the commit notices that it holds back.
+    notice_due_us: Option<u64>,
+    /// The next index to commit, and when this leader stops waiting for a bare quorum to do so.
+    quorum_due: Option<(u64, u64)>,
+}
+
+impl Thrifty {
+    /// Records a call that does not write.
+    pub fn on_read(&mut self, now_us: u64) {
+        self.last_read_us = Some(now_us);
+    }
+
+    /// Both ends forget a preference when their connection closes.
+    pub fn on_peer_closed(&mut self, member: u64) {
+        self.preference.take_if(|(leader, ..)| leader.0 == member);
+    }
+
+    /// On a follower, sends the leader its preference for commit notices when that changes. Notices
+    /// may wait if `is_unwatched` (the member serves and has no watch) and no read came recently.
+    pub fn update_preference(
+        &mut self,
+        now_us: u64,
+        is_unwatched: bool,
+        raft: &RaftNode,
+        peers: &mut Peers,
+    ) {
+        let soft = raft.soft_state();
+        let Some(leader) = soft.leader.filter(|_| soft.role != Role::Leader) else { return };
+        let is_read = self.last_read_us.is_some_and(|read_us| now_us < read_us + RECENT_READ_US);
+        let wanted = if is_unwatched && !is_read { CommitNews::WithNext } else { CommitNews::AtOnce };
+        let sent = match self.preference {
+            Some((to, term, sent)) if (to, term) == (leader, soft.term.0) => sent,
+            _ => CommitNews::AtOnce,
+        };
+        if wanted != sent {
+            self.send_preference(leader, soft.term.0, wanted, peers);
+        }
+    }
+
+    #[inline(never)]
+    fn send_preference(&mut self, leader: ReplicaId, term: u64, news: CommitNews, peers: &mut Peers) {
+        match peers.send(leader.0, &PeerMessage::CommitNews { news }) {
+            // A leader of an older release sends every notice at once.
+            Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, news)),
+            Err(_) => {}
+        }
+    }
+
+    /// On a leader, releases the notices and entries whose time is up. Returns whether Raft now has
+    /// messages to send.
+    pub fn release_overdue(
+        &mut self,
+        now_us: u64,
+        sync_median_us: u64,
+        raft: &mut RaftNode,
+        metrics: &mut Metrics,
+    ) -> bool {
+        let mut has_released = false;
+        self.notice_due_us = match self.notice_due_us {
+            _ if !raft.has_commit_news() => None,
+            None => Some(now_us + COMMIT_NOTICE_DELAY_US_MAX),
+            Some(due_us) if due_us <= now_us => {
+                raft.tell_commit();
+                metrics.add(Scalar::ThriftyNoticeTimeouts, 1);
+                has_released = true;
+                None
+            }
+            later => later,
+        };
+        let awaited = raft.commit().0 + 1;
+        self.quorum_due = match self.quorum_due {
+            _ if !raft.has_held_entries() => None,
+            Some((index, due_us)) if index == awaited && due_us <= now_us => {
+                raft.release_held_entries();
+                metrics.add(Scalar::ThriftyQuorumTimeouts, 1);
+                has_released = true;
+                None
+            }
+            Some((index, due_us)) if index == awaited => Some((index, due_us)),
+            _ => {
+                let wait_us = QUORUM_WAIT_SYNCS * sync_median_us;
+                Some((awaited, now_us + wait_us.clamp(QUORUM_WAIT_US_MIN, QUORUM_WAIT_US_MAX)))
+            }
+        };
+        has_released
+    }
+
+    pub fn next_wake_us(&self) -> Option<u64> {
+        let quorum_due_us = self.quorum_due.map(|(_, due_us)| due_us);
+        self.notice_due_us.into_iter().chain(quorum_due_us).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn apply_is_postponed_only_for_many_entries_and_never_twice_in_a_row() {
+        let mut overlap = Overlap::default();
+        assert!(!overlap.postpones_apply(OVERLAP_ENTRIES_MIN - 1, true));
+        assert!(!overlap.postpones_apply(OVERLAP_ENTRIES_MIN, false));
+        assert!(overlap.postpones_apply(OVERLAP_ENTRIES_MIN, true));
+        overlap.begin_step();
+        assert!(!overlap.postpones_apply(OVERLAP_ENTRIES_MIN, true));
+        overlap.begin_step();
+        assert!(overlap.postpones_apply(OVERLAP_ENTRIES_MIN, true));
+    }
+
+    #[test]
+    fn the_strongest_hint_wins_and_is_counted() {
+        let mut metrics = Metrics::new(0);
+        for (requested, is_write_first, has_deferred_input, expected, counter) in [
+            (IoHint::Wait, false, false, IoHint::Wait, Scalar::IoWait),
+            (IoHint::Continue, false, false, IoHint::Continue, Scalar::IoContinue),
+            (IoHint::Continue, true, false, IoHint::WriteFirst, Scalar::IoWriteFirst),
+            (IoHint::Continue, true, true, IoHint::Backpressure, Scalar::IoBackpressure),
+        ] {
+            let hint = IoHint::decide(requested, is_write_first, has_deferred_input, &mut metrics);
+            assert_eq!((hint, metrics.value(counter)), (expected, 1));
+        }
+    }
+}
