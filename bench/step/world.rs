@@ -92,10 +92,7 @@ impl World {
             }
             Effect::WalWrite(write) => {
                 self.wal_writes += u64::from(self.is_measured);
-                self.inputs.push(Input::WalSynced {
-                    end: write.end,
-                    buffer: write.buffer
-                });
+                self.inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
             }
             Effect::WalSegmentPrepare { segment, .. } => {
                 self.inputs.push(Input::WalSegmentReady { segment });

@@ -250,7 +250,6 @@ impl RaftNode {
         self.reads.flush_again();
     }
 
-
     /// What a quorum holds if this replica has everything up to `persisted`.
     fn reached_with(&self, persisted: Index) -> Index {
         let (own, peers) = (self.config.id, &self.peers);

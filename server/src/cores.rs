@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::ClientConfig;
+use serde_json::json;
 use shard::config::Config;
 use shard::effect::{Effects, LogLevel};
 use shard::input::{CoreId, Input};
@@ -29,7 +30,7 @@ use crate::driver::wal::files::{Access, WalDirectory};
 use crate::driver::workers::token::TokenKeys;
 use crate::driver::{CoreParts, Program, RenderMetrics, portable};
 use crate::error::{Fault, StartError};
-use crate::log::{Logger, quoted};
+use crate::log::Logger;
 use crate::machine;
 use crate::member::{ETCD_VERSION, system};
 use crate::rendezvous::Rendezvous;
@@ -173,7 +174,7 @@ fn maybe_make_rings(
         Err(error) => {
             // The probe had room: memory that a user may lock is shared by all his processes.
             let remedy = "raise the memlock limit (ulimit -l), or use fewer cores";
-            let fields = [("refused", quoted(&error.to_string())), ("remedy", quoted(remedy))];
+            let fields = [("refused", json!(error.to_string())), ("remedy", json!(remedy))];
             logger.warn("io_uring is refused to a core: it runs on the portable driver", &fields);
             Ok(None)
         }
@@ -194,7 +195,7 @@ fn open_owner(
     if wal.access() == Access::Buffered {
         parts.logger.warn(
             "the file system refuses direct I/O: the WAL goes through the page cache",
-            &[("wal-dir", quoted(&wal_path.display().to_string()))],
+            &[("wal-dir", json!(wal_path.display().to_string()))],
         );
     }
     if page_file::has_side_file(page_path)
@@ -225,7 +226,7 @@ fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     let Some(rendezvous) = &plan.rendezvous else { return Ok(()) };
     rendezvous.opened()?;
     if is_default && plan.config.is_force_new_cluster {
-        let fields = [("epoch", plan.config.epoch.to_string())];
+        let fields = [("epoch", json!(plan.config.epoch))];
         plan.logger.warn("forcing a new cluster: all other members are left behind", &fields);
     }
     Ok(())
@@ -253,7 +254,7 @@ fn say_serving(logger: &Logger, is_default: bool) {
     }
     logger.log(LogLevel::Info, "ready to serve client requests", &[]);
     if let Err(error) = machine::notify_ready() {
-        let fields = [("error", quoted(&error.to_string()))];
+        let fields = [("error", json!(error.to_string()))];
         logger.warn("the service manager could not be told", &fields);
     }
 }

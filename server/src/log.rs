@@ -13,13 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
+use serde_json::json;
 pub use shard::effect::LogLevel;
 
 use crate::config::secrets::redact;
 use crate::log_file::{LogFile, Rotation};
 
-/// A line's fields: names and values that are JSON already.
-pub type Fields<'a> = &'a [(&'static str, String)];
+/// A line's fields: names and values.
+pub type Fields<'a> = &'a [(&'static str, serde_json::Value)];
 
 enum Line {
     Text(String),
@@ -118,7 +119,7 @@ impl Logger {
         }
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         if 0 < dropped {
-            let fields = [("dropped", dropped.to_string())];
+            let fields = [("dropped", json!(dropped))];
             let message = "log lines were dropped";
             let line = Entry {
                 caller: Location::caller(),
@@ -129,7 +130,7 @@ impl Logger {
             self.enqueue(&line, dropped);
         }
         if let Some(keyspace) = &self.keyspace {
-            let mut named = vec![("keyspace", quoted(keyspace))];
+            let mut named = vec![("keyspace", json!(**keyspace))];
             named.extend_from_slice(fields);
             return self.enqueue(&Entry { caller, level, message, fields: &named }, 1);
         }
@@ -184,17 +185,6 @@ fn write_lines(queue: &Receiver<Line>, mut targets: Vec<Box<dyn Write + Send>>) 
     }
 }
 
-/// A JSON string with its quotes.
-pub fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
-}
-
-/// A JSON list of strings.
-pub fn quoted_list<T: AsRef<str>>(texts: &[T]) -> String {
-    let items: Vec<_> = texts.iter().map(|text| quoted(text.as_ref())).collect();
-    format!("[{}]", items.join(","))
-}
-
 impl Entry<'_> {
     fn render(&self, at: SystemTime, is_json: bool) -> String {
         let Entry { caller, level, message, fields } = *self;
@@ -208,7 +198,7 @@ impl Entry<'_> {
         let caller = format!("{}:{}", short_path(caller.file()), caller.line());
         let mut line = String::with_capacity(256);
         if is_json {
-            let (caller, message) = (quoted(&caller), quoted(message));
+            let (caller, message) = (json!(caller), json!(message));
             let _ = write!(
                 line,
                 r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#
@@ -301,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_line_is_json_whatever_the_message_holds() {
-        let fields = [("count", "3".to_owned()), ("name", quoted("a\"b"))];
+        let fields = [("count", json!(3)), ("name", json!("a\"b"))];
         let (caller, message) = (Location::caller(), "say \"x\"\n");
         let entry = Entry { caller, level: LogLevel::Warn, message, fields: &fields };
         let line = entry.render(SystemTime::now(), true);
@@ -319,7 +309,7 @@ mod tests {
         let logger = Logger::start_with("info", true, vec![Box::new(sink.clone())]).unwrap();
         let gate = sink.gate.lock().unwrap();
         for n in 0..LINES_MAX + 100 {
-            logger.info("line", &[("n", n.to_string())]);
+            logger.info("line", &[("n", json!(n))]);
         }
         assert!(0 < logger.dropped.load(Ordering::Relaxed));
         drop(gate);
@@ -337,7 +327,7 @@ mod tests {
         let sink = Sink::default();
         let logger = Logger::start_with("warn", false, vec![Box::new(sink.clone())]).unwrap();
         logger.info("quiet", &[]);
-        logger.warn("loud", &[("why", "1".to_owned())]);
+        logger.warn("loud", &[("why", json!(1))]);
         logger.flush();
         let text = String::from_utf8(sink.text.lock().unwrap().clone()).unwrap();
         assert!(text.contains("\twarn\tsrc/log.rs:"), "{text}");

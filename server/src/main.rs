@@ -3,9 +3,10 @@
 
 use std::process::ExitCode;
 
+use serde_json::json;
 use server::config::{self, Asked, ConfigError, Settings};
 use server::error::StartError;
-use server::log::{LogLevel, Logger, quoted};
+use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
 use server::{backup, ctl, inspect};
 
@@ -88,7 +89,7 @@ fn run(settings: &Settings) -> i32 {
 }
 
 fn end_with(logger: &Logger, message: &str, error: &str) -> i32 {
-    logger.log(LogLevel::Error, message, &[("error", quoted(error))]);
+    logger.log(LogLevel::Error, message, &[("error", json!(error))]);
     logger.flush();
     1
 }

@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::wal::writer::SegmentSizes;
+use serde_json::json;
 use shard::config::{Config, Origin};
 use shard::input::{CoreId, Door};
 use shard::keyspace::Keyspace;
@@ -34,7 +35,7 @@ use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::error::{Fault, StartError};
 use crate::identity::{Birth, Identity};
-use crate::log::{Logger, quoted, quoted_list};
+use crate::log::Logger;
 use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::tls::TlsFiles;
@@ -278,8 +279,8 @@ fn bind_all(
                 Ok(listener) => listeners.push(listener),
                 Err(error) if !is_needed => {
                     let fields = [
-                        ("address", quoted(&address.to_string())),
-                        ("error", quoted(&error.to_string())),
+                        ("address", json!(address.to_string())),
+                        ("error", json!(error.to_string())),
                     ];
                     logger.warn(not_served(door), &fields);
                 }
@@ -326,7 +327,7 @@ fn keyspace_plans(
     let mut plans = vec![plan(DEFAULT_KEYSPACE, &settings.client_urls, &settings.binary_urls)?];
     for name in &directory.identity.keyspaces {
         let Some(named) = settings.keyspaces.iter().find(|named| named.name == *name) else {
-            let fields = [("keyspace", quoted(name))];
+            let fields = [("keyspace", json!(name))];
             logger.warn("no client finds a keyspace here: it has no URL to listen on", &fields);
             plans.push(plan(name, &[], &[])?);
             continue;
@@ -369,7 +370,7 @@ fn open_reserve(
     if reserve.is_short() {
         logger.warn(
             "the disk of the data directory is nearly full: no room for the space reserve",
-            &[("data-dir", quoted(&path.display().to_string()))],
+            &[("data-dir", json!(path.display().to_string()))],
         );
     }
     Ok(Arc::new(reserve))
@@ -407,9 +408,9 @@ fn choose_driver(
         Err(refusal) if asked == IoDriver::Uring => Err(StartError::Driver(refusal.to_string())),
         Err(refusal) => {
             let fields = [
-                ("refused", quoted(&refusal.to_string())),
-                ("cost", quoted("a commit takes about a quarter longer and more CPU")),
-                ("remedy", quoted(refusal.remedy())),
+                ("refused", json!(refusal.to_string())),
+                ("cost", json!("a commit takes about a quarter longer and more CPU")),
+                ("remedy", json!(refusal.remedy())),
             ];
             logger.warn("io_uring cannot be used: the portable driver runs instead", &fields);
             Ok(IoDriver::Portable)
@@ -434,36 +435,36 @@ fn log_start(
         logger.warn(
             "the ids of the data directory count, not those of the flags",
             &[
-                ("member-id", quoted(&format!("{:x}", identity.member_id))),
-                ("of-flags", quoted(&format!("{of_configuration:x}"))),
+                ("member-id", json!(format!("{:x}", identity.member_id))),
+                ("of-flags", json!(format!("{of_configuration:x}"))),
             ],
         );
     }
     let urls = |list: &[crate::config::url::ListenAddress]| {
-        quoted_list(&list.iter().map(ToString::to_string).collect::<Vec<_>>())
+        json!(list.iter().map(ToString::to_string).collect::<Vec<_>>())
     };
     let fields = [
-        ("corestone-version", quoted(env!("CARGO_PKG_VERSION"))),
-        ("etcd-version", quoted(ETCD_VERSION)),
-        ("name", quoted(&settings.name)),
-        ("data-dir", quoted(&directory.path().display().to_string())),
-        ("is-new", directory.is_new.to_string()),
-        ("member-id", quoted(&format!("{:x}", identity.member_id))),
-        ("initial-cluster", quoted(&born_among(&identity.origin(&settings.peer_urls)))),
-        ("initial-advertise-peer-urls", quoted_list(&settings.peer_urls)),
-        ("cluster-id", quoted(&format!("{:x}", identity.cluster_id))),
+        ("corestone-version", json!(env!("CARGO_PKG_VERSION"))),
+        ("etcd-version", json!(ETCD_VERSION)),
+        ("name", json!(settings.name)),
+        ("data-dir", json!(directory.path().display().to_string())),
+        ("is-new", json!(directory.is_new)),
+        ("member-id", json!(format!("{:x}", identity.member_id))),
+        ("initial-cluster", json!(born_among(&identity.origin(&settings.peer_urls)))),
+        ("initial-advertise-peer-urls", json!(settings.peer_urls)),
+        ("cluster-id", json!(format!("{:x}", identity.cluster_id))),
         ("listen-peer", urls(&settings.listen_peer)),
         ("listen-client", urls(&settings.listen_client)),
         ("listen-binary", urls(&settings.listen_binary)),
-        ("advertise-client-urls", quoted_list(&settings.client_urls)),
-        ("advertise-binary-urls", quoted_list(&settings.binary_urls)),
-        ("io-driver", quoted(if io_driver == IoDriver::Portable { "portable" } else { "uring" })),
-        ("keyspaces", quoted_list(&identity.keyspaces)),
-        ("cores", cores.to_string()),
-        ("cpu-mask", cpus.mask.len().to_string()),
-        ("cpu-quota", cpus.quota.map_or("null".to_owned(), |quota| quota.to_string())),
-        ("pinned", settings.is_pinned.to_string()),
-        ("files-max", files.to_string()),
+        ("advertise-client-urls", json!(settings.client_urls)),
+        ("advertise-binary-urls", json!(settings.binary_urls)),
+        ("io-driver", json!(if io_driver == IoDriver::Portable { "portable" } else { "uring" })),
+        ("keyspaces", json!(identity.keyspaces)),
+        ("cores", json!(cores)),
+        ("cpu-mask", json!(cpus.mask.len())),
+        ("cpu-quota", json!(cpus.quota)),
+        ("pinned", json!(settings.is_pinned)),
+        ("files-max", json!(files)),
     ];
     logger.info("starting corestone", &fields);
 }
@@ -482,7 +483,7 @@ fn watch_signals(tell: Sender<News>, mesh: Arc<Mesh>, logger: Logger) -> Result<
     let watch = move || {
         for number in signals.forever() {
             let name = if number == SIGTERM { "terminated" } else { "interrupt" };
-            logger.info("received signal; shutting down", &[("signal", quoted(name))]);
+            logger.info("received signal; shutting down", &[("signal", json!(name))]);
             mesh.request_shutdown();
             if tell.send(News::Signal(number)).is_err() {
                 return;

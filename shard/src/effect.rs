@@ -10,8 +10,8 @@ use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 
 use crate::call::Message;
-use crate::io_policy::IoHint;
 use crate::input::{ConnectionId, CoreId, DialId};
+use crate::io_policy::IoHint;
 
 /// How bad a log line is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,7 +229,7 @@ pub enum Effect {
         /// The message.
         message: String,
         /// Pairs of field name and JSON value.
-        fields: Vec<(&'static str, String)>,
+        fields: Vec<(&'static str, serde_json::Value)>,
         /// Which line of the source says so.
         caller: &'static Location<'static>,
     },
@@ -265,6 +265,10 @@ pub enum Effect {
     Stop,
 }
 
+/// A member ID as a log field: hexadecimal, as etcd prints it.
+pub(crate) fn hex_id(id: u64) -> serde_json::Value {
+    format!("{id:x}").into()
+}
 
 /// What a step asked for. Reused from step to step.
 #[derive(Debug, Default)]
@@ -301,8 +305,37 @@ impl Effects {
 
     /// Asks for a line in the log, which names the caller.
     #[track_caller]
-    pub fn log(&mut self, level: LogLevel, message: String, fields: Vec<(&'static str, String)>) {
+    pub fn log(
+        &mut self,
+        level: LogLevel,
+        message: String,
+        fields: Vec<(&'static str, serde_json::Value)>,
+    ) {
         self.push(Effect::Log { level, message, fields, caller: Location::caller() });
+    }
+
+    /// Logs a line at level debug.
+    #[track_caller]
+    pub fn debug(&mut self, message: &str, fields: Vec<(&'static str, serde_json::Value)>) {
+        self.log(LogLevel::Debug, message.to_owned(), fields);
+    }
+
+    /// Logs a line at level info.
+    #[track_caller]
+    pub fn info(&mut self, message: &str, fields: Vec<(&'static str, serde_json::Value)>) {
+        self.log(LogLevel::Info, message.to_owned(), fields);
+    }
+
+    /// Logs a line at level warn.
+    #[track_caller]
+    pub fn warn(&mut self, message: &str, fields: Vec<(&'static str, serde_json::Value)>) {
+        self.log(LogLevel::Warn, message.to_owned(), fields);
+    }
+
+    /// Logs a line at level error.
+    #[track_caller]
+    pub fn error(&mut self, message: &str, fields: Vec<(&'static str, serde_json::Value)>) {
+        self.log(LogLevel::Error, message.to_owned(), fields);
     }
 
     /// Asks to be stepped at `at_us` or before.

@@ -139,7 +139,8 @@ impl Thrifty {
         let soft = raft.soft_state();
         let Some(leader) = soft.leader.filter(|_| soft.role != Role::Leader) else { return };
         let is_read = self.last_read_us.is_some_and(|read_us| now_us < read_us + RECENT_READ_US);
-        let wanted = if is_unwatched && !is_read { CommitNews::WithNext } else { CommitNews::AtOnce };
+        let wanted =
+            if is_unwatched && !is_read { CommitNews::WithNext } else { CommitNews::AtOnce };
         let sent = match self.preference {
             Some((to, term, sent)) if (to, term) == (leader, soft.term.0) => sent,
             _ => CommitNews::AtOnce,
@@ -150,7 +151,13 @@ impl Thrifty {
     }
 
     #[inline(never)]
-    fn send_preference(&mut self, leader: ReplicaId, term: u64, news: CommitNews, peers: &mut Peers) {
+    fn send_preference(
+        &mut self,
+        leader: ReplicaId,
+        term: u64,
+        news: CommitNews,
+        peers: &mut Peers,
+    ) {
         match peers.send(leader.0, &PeerMessage::CommitNews { news }) {
             // A leader of an older release sends every notice at once.
             Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, news)),

@@ -8,10 +8,10 @@
 
 pub mod bootstrap;
 pub mod call;
-pub mod io_policy;
 pub mod config;
 pub mod effect;
 pub mod input;
+pub mod io_policy;
 pub mod keyspace;
 pub mod limits;
 pub mod line_budget;

@@ -16,10 +16,10 @@ use net::etcd::method::Method;
 use net::peer::{self, AskFailure, PeerMessage, SendError};
 
 use crate::call::{Answer, LeaderNews, Message, REMOTE_CORE, REPLICA_ITSELF};
-use crate::io_policy::IoHint;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Door, Input};
+use crate::io_policy::IoHint;
 use crate::limits::MEMORY_POLL_US;
 use crate::metrics::method::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};

@@ -393,15 +393,10 @@ impl ShardWal {
         self.sync_median_us
     }
 
-
     /// Whether there is something to write, and no write in flight for it to wait for.
     pub fn is_write_due(&self) -> bool {
         self.flight.is_none() && !self.writer.is_empty()
     }
-
-
-
-
 
     /// Whether half of what may wait to be written waits.
     pub fn is_half_full(&self) -> bool {

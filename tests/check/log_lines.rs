@@ -35,11 +35,8 @@ const TURNED_AWAY: &[&str] = &[
     "a peer refused the connection",
     "a peer's answer is another's",
 ];
-const REASONS: &[(Excuse, &str)] = &[
-    (Excuse::Turnover, "\"Removed"),
-    (Excuse::Turnover, "\"Birth"),
-    (Excuse::Turnover, "\"NotMe"),
-];
+const REASONS: &[(Excuse, &str)] =
+    &[(Excuse::Turnover, "Removed"), (Excuse::Turnover, "Birth"), (Excuse::Turnover, "NotMe")];
 
 /// What may excuse a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +64,7 @@ pub fn check(
     member: u64,
     level: LogLevel,
     message: &str,
-    fields: &[(&'static str, String)],
+    fields: &[(&'static str, serde_json::Value)],
     excuses: &[Excuse],
 ) -> Result<(), Complaint> {
     check_with(EXPECTED, member, level, (message, fields), excuses)
@@ -77,7 +74,7 @@ fn check_with(
     expected: &[(Excuse, &str)],
     member: u64,
     level: LogLevel,
-    (message, fields): (&str, &[(&'static str, String)]),
+    (message, fields): (&str, &[(&'static str, serde_json::Value)]),
     excuses: &[Excuse],
 ) -> Result<(), Complaint> {
     if level < LogLevel::Warn {
@@ -88,12 +85,15 @@ fn check_with(
     };
     let is_turned_away = TURNED_AWAY.iter().any(|beginning| message.starts_with(beginning))
         && REASONS.iter().any(|(excuse, reason)| {
-            excuses.contains(excuse) && fields.iter().any(|(_, value)| value.starts_with(reason))
+            excuses.contains(excuse)
+                && fields
+                    .iter()
+                    .any(|(_, value)| value.as_str().is_some_and(|text| text.starts_with(reason)))
         });
     // Without a majority the line names member 0, and the alarm stops all writes.
     let is_outvoted = message == "found data inconsistency with peers"
         && excuses.contains(&Excuse::Divergence)
-        && fields.iter().all(|(_, value)| value != "[\"0\"]");
+        && fields.iter().all(|(_, value)| *value != serde_json::json!(["0"]));
     if is_outvoted {
         return Ok(());
     }
@@ -118,12 +118,12 @@ mod tests {
         judge(LogLevel::Warn, "peer 2 is gone", &[Excuse::LostBytes]).expect("excused");
         judge(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("nothing excuses it");
         let turned_away = |reason: &str| {
-            let fields = [("reason", reason.to_string())];
+            let fields = [("reason", reason.into())];
             let line = ("refused a peer's connection", &fields[..]);
             check_with(&[], 1, LogLevel::Warn, line, &[Excuse::Turnover])
         };
-        turned_away("\"Removed\"").expect("excused");
-        turned_away("\"Cluster { cluster_id: 3 }\"").expect_err("no reason");
+        turned_away("Removed").expect("excused");
+        turned_away("Cluster { cluster_id: 3 }").expect_err("no reason");
         judge(LogLevel::Error, "peer 2 is gone", &[Excuse::LostBytes]).expect_err("an error");
     }
 }

@@ -274,7 +274,7 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
         }
         match Single::start(storage) {
             Ok(mut single) => {
-                assert_eq!(single.refused_keys(), [], "offset {offset}");
+                assert_eq!(single.refused_keys(), Vec::<Vec<u8>>::new(), "offset {offset}");
                 if offset % (16 * BLOCK_BYTES) == 0 {
                     single.put(b"other", b"value").unwrap();
                     assert_intact(single.member.kill(), &format!("second start, offset {offset}"));

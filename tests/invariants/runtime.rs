@@ -6,8 +6,6 @@ use shard::io_policy::IoHint;
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{Deed, SimMember, Storage, config};
 
-use crate::group::Group;
-
 /// A member with that many keys.
 fn filled(config: shard::config::Config, keys: usize, value: &[u8]) -> (SimMember, SimClient) {
     let mut member =
@@ -260,15 +258,15 @@ fn runtime_memory_1_lists_of_leases_count_as_others() {
     assert_eq!(ids.len(), 24_000);
 }
 
-
-
 /// The disk works while entries are applied, and nobody's answer waits for more than one step.
 #[test]
 fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    for (batch, is_read_beside, way) in
-        [(63, false, None), (64, false, Some(IoHint::WriteFirst)), (64, true, Some(IoHint::WriteFirst))]
-    {
+    for (batch, is_read_beside, way) in [
+        (63, false, None),
+        (64, false, Some(IoHint::WriteFirst)),
+        (64, true, Some(IoHint::WriteFirst)),
+    ] {
         let (mut member, mut client) = filled(config(), 100, &[7; 10]);
         member.advance(1_000_000);
         member.hold_disk(true);
@@ -302,8 +300,6 @@ fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
         assert_eq!(answered(&mut member, &mut client, &[first, second].concat()), 2 * batch);
     }
 }
-
-
 
 #[test]
 fn runtime_step_1_lists_of_a_leases_keys_let_others_pass() {

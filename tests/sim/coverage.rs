@@ -124,8 +124,8 @@ impl Coverage {
     }
 
     /// What a line of a member's log says of it.
-    pub fn on_log(&mut self, message: &str, fields: &[(&'static str, String)]) {
-        let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "\"Leader\"");
+    pub fn on_log(&mut self, message: &str, fields: &[(&'static str, serde_json::Value)]) {
+        let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
         match message {
             "role changed" if leads() => self.add(Sight::Election),
             "fetching the state of the cluster from a member" => self.add(Sight::TransferBegun),
@@ -134,9 +134,7 @@ impl Coverage {
             }
             "installed the state of the cluster" => self.add(Sight::Install),
             "a broken page was repaired from another member" => self.add(Sight::PageRepaired),
-            "refused a peer's connection"
-                if fields.iter().any(|(_, value)| value == "\"Birth\"") =>
-            {
+            "refused a peer's connection" if fields.iter().any(|(_, value)| value == "Birth") => {
                 self.add(Sight::BirthRefused);
             }
             _ if message.starts_with("re-seeding the store") => self.add(Sight::Reseed),
@@ -172,8 +170,8 @@ mod tests {
     fn counts_stand_under_their_names() {
         let mut coverage = Coverage::default();
         coverage.add(Sight::LogMended);
-        coverage.on_log("role changed", &[("role", "\"Leader\"".to_string())]);
-        coverage.on_log("role changed", &[("role", "\"Follower\"".to_string())]);
+        coverage.on_log("role changed", &[("role", "Leader".into())]);
+        coverage.on_log("role changed", &[("role", "Follower".into())]);
         let mut sum = coverage;
         sum.merge(&coverage);
         assert_eq!((sum.count(Sight::Election), sum.count(Sight::LogMended)), (2, 2));

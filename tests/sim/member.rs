@@ -14,8 +14,8 @@ use net::http2::Limits;
 use shard::call::Message;
 use shard::config::{AutoCompaction, Config, InitialMember, Origin};
 use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin};
-use shard::io_policy::IoHint;
 use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
+use shard::io_policy::IoHint;
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
 use shard::{DEFAULT_GROUP, Shard, StartError};
@@ -400,11 +400,9 @@ impl SimMember {
         self.effects.wake_at_us.map(|at_us| at_us.saturating_sub(self.now_us))
     }
 
-
-
     /// The hint of the last step.
-pub fn hint(&self) -> IoHint {
-self.effects.hint
+    pub fn hint(&self) -> IoHint {
+        self.effects.hint
     }
 
     /// One step of the shard, and what it asked for.
@@ -519,6 +517,8 @@ self.effects.hint
             }
             Effect::Log { level, message, fields, .. } => {
                 if LogLevel::Warn <= level {
+                    let fields: Vec<_> =
+                        fields.iter().map(|(name, value)| (name, value.to_string())).collect();
                     self.complaints.push(format!("{message} {fields:?}"));
                 }
             }

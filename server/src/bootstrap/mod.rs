@@ -12,13 +12,14 @@ pub mod members;
 use std::time::{Duration, Instant};
 
 use members::{RemoteCluster, fetch};
+use serde_json::json;
 
 use crate::config::initial_cluster::InitialCluster;
 use crate::config::{ClusterState, Settings, cluster_id};
 use crate::data_directory::draw_random;
 use crate::error::StartError;
 use crate::identity::{Birth, FORMAT_VERSION, Identity, KnownMember};
-use crate::log::{Logger, quoted};
+use crate::log::Logger;
 use crate::tls::TlsFiles;
 
 /// Makes the identity of a new member.
@@ -136,7 +137,7 @@ fn join(
             match fetch(url, FETCH_WAIT_MAX, tls.as_ref()) {
                 Ok(remote) => match match_members(&settings.name, cluster, &remote) {
                     Ok((own_id, others)) => {
-                        let cluster_id = [("cluster-id", quoted(&format!("{:x}", remote.id)))];
+                        let cluster_id = [("cluster-id", json!(format!("{:x}", remote.id)))];
                         logger.info("joining a cluster", &cluster_id);
                         let RemoteCluster { epoch, checks_peer_addresses, .. } = remote;
                         let inherited = Inherited { epoch, checks_peer_addresses };
@@ -147,8 +148,8 @@ fn join(
                 },
                 Err(error) if is_first => {
                     let fields = [
-                        ("address", quoted(&format!("{url}/members"))),
-                        ("error", quoted(&error.to_string())),
+                        ("address", json!(format!("{url}/members"))),
+                        ("error", json!(error.to_string())),
                     ];
                     logger.warn("failed to get cluster response", &fields);
                 }
@@ -159,8 +160,8 @@ fn join(
             return Err(StartError::Bootstrap(reason));
         }
         if is_first {
-            let wait_ms = ("wait-ms-max", wait.as_millis().to_string());
-            logger.warn("not joined yet; trying again", &[("reason", quoted(&reason)), wait_ms]);
+            let wait_ms = ("wait-ms-max", json!(wait.as_millis()));
+            logger.warn("not joined yet; trying again", &[("reason", json!(reason)), wait_ms]);
         }
         is_first = false;
         std::thread::sleep(FETCH_DISTANCE);

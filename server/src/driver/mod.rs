@@ -38,10 +38,11 @@ use pages::page_file::{PageOrder, PageReport, PageWorker};
 use pages::space_reserve::{SpaceReserve, SpaceWatch};
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use rustls::ClientConfig;
+use serde_json::json;
 use shard::call::Message;
 use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder};
-use shard::io_policy::IoHint;
 use shard::input::{ConnectionId, CoreId, Input};
+use shard::io_policy::IoHint;
 use shard::metrics::counters::Cells;
 use waker::Waker;
 use wal::faults::{FaultyWalWriter, WalFaults};
@@ -327,7 +328,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     PageReport::SideShort { number } => Input::SideShort { number },
                     PageReport::Installed => Input::PagesInstalled,
                     PageReport::NotPunched { error } => {
-                        let fields = [("error", crate::log::quoted(&error))];
+                        let fields = [("error", json!(error))];
                         let message = "free pages keep their space on the disk for now";
                         self.parts.logger.warn(message, &fields);
                         continue;
@@ -383,7 +384,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
 
     /// The socket is closed: its other end will try again.
     fn tell_untaken(&self, error: &io::Error) {
-        let fields = [("error", crate::log::quoted(&error.to_string()))];
+        let fields = [("error", json!(error.to_string()))];
         self.parts.logger.warn("a connection was not taken", &fields);
     }
 

@@ -84,7 +84,9 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
                     _ => {}
                 }
             }
-            if is_crowded { effects.hint = shard::io_policy::IoHint::Backpressure; }
+            if is_crowded {
+                effects.hint = shard::io_policy::IoHint::Backpressure;
+            }
         }
     });
     running.await_serving();
@@ -98,7 +100,6 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     assert_eq!(heard.recv_timeout(PATIENCE).unwrap(), "two");
     running.stop().unwrap();
 }
-
 
 /// How clients are accepted, and what they come with.
 fn certified() -> (Acceptance, Arc<ClientConfig>) {

@@ -99,7 +99,6 @@ fn wal_writes_complete_in_order(driver: Driver) {
     }
 }
 
-
 /// A step's sends do not wait for its WAL write, whose completion reaches a later step.
 fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
     const WRITES: u64 = 200;
@@ -124,7 +123,8 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                         effects.push(Effect::WalWrite(wal_write(1, slot, slot as u8)));
                         effects.push(Effect::Transmit { connection, bytes: vec![b'?'] });
                         // The order of the write and the send must not matter.
-if slot % 2 == 0 { effects.hint = shard::io_policy::IoHint::WriteFirst;
+                        if slot % 2 == 0 {
+                            effects.hint = shard::io_policy::IoHint::WriteFirst;
                         };
                         slot += 1;
                     }
@@ -157,7 +157,6 @@ if slot % 2 == 0 { effects.hint = shard::io_policy::IoHint::WriteFirst;
     }
 }
 
-
 /// Drives a WAL writer alone, on a file that fails.
 fn faulty_write(driver: Driver, file: File) -> Fault {
     use server::driver::wal::open_segments::OpenSegment;
@@ -166,7 +165,7 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
         writer.attach(SegmentId(1), OpenSegment::new(file, None));
         let began = Instant::now();
         let write = wal_write(1, 0, 5);
-                if let Err(fault) = writer.write(write) {
+        if let Err(fault) = writer.write(write) {
             return fault;
         }
         loop {

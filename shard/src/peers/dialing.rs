@@ -4,13 +4,14 @@
 //! bound, and a lost connection is dialed again at once: that is how a dead process is told from a
 //! slow one.
 
+use api::random::Random;
 use net::peer::Purpose;
+use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::{Dialing, HANDSHAKE_US_MAX, LINKS_MAX, Peer, PeerEvent, Peers};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, DialFailure, DialId};
-use api::random::Random;
 
 /// First wait after a failed dial.
 const BACKOFF_US_MIN: u64 = 50_000;
@@ -35,7 +36,7 @@ impl Peers {
         self.are_notes_lost = false;
         let message = "the WAL is damaged: what was noted of other members' births and starts may \
                        be older than it was";
-        let fields = vec![("members-known", self.peers.len().to_string())];
+        let fields = vec![("members-known", json!(self.peers.len()))];
         let message = message.to_string();
         fx.log(LogLevel::Warn, message, fields);
         for peer in self.peers.values_mut() {

@@ -8,6 +8,7 @@
 use api::ClusterVersion;
 use engine::wal::limits::NOTES_MAX;
 use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
+use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::{Acquaintance, Dialing, Peer, PeerEvent, Peers, Roll, STRANGERS_MAX};
@@ -135,10 +136,10 @@ impl Peers {
     ) {
         let link = &self.links[&connection];
         let fields = vec![
-            ("remote-peer-id", format!("\"{:x}\"", link.member.unwrap_or(0))),
-            ("group", group.to_string()),
-            ("kind", format!("\"{:?}\"", MessageKind::of(message))),
-            ("purpose", format!("\"{:?}\"", link.purpose)),
+            ("remote-peer-id", json!(format!("{:x}", link.member.unwrap_or(0)))),
+            ("group", json!(group)),
+            ("kind", json!(format!("{:?}", MessageKind::of(message)))),
+            ("purpose", json!(format!("{:?}", link.purpose))),
         ];
         self.warn("closing a peer's connection: it is not for such a message", fields, fx);
     }
@@ -264,7 +265,7 @@ impl Peers {
         let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
         self.events.push(PeerEvent::Opened { member, cluster_version_max });
-        let fields = vec![("remote-peer-id", format!("\"{member:x}\""))];
+        let fields = vec![("remote-peer-id", json!(format!("{member:x}")))];
         let message = "established a connection with a peer".to_string();
         fx.log(LogLevel::Info, message, fields);
     }
@@ -356,10 +357,10 @@ impl Peers {
     /// Says whether there was room for the line.
     fn log_refusal(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) -> bool {
         let mut fields = vec![
-            ("remote-peer-id", format!("\"{member:x}\"")),
-            ("reason", format!("\"{refusal:?}\"")),
+            ("remote-peer-id", json!(format!("{member:x}"))),
+            ("reason", json!(format!("{refusal:?}"))),
         ];
-        fields.extend(remedy(refusal).map(|remedy| ("remedy", format!("\"{remedy}\""))));
+        fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
         if !matches!(refusal, Refusal::Busy | Refusal::Itself) {
             return self.warn(what, fields, fx);
         }

@@ -15,11 +15,13 @@ mod traffic;
 use std::collections::BTreeMap;
 
 use api::ClusterVersion;
+use api::random::Random;
 use link::{Link, Phase};
 use net::peer::{
     Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark,
     cluster_meant, is_hello,
 };
+use serde_json::json;
 use traffic::{Timed, Traffic};
 
 use crate::config::{Config, DEFAULT_OWNER};
@@ -27,7 +29,6 @@ use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::line_budget::LineBudget;
-use api::random::Random;
 use crate::wal::ShardWal;
 
 /// Members known here that the configuration does not name; more are refused until it does.
@@ -497,7 +498,7 @@ impl Peers {
     #[cold]
     #[inline(never)]
     fn on_nonsense(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
-        let fields = vec![("error", format!("\"{error}\""))];
+        let fields = vec![("error", json!(error.to_string()))];
         self.warn("closing a peer's connection: what came is not the protocol", fields, fx);
         self.flush_link(connection, fx);
         self.close(connection, fx);
@@ -507,12 +508,12 @@ impl Peers {
     fn warn(
         &mut self,
         message: &str,
-        mut fields: Vec<(&'static str, String)>,
+        mut fields: Vec<(&'static str, serde_json::Value)>,
         fx: &mut Effects,
     ) -> bool {
         let Some(left_out) = self.complaints.take(self.now_us) else { return false };
         if 0 < left_out {
-            fields.push(("left-out", left_out.to_string()));
+            fields.push(("left-out", json!(left_out)));
         }
         fx.log(LogLevel::Warn, message.to_string(), fields);
         true

@@ -10,6 +10,7 @@ use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
 use raft::{Entry, EntryKind, Index};
+use serde_json::json;
 
 use super::pending::Waiter;
 use super::{Replica, Stage};
@@ -284,8 +285,8 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         let fields = vec![
-            ("compact-revision", self.engine.compact_revision().to_string()),
-            ("current-revision", self.engine.revision().to_string()),
+            ("compact-revision", json!(self.engine.compact_revision())),
+            ("current-revision", json!(self.engine.revision())),
         ];
         let message = "compaction mark set".to_string();
         fx.log(LogLevel::Info, message, fields);

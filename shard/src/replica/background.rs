@@ -13,6 +13,7 @@ use engine::command;
 use engine::engine::CompactMark;
 use engine::page::map::PageMap;
 use engine::wal::limits::SEGMENTS_MAX;
+use serde_json::json;
 
 use super::damage::page_repair::Need;
 use super::pending::Waiter;
@@ -260,9 +261,9 @@ impl<M: PageMap> Replica<M> {
         self.background.has_grown = false;
         self.background.on_activity(self.now_us);
         let fields = vec![
-            ("member-id", format!("\"{:x}\"", self.config.member_id)),
-            ("cluster-id", format!("\"{:x}\"", self.config.cluster_id)),
-            ("revision", self.engine.revision().to_string()),
+            ("member-id", json!(format!("{:x}", self.config.member_id))),
+            ("cluster-id", json!(format!("{:x}", self.config.cluster_id))),
+            ("revision", json!(self.engine.revision())),
         ];
         let message = "published this member and its addresses".to_string();
         fx.log(LogLevel::Info, message, fields);
@@ -342,7 +343,7 @@ impl<M: PageMap> Replica<M> {
                 let wait_us = if is_mended { REMOVAL_RETRY_US } else { REMOVAL_BROKEN_US };
                 self.background.next_removal_us = self.now_us + wait_us;
                 if !is_mended {
-                    let fields = vec![("error", format!("\"{corruption}\""))];
+                    let fields = vec![("error", json!(corruption.to_string()))];
                     let message = "what was compacted is not removed".to_string();
                     fx.log(LogLevel::Warn, message, fields);
                 }

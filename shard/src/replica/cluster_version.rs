@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use api::{ClusterVersion, Command};
 use engine::page::map::PageMap;
+use serde_json::json;
 
 use super::auth::Identity;
 use super::pending::Waiter;
@@ -99,7 +100,11 @@ impl<M: PageMap> Replica<M> {
             if self.stage != Stage::Starting {
                 let message =
                     "the cluster version was raised; older releases can no longer be members";
-                fx.log(LogLevel::Info, message.to_string(), vec![("version", version.to_string())]);
+                fx.log(
+                    LogLevel::Info,
+                    message.to_string(),
+                    vec![("version", json!(version.number()))],
+                );
             }
         }
         let wanted = self.versions.of_default;

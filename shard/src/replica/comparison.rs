@@ -16,6 +16,7 @@ use engine::page::map::{Checksum, PageMap, checksum};
 use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
+use serde_json::json;
 
 use super::{Replica, Stage};
 use crate::effect::{Effect, Effects, LogLevel};
@@ -287,12 +288,9 @@ impl<M: PageMap> Replica<M> {
 }
 
 fn log_difference(index: Index, members: &[u64], remedy: &str, fx: &mut Effects) {
-    let ids: Vec<_> = members.iter().map(|id| format!("\"{id:x}\"")).collect();
-    let fields = vec![
-        ("index", index.0.to_string()),
-        ("member-ids", format!("[{}]", ids.join(","))),
-        ("remedy", format!("\"{remedy}\"")),
-    ];
+    let ids: Vec<_> = members.iter().map(|id| format!("{id:x}")).collect();
+    let fields =
+        vec![("index", json!(index.0)), ("member-ids", json!(ids)), ("remedy", json!(remedy))];
     fx.log(LogLevel::Error, "found data inconsistency with peers".to_string(), fields);
 }
 

@@ -16,6 +16,7 @@
 use api::{ClusterVersion, Command, Founder};
 use engine::page::map::PageMap;
 use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
+use serde_json::json;
 
 use super::Replica;
 use super::pending::Waiter;
@@ -89,7 +90,7 @@ impl<M: PageMap> Replica<M> {
             return fx.log(
                 LogLevel::Warn,
                 message,
-                vec![("member-id", format!("\"{member_id:x}\""))],
+                vec![("member-id", json!(format!("{member_id:x}")))],
             );
         };
         let is_proposed = self.propose_own(&command, Waiter::Background);

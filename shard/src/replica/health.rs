@@ -5,6 +5,7 @@
 
 use engine::page::map::PageMap;
 use raft::{DiskHealth, LocalHealth};
+use serde_json::json;
 
 use super::Replica;
 use crate::effect::{Effects, LogLevel};
@@ -80,9 +81,9 @@ impl<M: PageMap> Replica<M> {
             false => "the disk is slower than a follower's; transferring leadership",
         };
         let fields = vec![
-            ("transferee-member-id", format!("\"{:x}\"", target.0)),
-            ("sync-age-ms", (self.health.disk.sync_age_us / 1_000).to_string()),
-            ("usual-sync-us", wal.sync_median_us().to_string()),
+            ("transferee-member-id", json!(format!("{:x}", target.0))),
+            ("sync-age-ms", json!((self.health.disk.sync_age_us / 1_000))),
+            ("usual-sync-us", json!(wal.sync_median_us())),
         ];
         fx.log(LogLevel::Info, message.to_string(), fields);
     }

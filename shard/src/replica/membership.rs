@@ -12,6 +12,7 @@ use raft::{
     ChangeError, ChangeStep, Configuration, ConfigurationChange, MEMBERS_COUNT_MAX, ProposeError,
     ReplicaId, TransferError, Transition,
 };
+use serde_json::json;
 
 use super::auth::Identity;
 use super::growth::NotInLog;
@@ -336,8 +337,8 @@ impl<M: PageMap> Replica<M> {
         self.is_configuration_new = true;
         let voters = self.raft.configuration().voters.len();
         let fields = vec![
-            ("voters", voters.to_string()),
-            ("learners", self.raft.configuration().learners.len().to_string()),
+            ("voters", json!(voters)),
+            ("learners", json!(self.raft.configuration().learners.len())),
         ];
         let message = "the configuration of the cluster changed".to_string();
         fx.log(LogLevel::Info, message, fields);

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use engine::page::map::PageMap;
 use net::peer::{PeerMessage, SendError};
 use raft::{Body, CommitNews, Message, ReadyNumber, ReplicaId, StepError};
+use serde_json::json;
 
 use super::Replica;
 use super::growth::PeerProposal;
@@ -44,7 +45,6 @@ impl Messages {
             self.released.push(message);
         }
     }
-
 
     /// Whether something is to be sent.
     pub fn has_released(&self) -> bool {
@@ -234,8 +234,10 @@ impl<M: PageMap> Replica<M> {
 #[cold]
 #[inline(never)]
 fn complain(from: ReplicaId, error: &StepError, fx: &mut Effects) {
-    let fields =
-        vec![("remote-peer-id", format!("\"{:x}\"", from.0)), ("error", format!("\"{error}\""))];
+    let fields = vec![
+        ("remote-peer-id", json!(format!("{:x}", from.0))),
+        ("error", json!(error.to_string())),
+    ];
     let message = "dropped a message of a peer".to_string();
     fx.log(LogLevel::Warn, message, fields);
 }

@@ -43,6 +43,7 @@ mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use api::random::Random;
 use api::{ClusterVersion, EventList, Member};
 use auth::{Gate, Identity};
 use authority::Following;
@@ -69,12 +70,12 @@ use lease_clock::LeaseClock;
 use lease_log::LeaseLog;
 use look_ahead::LookAhead;
 use messages::Messages;
-use crate::io_policy::{Overlap, Thrifty};
 use pending::{PendingProposals, Waiter};
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
 use reads::Reads;
 pub(crate) use recovery::{CheckpointChoice, choose_checkpoint};
 use rollback::Rollback;
+use serde_json::json;
 pub use start_error::StartError;
 use transfer::install::Installing;
 use transfer::receiving::Receiving;
@@ -88,9 +89,9 @@ use crate::call::{
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::input::{CoreId, Input};
+use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
-use api::random::Random;
 use crate::wal::ShardWal;
 
 /// The default keyspace's group.
@@ -280,7 +281,8 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_receiving(wal, peers, fx);
         self.run_raft(wal, peers, metrics, fx);
-        self.needs_step |= self.thrifty.release_overdue(now_us, wal.sync_median_us(), &mut self.raft, metrics);
+        self.needs_step |=
+            self.thrifty.release_overdue(now_us, wal.sync_median_us(), &mut self.raft, metrics);
         self.run_gate(fx);
         self.drop_unwanted(peers, fx);
         self.run_install(wal, fx);
@@ -502,7 +504,7 @@ impl<M: PageMap> Replica<M> {
         if self.stage == Stage::Stopping {
             return;
         }
-        let fields = vec![("member-id", format!("\"{:x}\"", self.config.member_id))];
+        let fields = vec![("member-id", crate::effect::hex_id(self.config.member_id))];
         let message = "the member has been permanently removed from the cluster".to_string();
         fx.log(LogLevel::Warn, message, fields);
     }
@@ -675,9 +677,9 @@ impl<M: PageMap> Replica<M> {
         // Who has nothing yet knows by its leader that others have it.
         self.are_keyspaces_behind |= self.members.is_empty() && soft.leader.is_some();
         let fields = vec![
-            ("member-id", format!("\"{:x}\"", self.config.member_id)),
-            ("role", format!("\"{:?}\"", soft.role)),
-            ("term", soft.term.0.to_string()),
+            ("member-id", crate::effect::hex_id(self.config.member_id)),
+            ("role", json!(format!("{:?}", soft.role))),
+            ("term", json!(soft.term.0)),
         ];
         let message = "role changed".to_string();
         fx.log(LogLevel::Info, message, fields);

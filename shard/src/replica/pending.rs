@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 
 use api::ProposalId;
+use api::random::Random;
 
 use crate::call::{Origin, ProposalClass};
-use api::random::Random;
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(super) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;

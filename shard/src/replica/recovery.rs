@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::EventList;
+use api::random::Random;
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaBroken, SlotState, check_meta, choose_meta};
@@ -38,7 +39,6 @@ use super::lease_log::LeaseLog;
 use super::look_ahead::LookAhead;
 use super::membership::configuration_of;
 use super::messages::Messages;
-use crate::io_policy::{Overlap, Thrifty};
 use super::pending::PendingProposals;
 use super::reads::Reads;
 use super::rollback::Rollback;
@@ -48,7 +48,7 @@ use super::transfer::send::Sending;
 use super::watches::Watches;
 use super::{Outbox, Replica, Stage};
 use crate::config::Config;
-use api::random::Random;
+use crate::io_policy::{Overlap, Thrifty};
 use crate::wal::{ShardWal, kind_from_number};
 
 /// What recovery has of a group before its replica is made.

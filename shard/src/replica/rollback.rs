@@ -13,13 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::random::Random;
 use net::peer::{PeerMessage, Watermark};
 use raft::{RaftNode, RecoveryStage};
+use serde_json::json;
 
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::peers::Peers;
-use api::random::Random;
 use crate::wal::ShardWal;
 
 /// A peer is sent a changed watermark this often.
@@ -77,7 +78,7 @@ impl Rollback {
         let written = note.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
         // An operator who forces a new cluster accepts this directory as it is.
         let is_recovering = written.is_recovering && !config.is_force_new_cluster;
-        let start_id = Random::new(config.seed ^ 0x7374_6172).next().max(1);
+        let start_id = Random::new(config.seed ^ 0x7374_6172).bits().max(1);
         let (term, index) = wal.term_and_last_index();
         Rollback {
             member_id: config.member_id,
@@ -155,7 +156,7 @@ impl Rollback {
         (self.next_us, self.next_warning_us) = (0, 0);
         let message = "the data directory is older than a peer remembers, as if it was put back from a \
                        copy; this member does not vote until it has caught up";
-        let fields = vec![("remote-peer-id", format!("\"{witness:x}\""))];
+        let fields = vec![("remote-peer-id", json!(format!("{witness:x}")))];
         fx.log(LogLevel::Warn, message.to_string(), fields);
     }
 
@@ -247,7 +248,7 @@ impl Rollback {
                 let ids: Vec<_> = missing.iter().map(|id| format!("{:x}", id.0)).collect();
                 let message = "recovery waits for every other voter; start these members with this \
                                release, or remove them from the cluster";
-                let fields = vec![("member-ids", format!("\"{}\"", ids.join(",")))];
+                let fields = vec![("member-ids", json!(format!("{}", ids.join(","))))];
                 fx.log(LogLevel::Warn, message.to_string(), fields);
             }
         }

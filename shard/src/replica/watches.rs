@@ -18,6 +18,7 @@ use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
     PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherId, WatcherSpec,
 };
+use serde_json::json;
 
 use super::Replica;
 use super::damage::page_repair::Need;
@@ -407,7 +408,7 @@ impl<M: PageMap> Replica<M> {
         watches.catch_up_at_us = self.now_us + wait_us;
         fx.wake_at(watches.catch_up_at_us);
         if !is_mended {
-            let fields = vec![("error", format!("\"{corruption}\""))];
+            let fields = vec![("error", json!(corruption.to_string()))];
             let message = "watches that are behind are not served".to_string();
             fx.log(LogLevel::Warn, message, fields);
         }
@@ -433,8 +434,8 @@ impl<M: PageMap> Replica<M> {
         watches.catch_up.on_too_large(&mut watches.registry, &mut |watcher| canceled.push(watcher));
         if let Some(first) = canceled.first() {
             let fields = vec![
-                ("revision", (first.compact_revision - 1).to_string()),
-                ("watches", canceled.len().to_string()),
+                ("revision", json!((first.compact_revision - 1))),
+                ("watches", json!(canceled.len())),
             ];
             let message = "canceled watches because the events of one revision exceed the memory for \
                            responses; change fewer keys at once or raise --response-memory-bytes";

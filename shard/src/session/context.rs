@@ -4,6 +4,7 @@
 //! Invariant: what is reserved of the input budget is given back exactly once.
 
 use api::MemoryBudget;
+use api::random::Random;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
@@ -15,7 +16,6 @@ use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
-use api::random::Random;
 
 /// Input that unfinished requests of a core may hold, bytes.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;

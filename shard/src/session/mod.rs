@@ -27,6 +27,7 @@ use grpc::shared_events::SharedEvents;
 use http::HttpSession;
 use net::http1::{self, Protocol};
 use output_meter::OutputMeter;
+use serde_json::json;
 
 use crate::call::{
     Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
@@ -420,7 +421,7 @@ impl Front {
         if 0 < closed {
             let message = "closed connections whose clients stopped reading while memory for responses \
                            was short; fix the clients or raise --response-memory-bytes";
-            fx.log(LogLevel::Warn, message.to_string(), vec![("connections", closed.to_string())]);
+            fx.log(LogLevel::Warn, message.to_string(), vec![("connections", json!(closed))]);
         }
     }
 

@@ -2,6 +2,7 @@
 //! Source: etcd's "request stats" (--warning-unary-request-duration).
 
 use net::etcd::method::{Kind, Method};
+use serde_json::json;
 
 use crate::effect::{Effects, LogLevel};
 use crate::line_budget::LineBudget;
@@ -11,7 +12,7 @@ use crate::line_budget::LineBudget;
 pub(crate) struct SlowCalls {
     budget: LineBudget,
     /// Fields of lines.
-    untold: Vec<Vec<(&'static str, String)>>,
+    untold: Vec<Vec<(&'static str, serde_json::Value)>>,
 }
 
 impl SlowCalls {
@@ -30,14 +31,14 @@ impl SlowCalls {
             return;
         }
         let Some(left_out) = self.budget.take(now_us) else { return };
-        let spent = format!("\"{}.{:03}ms\"", spent_us / 1000, spent_us % 1000);
+        let spent = format!("{}.{:03}ms", spent_us / 1000, spent_us % 1000);
         let mut fields = vec![
-            ("time spent", spent),
-            ("response type", format!("\"{}\"", method.path())),
-            ("code", code.to_string()),
+            ("time spent", json!(spent)),
+            ("response type", json!(method.path())),
+            ("code", json!(code)),
         ];
         if 0 < left_out {
-            fields.push(("left-out", left_out.to_string()));
+            fields.push(("left-out", json!(left_out)));
         }
         self.untold.push(fields);
     }
@@ -63,7 +64,7 @@ mod tests {
             calls.on_end(method, 0, 300_020, 20_000_000);
         }
         assert_eq!(calls.untold.len(), 1);
-        assert_eq!(calls.untold[0][0], ("time spent", "\"300.020ms\"".to_owned()));
-        assert_eq!(calls.untold[0][1].1, "\"/etcdserverpb.KV/Put\"");
+        assert_eq!(calls.untold[0][0], ("time spent", json!("300.020ms")));
+        assert_eq!(calls.untold[0][1].1, "/etcdserverpb.KV/Put");
     }
 }

@@ -324,7 +324,7 @@ impl World {
         slot: usize,
         level: LogLevel,
         message: &str,
-        fields: &[(&'static str, String)],
+        fields: &[(&'static str, serde_json::Value)],
     ) {
         self.trace.say(Level::Faults, self.now_us, || {
             format!("member {slot} says {level:?} {message} {fields:?}")
@@ -335,7 +335,7 @@ impl World {
         }
         if message == "role changed" {
             self.members[slot].is_leading =
-                fields.iter().any(|(name, value)| *name == "role" && value == "\"Leader\"");
+                fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
             let judged = self.judge_impostor(slot, false);
             self.complain(judged);
             self.judge_roles(slot);

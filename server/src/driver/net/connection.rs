@@ -12,7 +12,6 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::epoll::{self, EventData, EventFlags};
-use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg};
 use shard::input::{ConnectionId, DialFailure, Door, Input};
@@ -470,7 +469,6 @@ impl Connections {
     pub fn is_of_client(&mut self, id: ConnectionId) -> bool {
         self.find(id).is_some_and(|connection| connection.is_of_client())
     }
-
 
     /// Whether it was accepted and still shakes hands, or may be about to begin.
     pub fn is_shaking_hands(&mut self, id: ConnectionId) -> bool {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
+use serde_json::json;
 use shard::input::{CoreId, Door};
 use shard::placement::Placement;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
@@ -22,7 +23,7 @@ use super::slots::Seat;
 use super::tls::{Acceptance, Seal};
 use crate::config::url::ListenAddress;
 use crate::driver::mesh::{Arrival, Mesh};
-use crate::log::{Logger, quoted};
+use crate::log::Logger;
 
 /// A bound socket that does not listen yet.
 #[derive(Debug)]
@@ -300,16 +301,14 @@ impl Acceptor {
             return;
         }
         let turned_away = std::mem::take(&mut self.turned_away);
-        let fields =
-            [("turned-away", turned_away.to_string()), ("clients-max", clients_max.to_string())];
+        let fields = [("turned-away", json!(turned_away)), ("clients-max", json!(clients_max))];
         let message = "clients are turned away: the limit of open files has no room for more";
         logger.warn(message, &fields);
         self.told_until_us = now_us + TURNED_AWAY_DISTANCE_US;
     }
 
     fn pause(&mut self, epoll: &OwnedFd, now_us: u64, error: &io::Error, logger: &Logger) {
-        let fields =
-            [("error", quoted(&error.to_string())), ("pause_us", ACCEPT_PAUSE_US.to_string())];
+        let fields = [("error", json!(error.to_string())), ("pause_us", json!(ACCEPT_PAUSE_US))];
         logger.warn("accepting pauses: the process has no file descriptors left", &fields);
         for listener in &self.listeners {
             // Not watched is what is wanted.

@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 
 use rustls::{AlertDescription, CertificateError, Error};
+use serde_json::json;
 use shard::input::Door;
 use shard::line_budget::LineBudget;
 
 use super::address_check::Check;
-use crate::log::{Logger, quoted};
+use crate::log::Logger;
 use crate::tls::AddressPolicy;
 
 /// A connection that its TLS ended.
@@ -37,10 +38,9 @@ impl Rejections {
             None => "a connection to a peer failed in its TLS",
         };
         let address = rejected.address.map(|address| address.to_string()).unwrap_or_default();
-        let mut fields =
-            vec![("remote-addr", quoted(&address)), ("error", quoted(&text_of(rejected)))];
+        let mut fields = vec![("remote-addr", json!(address)), ("error", json!(text_of(rejected)))];
         if 0 < left_out {
-            fields.push(("left-out", left_out.to_string()));
+            fields.push(("left-out", json!(left_out)));
         }
         logger.warn(message, &fields);
     }
@@ -62,12 +62,12 @@ impl Rejections {
             )
         };
         let mut fields = vec![
-            ("remote-addr", quoted(&check.source.to_string())),
-            ("error", quoted(reason)),
-            ("remedy", quoted(remedy)),
+            ("remote-addr", json!(check.source.to_string())),
+            ("error", json!(reason)),
+            ("remedy", json!(remedy)),
         ];
         if 0 < left_out {
-            fields.push(("left-out", left_out.to_string()));
+            fields.push(("left-out", json!(left_out)));
         }
         logger.warn(message, &fields);
     }

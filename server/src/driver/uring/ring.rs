@@ -165,7 +165,6 @@ impl WalWriter for RingWalWriter {
         self.start_backlog().map_err(Fault::Wait)
     }
 
-
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         Some(self.event_file())
     }
@@ -195,10 +194,7 @@ impl WalWriter for RingWalWriter {
             let chain = self.chains.pop_front().expect("looked at above");
             self.first_number += 1;
             chain.open.finish(&chain.write, written, || synced.map(drop))?;
-            inputs.push(Input::WalSynced {
-                end: chain.write.end,
-                buffer: chain.write.buffer
-            });
+            inputs.push(Input::WalSynced { end: chain.write.end, buffer: chain.write.buffer });
         }
         self.start_backlog().map_err(Fault::Wait)
     }

@@ -77,7 +77,6 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
         self.writer.write(write)
     }
 
-
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         self.writer.wake_file()
     }

@@ -79,7 +79,7 @@ impl ThreadWalWriter {
     /// Starts its thread.
     pub fn start(waker: Waker) -> io::Result<ThreadWalWriter> {
         let thread = FileThread::start(WalWorker, waker)?;
-        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread, })
+        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread })
     }
 }
 
@@ -97,7 +97,6 @@ impl WalWriter for ThreadWalWriter {
         self.thread.order(WalOrder { open, write });
         Ok(())
     }
-
 
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
         while let Some(write) = self.thread.report()? {

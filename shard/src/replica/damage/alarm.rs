@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use api::AlarmType;
 use engine::page::map::{Corruption, PageMap};
+use serde_json::json;
 
 use crate::effect::{Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
@@ -113,8 +114,7 @@ impl<M: PageMap> Replica<M> {
 #[inline(never)]
 fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
     metrics.add(Scalar::PagesBroken, 1);
-    let fields =
-        vec![("error", format!("\"{corruption}\"")), ("remedy", format!("\"{SALVAGE_REMEDY}\""))];
+    let fields = vec![("error", json!(corruption.to_string())), ("remedy", json!(SALVAGE_REMEDY))];
     let message = "a corrupt page could not be repaired: requests that need it are refused";
     fx.log(LogLevel::Error, message.to_string(), fields);
 }
@@ -125,5 +125,5 @@ fn report_rebuilt(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effec
     metrics.add(Scalar::PagesBroken, 1);
     let message =
         "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
-    fx.log(LogLevel::Warn, message.to_string(), vec![("error", format!("\"{corruption}\""))]);
+    fx.log(LogLevel::Warn, message.to_string(), vec![("error", json!(corruption.to_string()))]);
 }

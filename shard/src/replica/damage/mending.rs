@@ -16,6 +16,7 @@ use engine::page::map::PageMap;
 use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;
 use raft::{Entry, EntryId, EntryKind, Index, RaftNode, Restored};
+use serde_json::json;
 
 use super::start_over::LogSight;
 use crate::effect::{Effects, LogLevel};
@@ -447,7 +448,7 @@ impl<M: PageMap> Replica<M> {
         if mending.complain_us <= self.now_us {
             mending.complain_us = self.now_us + COMPLAIN_US;
             let (first, last) = mending.holes[0];
-            let fields = vec![("first-index", first.to_string()), ("last-index", last.to_string())];
+            let fields = vec![("first-index", json!(first)), ("last-index", json!(last))];
             let message = "the WAL is damaged: asking the other members for what is lost";
             let message = message.to_string();
             fx.log(LogLevel::Warn, message, fields);
@@ -459,7 +460,7 @@ impl<M: PageMap> Replica<M> {
         let Phase::Sync { raft } = phase else { unreachable!("the caller looked at it") };
         assert!(self.mending.is_none() && raft.id() == self.raft.id());
         self.raft = *raft;
-        let fields = vec![("commit-index", self.raft.commit().0.to_string())];
+        let fields = vec![("commit-index", json!(self.raft.commit().0))];
         let message = "the WAL is mended".to_string();
         fx.log(LogLevel::Info, message, fields);
         self.needs_step = true;

@@ -13,6 +13,7 @@ use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
 use raft::{EntryId, HardState, Index, RaftNode, Restored};
+use serde_json::json;
 
 use super::mending::Mending;
 use super::page_repair::Need;
@@ -72,12 +73,11 @@ impl Opening {
         let (message, field) = match &self.lack {
             Lack::Page { page, .. } => (
                 "a page that the start needs is broken: asking the other members for it",
-                ("page", page.page.0.to_string()),
+                ("page", json!(page.page.0)),
             ),
-            Lack::Store(why) => (
-                "the store is lost: asking the other members for theirs",
-                ("reason", format!("\"{why}\"")),
-            ),
+            Lack::Store(why) => {
+                ("the store is lost: asking the other members for theirs", ("reason", json!(why)))
+            }
         };
         let message = message.to_string();
         fx.log(LogLevel::Warn, message, vec![field]);
@@ -198,7 +198,7 @@ impl<M: PageMap> Replica<M> {
         self.on_members_changed();
         self.reset_watches();
         self.needs_step = true;
-        let fields = vec![("index", self.engine.applied_index().to_string())];
+        let fields = vec![("index", json!(self.engine.applied_index()))];
         let message = "the store is open".to_string();
         fx.log(LogLevel::Info, message, fields);
     }

@@ -8,6 +8,7 @@
 use api::Command;
 use engine::page::map::{Corruption, PageMap};
 use raft::ReplicaId;
+use serde_json::json;
 
 use super::alarm::SALVAGE_REMEDY;
 use crate::call::{Call, Origin, Outcome, Unavailable, WatchNoticeKind};
@@ -63,15 +64,15 @@ impl Outage {
     }
 
     fn report(&self, index: u64, metrics: &mut Metrics, fx: &mut Effects) {
-        let mut fields = vec![("applied-index", index.to_string())];
+        let mut fields = vec![("applied-index", json!(index))];
         let (level, message) = match &self.cause {
             Cause::Halted(corruption) => {
-                fields.push(("error", format!("\"{corruption}\"")));
-                fields.push(("remedy", format!("\"{SALVAGE_REMEDY}\"")));
+                fields.push(("error", json!(corruption.to_string())));
+                fields.push(("remedy", json!(SALVAGE_REMEDY)));
                 (LogLevel::Error, "the log needs a corrupt page: all data requests are refused")
             }
             Cause::Unreplayable(corruption) => {
-                fields.push(("error", format!("\"{corruption}\"")));
+                fields.push(("error", json!(corruption.to_string())));
                 (LogLevel::Warn, "re-seeding the store: the log needs a corrupt page")
             }
             Cause::Diverged(_) => {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use net::peer::{PageRun, PageWanted, PeerMessage};
+use serde_json::json;
 
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
@@ -353,9 +354,9 @@ impl<M: PageMap> Replica<M> {
             let (member, _) = broken.found.expect("it was written");
             metrics.add(Scalar::PagesRepaired, u64::from(broken.count));
             let fields = vec![
-                ("page", first.to_string()),
-                ("pages", broken.count.to_string()),
-                ("from", format!("\"{member:x}\"")),
+                ("page", json!(first)),
+                ("pages", json!(broken.count)),
+                ("from", json!(format!("{member:x}"))),
             ];
             let message = "a broken page was repaired from another member".to_string();
             fx.log(LogLevel::Warn, message, fields);
@@ -410,10 +411,8 @@ impl<M: PageMap> Replica<M> {
                 }
                 Need::Apply => "no entry is applied: a broken page was found on no other member",
             };
-            let fields = vec![
-                ("page", first.to_string()),
-                ("members-without", broken.without.len().to_string()),
-            ];
+            let fields =
+                vec![("page", json!(first)), ("members-without", json!(broken.without.len()))];
             let message = message.to_string();
             fx.log(LogLevel::Warn, message, fields);
             if broken.need == Need::Read {

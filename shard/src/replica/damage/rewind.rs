@@ -11,6 +11,7 @@ use engine::engine::{ApplyError, OpenError};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
 use raft::{Entry, EntryKind, Index, Snapshot};
+use serde_json::json;
 
 use super::opening::reopen;
 use super::page_repair::Need;
@@ -166,10 +167,8 @@ impl<M: PageMap> Replica<M> {
         self.checkpoint.cut_holes(meta.page_count);
         let rewind = self.rewind.as_mut().expect("the caller looked at it");
         rewind.stage = Stage::Replaying;
-        let fields = vec![
-            ("from-index", meta.applied_index.to_string()),
-            ("to-index", rewind.target.to_string()),
-        ];
+        let fields =
+            vec![("from-index", json!(meta.applied_index)), ("to-index", json!(rewind.target))];
         let message = "applying entries again behind a repaired page".to_string();
         fx.log(LogLevel::Info, message, fields);
         self.replay(fx)
@@ -247,7 +246,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.health.observe_apply(false, self.now_us);
         self.needs_step = true;
-        let fields = vec![("index", rewind.target.to_string())];
+        let fields = vec![("index", json!(rewind.target))];
         let message = "the store is where it was before a page was found broken".to_string();
         fx.log(LogLevel::Info, message, fields);
         if rewind.is_store_new {

@@ -10,6 +10,7 @@
 
 use engine::mvcc::scrub::Scrub;
 use engine::page::map::{PageMap, PageNumber};
+use serde_json::json;
 
 use super::page_repair::Need;
 use crate::effect::{Effects, LogLevel};
@@ -76,7 +77,7 @@ impl<M: PageMap> Replica<M> {
             Ok(true) => {
                 self.scrub = None;
                 let message = "all pages were read and are sound".to_string();
-                return fx.log(LogLevel::Info, message, vec![("pages", pages.to_string())]);
+                return fx.log(LogLevel::Info, message, vec![("pages", json!(pages))]);
             }
             Ok(false) => {
                 let pages = (scrub.run.pages() - pages).max(PAGES_PER_STEP.into());

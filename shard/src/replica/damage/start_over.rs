@@ -14,6 +14,7 @@ use engine::page::meta::Meta;
 use engine::snapshot::directory::Directory;
 use engine::wal::record::EntryId as WalEntryId;
 use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
+use serde_json::json;
 
 use super::opening::{Consensus, Lack, Opening};
 use crate::effect::{Effects, LogLevel};
@@ -196,7 +197,7 @@ impl<M: PageMap> Replica<M> {
             return self.refuse_start(&error, fx);
         }
         self.on_store_replaced();
-        let fields = vec![("index", index.to_string()), ("entries-kept", kept.to_string())];
+        let fields = vec![("index", json!(index)), ("entries-kept", json!(kept))];
         let message = "the member starts from the state of another one".to_string();
         fx.log(LogLevel::Warn, message, fields);
     }

@@ -11,6 +11,7 @@ use engine::page::map::PageMap;
 use engine::snapshot::directory::Directory;
 use engine::wal::record::Install;
 use raft::{Index, ReadyNumber, Snapshot, Term};
+use serde_json::json;
 
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::replica::Replica;
@@ -207,13 +208,11 @@ impl<M: PageMap> Replica<M> {
         self.needs_step = true;
         if let Some(corruption) = corruption {
             let message = "the installed state cannot be opened: repairing it from other members";
-            let fields = vec![("error", format!("\"{corruption}\""))];
+            let fields = vec![("error", json!(corruption.to_string()))];
             return fx.log(LogLevel::Warn, message.to_string(), fields);
         }
-        let fields = vec![
-            ("index", last.index.to_string()),
-            ("revision", self.engine.revision().to_string()),
-        ];
+        let fields =
+            vec![("index", json!(last.index)), ("revision", json!(self.engine.revision()))];
         let message = "installed the state of the cluster".to_string();
         fx.log(LogLevel::Info, message, fields);
         if self.removed_ids.contains(&self.config.member_id) {
@@ -233,7 +232,7 @@ impl<M: PageMap> Replica<M> {
             let reason = format!("the installed state cannot be opened: {error}");
             fx.push(Effect::Fail { reason });
         } else {
-            let fields = vec![("error", format!("\"{error}\""))];
+            let fields = vec![("error", json!(error.to_string()))];
             let message = "the installed state cannot be opened: copying it again".to_string();
             fx.log(LogLevel::Warn, message, fields);
             self.needs_step = true;

@@ -14,6 +14,7 @@ use engine::snapshot::sink::{Sink, TransferError};
 use engine::wal::record::EntryId;
 use net::peer::{PageRun, PageWanted, PeerMessage};
 use raft::{Body, Configuration, Message, ReplicaId, Role, Snapshot};
+use serde_json::json;
 
 use super::receiving::{Attempt, Phase, SHORT_US, SILENCE_US};
 use crate::effect::{Effect, Effects, LogLevel};
@@ -132,7 +133,7 @@ impl<M: PageMap> Replica<M> {
             pages_received: 0,
             started_us: self.now_us,
         }));
-        let fields = vec![("from", format!("\"{from:x}\""))];
+        let fields = vec![("from", json!(format!("{from:x}")))];
         let message = "fetching the state of the cluster from a member".to_string();
         fx.log(LogLevel::Info, message, fields);
     }
@@ -324,7 +325,7 @@ impl<M: PageMap> Replica<M> {
         self.receiving.is_short = false;
         self.receiving.next_us = self.now_us + SHORT_US;
         let message = "the disk has no room for the state of the cluster".to_string();
-        let fields = vec![("next-attempt-in-ms", (SHORT_US / 1_000).to_string())];
+        let fields = vec![("next-attempt-in-ms", json!((SHORT_US / 1_000)))];
         fx.log(LogLevel::Warn, message, fields);
         self.end_attempt("the disk is full", peers, fx);
         self.receiving.discard_side(fx);
@@ -392,9 +393,9 @@ impl<M: PageMap> Replica<M> {
         let attempt = self.receiving.attempt.as_mut().expect("the caller looked at it");
         attempt.phase = Phase::Syncing { number, directory: Box::new(directory) };
         let fields = vec![
-            ("pages", attempt.pages_received.to_string()),
-            ("index", attempt.last.index.to_string()),
-            ("took-ms", ((self.now_us - attempt.started_us) / 1_000).to_string()),
+            ("pages", json!(attempt.pages_received)),
+            ("index", json!(attempt.last.index)),
+            ("took-ms", json!(((self.now_us - attempt.started_us) / 1_000))),
         ];
         let message = "fetched the state of the cluster".to_string();
         fx.log(LogLevel::Info, message, fields);
@@ -483,9 +484,9 @@ impl<M: PageMap> Replica<M> {
     fn end_attempt(&mut self, why: &str, peers: &mut Peers, fx: &mut Effects) {
         let Some(attempt) = &self.receiving.attempt else { return };
         let fields = vec![
-            ("from", format!("\"{:x}\"", attempt.from)),
-            ("pages", attempt.pages_received.to_string()),
-            ("reason", format!("\"{why}\"")),
+            ("from", json!(format!("{:x}", attempt.from))),
+            ("pages", json!(attempt.pages_received)),
+            ("reason", json!(why)),
         ];
         self.figures.on_receipt_failed();
         let message = "fetching the state of the cluster was interrupted".to_string();
