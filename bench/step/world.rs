@@ -9,7 +9,9 @@ use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, SegmentSizes};
 use net::http2::Limits;
-use shard::config::{AutoCompaction, Config, InitialMember, Origin};
+use shard::config::{
+    AutoCompaction, ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions,
+};
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
@@ -133,32 +135,38 @@ fn config() -> Config {
         peer_urls,
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         binary_urls: Vec::new(),
-        learners_max: 1,
         seed: 1,
-        max_txn_ops: 128,
-        max_request_bytes: 1536 << 10,
-        quota_backend_bytes: -1,
-        auto_compaction: AutoCompaction::Off,
-        heartbeat_interval_us: 100_000,
-        election_timeout_us: 1_000_000,
-        is_strict_reconfig: true,
-        is_pre_vote: true,
-        is_compared_first: false,
-        is_force_new_cluster: false,
-        is_log_retained: false,
-        auth_token_ttl_us: 300_000_000,
-        has_signed_tokens: false,
-        http2: Limits::default(),
-        slow_call_us: u64::MAX,
-        has_gateway: true,
-        watch_progress_interval_us: 600_000_000,
-        answer_budget_bytes: 64 << 20,
         server_version: "3.7.0".to_owned(),
-        interval_bytes_max: 64 << 20,
-        interval_pages_max: 24_576,
-        buried_keys_min: 4_096,
-        log_tail_entries: 5_000,
-        wal_segment_sizes: SegmentSizes::default(),
+        raft: RaftOptions {
+            learners_max: 1,
+            heartbeat_interval_us: 100_000,
+            election_timeout_us: 1_000_000,
+            is_strict_reconfig: true,
+            is_pre_vote: true,
+            is_force_new_cluster: false,
+        },
+        clients: ClientOptions {
+            max_txn_ops: 128,
+            max_request_bytes: 1536 << 10,
+            auth_token_ttl_us: 300_000_000,
+            has_signed_tokens: false,
+            http2: Limits::default(),
+            slow_call_us: u64::MAX,
+            has_gateway: true,
+            watch_progress_interval_us: 600_000_000,
+            answer_budget_bytes: 64 << 20,
+        },
+        storage: StorageOptions {
+            quota_backend_bytes: -1,
+            auto_compaction: AutoCompaction::Off,
+            is_compared_first: false,
+            is_log_retained: false,
+            interval_bytes_max: 64 << 20,
+            interval_pages_max: 24_576,
+            buried_keys_min: 4_096,
+            log_tail_entries: 5_000,
+            wal_segment_sizes: SegmentSizes::default(),
+        },
     }
 }
 

@@ -120,7 +120,7 @@ pub fn run_core(
     };
     let rings = maybe_make_rings(plan.io_driver, cpu, &logger).map_err(CoreError::Start)?;
     let (is_default, say) = (!config.follows_default(), logger.clone());
-    let mut forced = plan.rendezvous.clone().filter(|_| config.is_force_new_cluster);
+    let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
     let mut parts = CoreParts {
         core,
         companions: config.companions(),
@@ -225,7 +225,7 @@ fn open_owner(
 fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     let Some(rendezvous) = &plan.rendezvous else { return Ok(()) };
     rendezvous.opened()?;
-    if is_default && plan.config.is_force_new_cluster {
+    if is_default && plan.config.raft.is_force_new_cluster {
         let fields = [("epoch", json!(plan.config.epoch))];
         plan.logger.warn("forcing a new cluster: all other members are left behind", &fields);
     }

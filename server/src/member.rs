@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::wal::writer::SegmentSizes;
 use serde_json::json;
-use shard::config::{Config, Origin};
+use shard::config::{ClientOptions, Config, Origin, RaftOptions, StorageOptions};
 use shard::input::{CoreId, Door};
 use shard::keyspace::Keyspace;
 use shard::limits::LOG_TAIL_ENTRIES;
@@ -527,33 +527,39 @@ pub(crate) fn shard_config(
         peer_urls: settings.peer_urls.clone(),
         client_urls: settings.client_urls.clone(),
         binary_urls: settings.binary_urls.clone(),
-        learners_max: settings.learners_max,
         seed: random ^ since.as_secs(),
-        max_txn_ops: settings.max_txn_ops,
-        max_request_bytes: settings.max_request_bytes,
-        quota_backend_bytes: settings.quota_backend_bytes,
-        auto_compaction: settings.auto_compaction,
-        heartbeat_interval_us: settings.heartbeat_interval_ms * 1000,
-        election_timeout_us: settings.election_timeout_ms * 1000,
-        is_strict_reconfig: settings.is_strict_reconfig,
-        is_pre_vote: settings.is_pre_vote,
-        is_compared_first: settings.is_compared_first,
-        // There is nothing to be left behind by a member that was born just now.
-        is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,
-        is_log_retained: settings.is_log_retained,
-        http2: settings.http2.clone(),
-        slow_call_us: settings.slow_call_us,
-        has_gateway: settings.has_gateway,
-        watch_progress_interval_us: settings.watch_progress_interval_us,
-        auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
-        has_signed_tokens: settings.token_files.is_some(),
-        answer_budget_bytes: response_memory_bytes / usize::from(cores),
         server_version: ETCD_VERSION.to_owned(),
-        interval_bytes_max: INTERVAL_BYTES_MAX,
-        interval_pages_max: INTERVAL_PAGES_MAX,
-        buried_keys_min: BURIED_KEYS_MIN,
-        log_tail_entries: LOG_TAIL_ENTRIES,
-        wal_segment_sizes: SegmentSizes::default(),
+        raft: RaftOptions {
+            learners_max: settings.learners_max,
+            heartbeat_interval_us: settings.heartbeat_interval_ms * 1000,
+            election_timeout_us: settings.election_timeout_ms * 1000,
+            is_strict_reconfig: settings.is_strict_reconfig,
+            is_pre_vote: settings.is_pre_vote,
+            // There is nothing to be left behind by a member that was born just now.
+            is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,
+        },
+        clients: ClientOptions {
+            max_txn_ops: settings.max_txn_ops,
+            max_request_bytes: settings.max_request_bytes,
+            http2: settings.http2.clone(),
+            slow_call_us: settings.slow_call_us,
+            has_gateway: settings.has_gateway,
+            watch_progress_interval_us: settings.watch_progress_interval_us,
+            auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
+            has_signed_tokens: settings.token_files.is_some(),
+            answer_budget_bytes: response_memory_bytes / usize::from(cores),
+        },
+        storage: StorageOptions {
+            quota_backend_bytes: settings.quota_backend_bytes,
+            auto_compaction: settings.auto_compaction,
+            is_compared_first: settings.is_compared_first,
+            is_log_retained: settings.is_log_retained,
+            interval_bytes_max: INTERVAL_BYTES_MAX,
+            interval_pages_max: INTERVAL_PAGES_MAX,
+            buried_keys_min: BURIED_KEYS_MIN,
+            log_tail_entries: LOG_TAIL_ENTRIES,
+            wal_segment_sizes: SegmentSizes::default(),
+        },
     })
 }
 

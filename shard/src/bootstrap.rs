@@ -13,9 +13,9 @@ pub fn genesis(config: &Config) -> Command<'static> {
     Command::Genesis {
         page_size_bytes: PAGE_SIZE_BYTES as u32,
         value_inline_bytes_max: VALUE_INLINE_BYTES_MAX as u32,
-        interval_pages_max: config.interval_pages_max,
-        interval_bytes_max: config.interval_bytes_max,
-        buried_keys_min: config.buried_keys_min,
+        interval_pages_max: config.storage.interval_pages_max,
+        interval_bytes_max: config.storage.interval_bytes_max,
+        buried_keys_min: config.storage.buried_keys_min,
         form: Form::NEWEST,
     }
 }

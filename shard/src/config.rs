@@ -94,18 +94,23 @@ pub struct Config {
     pub client_urls: Vec<String>,
     /// Advertised URLs of the binary protocol; none when it is not served.
     pub binary_urls: Vec<String>,
-    /// Learners of the cluster at one time (etcd's --max-learners); counts where one is added.
-    pub learners_max: usize,
     /// Seed of everything that looks random (lease ids, timeouts).
     pub seed: u64,
-    /// Operations of one transaction list.
-    pub max_txn_ops: usize,
-    /// Largest replicated request.
-    pub max_request_bytes: usize,
-    /// Quota; 0 is 2 GiB, negative is none.
-    pub quota_backend_bytes: i64,
-    /// Automatic compaction.
-    pub auto_compaction: AutoCompaction,
+    /// etcd version whose API is served, as in `3.7.0`.
+    pub server_version: String,
+    /// Elections and membership changes.
+    pub raft: RaftOptions,
+    /// Limits and features of the client API.
+    pub clients: ClientOptions,
+    /// The store, its checkpoints and the WAL.
+    pub storage: StorageOptions,
+}
+
+/// Elections and membership changes.
+#[derive(Clone, Debug)]
+pub struct RaftOptions {
+    /// Learners of the cluster at one time (etcd's --max-learners); counts where one is added.
+    pub learners_max: usize,
     /// Leader heartbeat, which is also the length of a tick.
     pub heartbeat_interval_us: u64,
     /// Election timeout.
@@ -114,14 +119,17 @@ pub struct Config {
     pub is_strict_reconfig: bool,
     /// Ask for an election before raising the term (etcd's --pre-vote).
     pub is_pre_vote: bool,
-    /// Serve nobody before the store was compared with those of the members that can be reached (etcd's
-    /// feature gate InitialCorruptCheck).
-    pub is_compared_first: bool,
     /// Hand the group on with this member as its only voter (etcd's --force-new-cluster).
     pub is_force_new_cluster: bool,
-    /// Keep every entry since the first start (--log-retention=all), for checkers: disk use then
-    /// has no bound but that of the WAL.
-    pub is_log_retained: bool,
+}
+
+/// Limits and features of the client API.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// Operations of one transaction list.
+    pub max_txn_ops: usize,
+    /// Largest replicated request.
+    pub max_request_bytes: usize,
     /// How long a token is good after its last use (etcd's --auth-token-ttl).
     pub auth_token_ttl_us: u64,
     /// Tokens are signed and say by themselves whom they speak for (etcd's --auth-token=jwt).
@@ -136,8 +144,21 @@ pub struct Config {
     pub watch_progress_interval_us: u64,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
     pub answer_budget_bytes: usize,
-    /// etcd version whose API is served, as in `3.7.0`.
-    pub server_version: String,
+}
+
+/// The store, its checkpoints and the WAL.
+#[derive(Clone, Debug)]
+pub struct StorageOptions {
+    /// Quota; 0 is 2 GiB, negative is none.
+    pub quota_backend_bytes: i64,
+    /// Automatic compaction.
+    pub auto_compaction: AutoCompaction,
+    /// Serve nobody before the store was compared with those of the members that can be reached (etcd's
+    /// feature gate InitialCorruptCheck).
+    pub is_compared_first: bool,
+    /// Keep every entry since the first start (--log-retention=all), for checkers: disk use then
+    /// has no bound but that of the WAL.
+    pub is_log_retained: bool,
     /// Bytes of the page file that may be in use by pages of two intervals (see engine limits).
     pub interval_bytes_max: u64,
     /// Dirty pages after which a checkpoint interval ends.
@@ -176,8 +197,8 @@ impl Config {
     /// A new budget for the responses of the keyspace that this core serves. Its reserve has room for
     /// small responses beside the copies of one value of the largest size.
     pub fn memory_budget(&self) -> MemoryBudget {
-        let limit_bytes = self.answer_budget_bytes.saturating_mul(self.companions().len());
-        MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.max_request_bytes)
+        let limit_bytes = self.clients.answer_budget_bytes.saturating_mul(self.companions().len());
+        MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.clients.max_request_bytes)
     }
 
     /// Whether this core has a group.

@@ -86,7 +86,7 @@ impl ShardWal {
         last_index: u64,
         hard_state: raft::HardState,
     ) -> ShardWal {
-        let is_log_retained = config.is_log_retained;
+        let is_log_retained = config.storage.is_log_retained;
         // A log that is kept whole says nothing of the last interval.
         let size_bytes = if is_log_retained { 0 } else { writer.retained_bytes() };
         let unbegun = writer.take_unbegun();

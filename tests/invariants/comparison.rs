@@ -91,7 +91,7 @@ fn a_follower_that_differs_from_the_majority_reseeds_itself_while_the_others_ser
     let (mut group, follower) = without_one();
     let leader = group.leader().unwrap();
     group.restore(follower, with_another_key(group.stored(follower)));
-    group.configs[follower].is_compared_first = false;
+    group.configs[follower].storage.is_compared_first = false;
     // It serves its wrong store until the third member's word makes a majority.
     let third = 3 - leader - follower;
     group.hold(third, follower, true);
@@ -139,7 +139,7 @@ fn stores_that_differ_without_a_majority_raise_the_alarm() {
     group.kill(leader);
     group.restore(follower, with_another_key(group.stored(follower)));
     for slot in [leader, follower] {
-        group.configs[slot].is_compared_first = false;
+        group.configs[slot].storage.is_compared_first = false;
         group.start(slot);
     }
     group.advance(5_000_000);

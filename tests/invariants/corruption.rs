@@ -12,7 +12,7 @@ use engine::wal::recovery::recover;
 use engine::wal::source::SegmentSource;
 use engine::wal::writer::SegmentSizes;
 use shard::Shard;
-use shard::config::Config;
+use shard::config::{Config, StorageOptions};
 use shard::input::Door;
 use shard::metrics::Scalar;
 use tests::sim::clients::binary::{Failure, SimClient};
@@ -24,7 +24,14 @@ const BLOCK_BYTES: u64 = BLOCK_SIZE_BYTES as u64;
 
 fn small_config() -> Config {
     let wal_segment_sizes = SegmentSizes { first_bytes: 2 << 20, other_bytes: 2 << 20 };
-    Config { wal_segment_sizes, interval_bytes_max: 40 << 10, ..config() }
+    Config {
+        storage: StorageOptions {
+            wal_segment_sizes,
+            interval_bytes_max: 40 << 10,
+            ..config().storage
+        },
+        ..config()
+    }
 }
 
 fn key(number: usize) -> Vec<u8> {
@@ -274,7 +281,7 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
         }
         match Single::start(storage) {
             Ok(mut single) => {
-                assert_eq!(single.refused_keys(), Vec::<Vec<u8>>::new(), "offset {offset}");
+                assert_eq!(single.refused_keys(), [0_usize; 0], "offset {offset}");
                 if offset % (16 * BLOCK_BYTES) == 0 {
                     single.put(b"other", b"value").unwrap();
                     assert_intact(single.member.kill(), &format!("second start, offset {offset}"));
@@ -309,7 +316,10 @@ fn storage_wal_3_an_unreadable_end_of_the_log_is_not_taken_for_a_torn_write() {
 #[test]
 fn storage_wal_5_a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
     // Each start begins a segment. The checkpoints at rest cover the first one.
-    let config = Config { is_log_retained: true, ..small_config() };
+    let config = Config {
+        storage: StorageOptions { is_log_retained: true, ..small_config().storage },
+        ..small_config()
+    };
     let mut member = SimMember::start(config, Single::filled().member.kill(), 1_000_000).unwrap();
     (0..2_000).for_each(|_| member.advance(2_000));
     let whole = member.kill();

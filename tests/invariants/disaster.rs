@@ -259,13 +259,13 @@ fn a_wiped_member_ends_and_names_the_remedy() {
 
 /// Forces a new cluster from a stopped member, then restarts it at once without the flag.
 fn force_and_restart(group: &mut Group, slot: usize) {
-    group.configs[slot].is_force_new_cluster = true;
+    group.configs[slot].raft.is_force_new_cluster = true;
     group.configs[slot].epoch += 1;
     start(group, slot);
     serve(group, &[slot]);
     put(group, slot, b"forced");
     group.lose_power(slot);
-    group.configs[slot].is_force_new_cluster = false;
+    group.configs[slot].raft.is_force_new_cluster = false;
     start(group, slot);
     serve(group, &[slot]);
     let status = group.member(slot).raft_status();

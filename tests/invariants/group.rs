@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use api::wire::ClientRequest;
 use raft::Role;
-use shard::config::{Config, InitialMember, Origin};
+use shard::config::{Config, InitialMember, Origin, RaftOptions};
 use shard::input::{ConnectionId, DialFailure, Door};
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{SimMember, Storage, config};
@@ -61,9 +61,8 @@ pub fn founder_config(slot: usize, count: usize) -> Config {
         peer_urls: vec![url_of(slot)],
         client_urls: vec![format!("http://m{slot}:2379")],
         binary_urls: vec![format!("http://m{slot}:2378")],
-        learners_max: 1,
         seed: 77 + slot as u64,
-        is_strict_reconfig: false,
+        raft: RaftOptions { learners_max: 1, is_strict_reconfig: false, ..config().raft },
         ..config()
     }
 }

@@ -528,7 +528,7 @@ fn replication_membership_3_a_forced_member_founds_the_keyspaces_that_it_never_g
     for (core, is_founded) in [(DEFAULT, false), (EVENTS, true)] {
         let mut group = Group::new(1);
         group.configs[0].origin = Origin::Joiner { members: founders(3)[1..].to_vec() };
-        group.configs[0].is_force_new_cluster = true;
+        group.configs[0].raft.is_force_new_cluster = true;
         group.configs[0] = config_on(core, &group.configs[0]);
         group.start(0);
         group.advance(SOON_US);

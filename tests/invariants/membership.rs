@@ -75,7 +75,7 @@ fn replication_membership_1_a_change_counts_once_it_is_applied_and_a_refused_one
 #[test]
 fn replication_membership_1_a_change_that_can_never_be_is_refused_at_once_and_blocks_nobody() {
     let mut group = Group::new(3);
-    (0..3).for_each(|slot| group.configs[slot].learners_max = 100);
+    (0..3).for_each(|slot| group.configs[slot].raft.learners_max = 100);
     (0..3).for_each(|slot| group.start(slot));
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
     let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -495,7 +495,7 @@ fn replication_membership_5_a_forced_cluster_keeps_the_whole_log_and_its_own_epo
         group.kill(slot);
     }
     group.deafen(leader, false);
-    group.configs[leader].is_force_new_cluster = true;
+    group.configs[leader].raft.is_force_new_cluster = true;
     group.configs[leader].epoch = 1;
     group.start(leader);
     group.run_until("it serves alone", |group| {
@@ -506,7 +506,7 @@ fn replication_membership_5_a_forced_cluster_keeps_the_whole_log_and_its_own_epo
     assert!(has_key(&mut group, leader, b"uncertain"));
     // It stays so, however soon it is killed, and without being forced again.
     group.lose_power(leader);
-    group.configs[leader].is_force_new_cluster = false;
+    group.configs[leader].raft.is_force_new_cluster = false;
     group.start(leader);
     group.run_until("it serves again", |group| group.member(leader).is_serving);
     assert!(has_key(&mut group, leader, b"uncertain"));
@@ -550,7 +550,7 @@ fn replication_membership_5_a_lone_voter_starts_behind_a_change_of_members() {
         }
         // With the quorum lost for good, the last resort must not stumble over it either.
         group.kill(0);
-        group.configs[0].is_force_new_cluster = true;
+        group.configs[0].raft.is_force_new_cluster = true;
         group.configs[0].epoch = 1;
         group.start(0);
         group.run_until("it serves alone", |group| {

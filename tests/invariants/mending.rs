@@ -89,8 +89,9 @@ fn replication_damage_1_who_was_alone_at_its_checkpoint_asks_those_who_joined_si
 fn replication_damage_1_a_log_that_was_being_replaced_is_no_whole_log() {
     let mut group = Group::new(3);
     for config in &mut group.configs {
-        config.interval_bytes_max = 64 << 20;
-        config.wal_segment_sizes = SegmentSizes { first_bytes: 4 << 20, other_bytes: 4 << 20 };
+        config.storage.interval_bytes_max = 64 << 20;
+        config.storage.wal_segment_sizes =
+            SegmentSizes { first_bytes: 4 << 20, other_bytes: 4 << 20 };
     }
     (0..3).for_each(|slot| group.start(slot));
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));

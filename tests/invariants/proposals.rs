@@ -161,19 +161,19 @@ fn replication_proposals_3_apply_does_not_see_what_members_differ_in() {
     let mut group = Group::new(3);
     for slot in 0..3 {
         let config = &mut group.configs[slot];
-        config.quota_backend_bytes = [0, -1, 1 << 20][slot];
-        config.max_txn_ops = [128, 4, 1000][slot];
-        config.max_request_bytes = [1 << 20, 1 << 16, 4 << 20][slot];
-        config.interval_pages_max += slot as u32 * 7;
-        config.interval_bytes_max += slot as u64 * 8_192;
-        config.heartbeat_interval_us = [100_000, 50_000, 70_000][slot];
-        config.auto_compaction = [
+        config.storage.quota_backend_bytes = [0, -1, 1 << 20][slot];
+        config.clients.max_txn_ops = [128, 4, 1000][slot];
+        config.clients.max_request_bytes = [1 << 20, 1 << 16, 4 << 20][slot];
+        config.storage.interval_pages_max += slot as u32 * 7;
+        config.storage.interval_bytes_max += slot as u64 * 8_192;
+        config.raft.heartbeat_interval_us = [100_000, 50_000, 70_000][slot];
+        config.storage.auto_compaction = [
             AutoCompaction::Off,
             AutoCompaction::Revision { retention: 10 },
             AutoCompaction::Periodic { retention_us: 2_000_000 },
         ][slot];
-        config.watch_progress_interval_us = [600_000_000, 1_000_000, 7_000_000][slot];
-        config.answer_budget_bytes = [256 << 20, 1 << 20, 4 << 20][slot];
+        config.clients.watch_progress_interval_us = [600_000_000, 1_000_000, 7_000_000][slot];
+        config.clients.answer_budget_bytes = [256 << 20, 1 << 20, 4 << 20][slot];
     }
     for slot in 0..3 {
         group.start(slot);

@@ -10,7 +10,7 @@ use super::group::{Group, id_of};
 fn a_members_quota_holds_for_writes_through_the_others() {
     for (small, through) in [(0, 1), (1, 2), (2, 0)] {
         let mut group = Group::new(3);
-        group.configs[small].quota_backend_bytes = 1 << 20;
+        group.configs[small].storage.quota_backend_bytes = 1 << 20;
         (0..3).for_each(|slot| group.start(slot));
         group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
         let mut client = group.connect(through);

@@ -13,7 +13,7 @@ const CONNECTED_US: u64 = 5_000_000;
 
 fn strict(count: usize) -> Group {
     let mut group = Group::new(count);
-    (0..count).for_each(|slot| group.configs[slot].is_strict_reconfig = true);
+    (0..count).for_each(|slot| group.configs[slot].raft.is_strict_reconfig = true);
     (0..count).for_each(|slot| group.start(slot));
     group.run_until("all serve", |group| (0..count).all(|slot| group.member(slot).is_serving));
     group

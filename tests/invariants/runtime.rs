@@ -2,6 +2,7 @@
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
+use shard::config::ClientOptions;
 use shard::io_policy::IoHint;
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{Deed, SimMember, Storage, config};
@@ -120,7 +121,10 @@ fn runtime_step_1_a_removal_has_the_log_synced_with_others_writes() {
 
 #[test]
 fn runtime_memory_1_a_list_beyond_the_whole_budget_is_refused_and_others_are_not() {
-    let config = shard::config::Config { answer_budget_bytes: 300_000, ..config() };
+    let config = shard::config::Config {
+        clients: ClientOptions { answer_budget_bytes: 300_000, ..config().clients },
+        ..config()
+    };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
     let refused = client.call(&mut member, &all()).expect_err("a megabyte does not fit");
     assert_eq!(refused.code, 8, "RESOURCE_EXHAUSTED: {}", refused.message);
@@ -132,7 +136,10 @@ fn runtime_memory_1_a_list_beyond_the_whole_budget_is_refused_and_others_are_not
 
 #[test]
 fn runtime_memory_1_lists_in_a_transaction_count_as_others() {
-    let config = shard::config::Config { answer_budget_bytes: 3_000_000, ..config() };
+    let config = shard::config::Config {
+        clients: ClientOptions { answer_budget_bytes: 3_000_000, ..config().clients },
+        ..config()
+    };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
     client.call(&mut member, &all()).expect("one of them fits");
     let everything = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };
@@ -155,7 +162,10 @@ fn runtime_memory_1_lists_in_a_transaction_count_as_others() {
 
 #[test]
 fn runtime_memory_1_lists_that_nobody_takes_leave_room_for_others_small_answers_alone() {
-    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let config = shard::config::Config {
+        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        ..config()
+    };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
     let list = |limit| {
         let request =
@@ -179,7 +189,10 @@ fn runtime_memory_1_lists_that_nobody_takes_leave_room_for_others_small_answers_
 
 #[test]
 fn runtime_memory_1_what_a_write_reads_counts_too() {
-    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let config = shard::config::Config {
+        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        ..config()
+    };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
     let txn = |key, lists, limit| {
         let put = RequestOp::Put(PutRequest { key, value: b"value", ..PutRequest::default() });
@@ -230,7 +243,10 @@ fn leased(config: shard::config::Config, leases: usize) -> (SimMember, SimClient
 
 #[test]
 fn runtime_memory_1_lists_of_leases_count_as_others() {
-    let config = shard::config::Config { answer_budget_bytes: 1_000_000, ..config() };
+    let config = shard::config::Config {
+        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        ..config()
+    };
     let (mut member, mut client) = leased(config, 24_000);
     let mut deaf = SimClient::connect(&mut member);
     member.stall(deaf.connection);

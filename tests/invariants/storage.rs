@@ -5,7 +5,7 @@ use api::{DeleteRangeRequest, PutRequest, RangeRequest};
 use engine::wal::source::SegmentSource;
 use engine::wal::writer::SegmentSizes;
 use shard::StartError;
-use shard::config::{AutoCompaction, Config};
+use shard::config::{AutoCompaction, Config, StorageOptions};
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{Deed, SimMember, Storage, config};
 
@@ -226,9 +226,10 @@ fn storage_pages_7_a_full_disk_is_foreseen_by_any_member_and_told_to_all() {
 fn with_small_segments() -> Group {
     let mut group = Group::new(3);
     for config in &mut group.configs {
-        config.interval_bytes_max = 64 << 20;
-        config.interval_pages_max = 24_576;
-        config.wal_segment_sizes = SegmentSizes { first_bytes: 256 << 10, other_bytes: 256 << 10 };
+        config.storage.interval_bytes_max = 64 << 20;
+        config.storage.interval_pages_max = 24_576;
+        config.storage.wal_segment_sizes =
+            SegmentSizes { first_bytes: 256 << 10, other_bytes: 256 << 10 };
     }
     (0..3).for_each(|slot| group.start(slot));
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
@@ -395,7 +396,13 @@ fn is_readable(member: &mut SimMember, client: &mut SimClient, revision: i64) ->
 fn history_of_a_day_is_kept_for_a_day_and_an_hour() {
     const MINUTE_US: u64 = 60_000_000;
     let retention_us = 24 * 60 * MINUTE_US;
-    let config = Config { auto_compaction: AutoCompaction::Periodic { retention_us }, ..config() };
+    let config = Config {
+        storage: StorageOptions {
+            auto_compaction: AutoCompaction::Periodic { retention_us },
+            ..config().storage
+        },
+        ..config()
+    };
     let mut member = SimMember::start(config, Storage::default(), 1_000_000).expect("it starts");
     let mut client = SimClient::connect(&mut member);
     let mut revisions = Vec::new();

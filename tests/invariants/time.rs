@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::PutRequest;
 use api::wire::{Answer, ClusterRequest, Request};
 use raft::{Body, Role};
-use shard::config::Config;
+use shard::config::{Config, RaftOptions};
 use tests::sim::member::{SimMember, Storage};
 
 use super::group::{Group, founder_config, id_of, url_of};
@@ -22,8 +22,11 @@ fn short_election_timeouts_have_many_lengths_too() {
     for seed in 0..30 {
         let config = Config {
             seed,
-            heartbeat_interval_us: 10_000,
-            election_timeout_us: 50_000,
+            raft: RaftOptions {
+                heartbeat_interval_us: 10_000,
+                election_timeout_us: 50_000,
+                ..founder_config(0, 3).raft
+            },
             ..founder_config(0, 3)
         };
         let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();

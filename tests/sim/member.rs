@@ -12,7 +12,9 @@ use engine::snapshot::directory::Directory;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
 use shard::call::Message;
-use shard::config::{AutoCompaction, Config, InitialMember, Origin};
+use shard::config::{
+    AutoCompaction, ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions,
+};
 use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin};
 use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
 use shard::io_policy::IoHint;
@@ -112,32 +114,38 @@ pub fn config() -> Config {
         peer_urls: vec!["http://sim:2380".to_string()],
         client_urls: vec!["http://sim:2379".to_string()],
         binary_urls: Vec::new(),
-        learners_max: 1,
         seed: 7,
-        max_txn_ops: 128,
-        max_request_bytes: 1_572_864,
-        quota_backend_bytes: 0,
-        auto_compaction: AutoCompaction::Off,
-        heartbeat_interval_us: 100_000,
-        election_timeout_us: 1_000_000,
-        is_strict_reconfig: true,
-        is_pre_vote: true,
-        is_compared_first: true,
-        is_force_new_cluster: false,
-        is_log_retained: false,
-        auth_token_ttl_us: 300_000_000,
-        has_signed_tokens: false,
-        http2: Limits::default(),
-        slow_call_us: u64::MAX,
-        has_gateway: true,
-        watch_progress_interval_us: 600_000_000,
-        answer_budget_bytes: 256 << 20,
         server_version: "3.7.1".to_string(),
-        interval_bytes_max: 64 << 10,
-        interval_pages_max: 64,
-        buried_keys_min: 8,
-        log_tail_entries: shard::limits::LOG_TAIL_ENTRIES,
-        wal_segment_sizes: SegmentSizes::default(),
+        raft: RaftOptions {
+            learners_max: 1,
+            heartbeat_interval_us: 100_000,
+            election_timeout_us: 1_000_000,
+            is_strict_reconfig: true,
+            is_pre_vote: true,
+            is_force_new_cluster: false,
+        },
+        clients: ClientOptions {
+            max_txn_ops: 128,
+            max_request_bytes: 1_572_864,
+            auth_token_ttl_us: 300_000_000,
+            has_signed_tokens: false,
+            http2: Limits::default(),
+            slow_call_us: u64::MAX,
+            has_gateway: true,
+            watch_progress_interval_us: 600_000_000,
+            answer_budget_bytes: 256 << 20,
+        },
+        storage: StorageOptions {
+            quota_backend_bytes: 0,
+            auto_compaction: AutoCompaction::Off,
+            is_compared_first: true,
+            is_log_retained: false,
+            interval_bytes_max: 64 << 10,
+            interval_pages_max: 64,
+            buried_keys_min: 8,
+            log_tail_entries: shard::limits::LOG_TAIL_ENTRIES,
+            wal_segment_sizes: SegmentSizes::default(),
+        },
     }
 }
 

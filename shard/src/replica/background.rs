@@ -365,7 +365,7 @@ impl<M: PageMap> Replica<M> {
         let is_short = background.is_space_short
             || self.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
         let segments_max = if is_short { LOG_SEGMENTS_MAX_SHORT } else { LOG_SEGMENTS_MAX };
-        let log_bytes_max = segments_max * self.config.wal_segment_sizes.other_bytes;
+        let log_bytes_max = segments_max * self.config.storage.wal_segment_sizes.other_bytes;
         let is_log_long = log_bytes_max <= wal.size_bytes() - self.checkpoint.log_size_bytes();
         let is_due = (is_idle || is_log_long)
             && !background.is_own_pending
@@ -380,7 +380,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn auto_compact(&mut self) {
-        let revision = match self.config.auto_compaction {
+        let revision = match self.config.storage.auto_compaction {
             AutoCompaction::Off => return,
             AutoCompaction::Revision { retention } => {
                 if self.now_us < self.background.next_auto_us {
@@ -404,7 +404,9 @@ impl<M: PageMap> Replica<M> {
 
     /// Every member notes what revision there was when: it may lead when that is asked for.
     fn sample_revision(&mut self) {
-        let AutoCompaction::Periodic { retention_us } = self.config.auto_compaction else { return };
+        let AutoCompaction::Periodic { retention_us } = self.config.storage.auto_compaction else {
+            return;
+        };
         if self.now_us < self.background.next_sample_us {
             return;
         }

@@ -265,7 +265,8 @@ impl<M: PageMap> Replica<M> {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
                       whose data is wrong; then run `etcdctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
-        if self.config.is_compared_first && self.stage == Stage::Starting && dispute.is_own {
+        if self.config.storage.is_compared_first && self.stage == Stage::Starting && dispute.is_own
+        {
             let reason = format!("its store is not that of its peers, and {remedy}");
             fx.push(Effect::Fail { reason });
         }
@@ -280,7 +281,7 @@ impl<M: PageMap> Replica<M> {
         let is_unheard =
             |id: u64| self.connected_since_us.contains_key(&id) && !comparison.has_heard_of(id);
         let is_early = self.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
-        self.config.is_compared_first
+        self.config.storage.is_compared_first
             && self.checkpoint.newest().is_some()
             && (is_in_doubt
                 || (is_early && self.members.iter().any(|member| is_unheard(member.id))))

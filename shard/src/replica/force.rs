@@ -28,7 +28,7 @@ const TERM_DISTANCE: u64 = 1 << 20;
 
 /// Makes this member the only voter, with everything in its log committed.
 pub(super) fn force(config: &Config, restored: &mut Restored) {
-    assert!(config.is_force_new_cluster);
+    assert!(config.raft.is_force_new_cluster);
     restored.configuration = Configuration::of_voters([ReplicaId(config.member_id)]);
     let last = restored
         .entries

@@ -61,7 +61,7 @@ impl<M: PageMap> Replica<M> {
         }
         let age_us = wal.sync_age_us(self.now_us);
         let bound_us =
-            self.config.election_timeout_us.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
+            self.config.raft.election_timeout_us.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
         let apply_waits = self
             .health
             .apply_waits_since_us

@@ -79,7 +79,7 @@ impl<M: PageMap> Replica<M> {
         };
         self.are_leases_stale = false;
         let ages = leases.iter().map(|(lease, age_ms)| (lease.id, lease.ttl_s, age_ms * 1_000));
-        let grace_us = LEASE_GRACE_TIMEOUTS * self.config.election_timeout_us;
+        let grace_us = LEASE_GRACE_TIMEOUTS * self.config.raft.election_timeout_us;
         self.leases.restart(ages, self.now_us, grace_us);
     }
 
@@ -126,7 +126,7 @@ impl<M: PageMap> Replica<M> {
     /// Status is local and never waits.
     pub(super) fn on_status(&mut self, origin: Origin) {
         let soft = self.raft.soft_state();
-        let quota = match self.config.quota_backend_bytes {
+        let quota = match self.config.storage.quota_backend_bytes {
             0 => crate::limits::QUOTA_DEFAULT_BYTES as i64,
             quota => quota,
         };

@@ -145,11 +145,11 @@ impl<M: PageMap> Replica<M> {
             // etcd asks this first. Who does not lead cannot know it: the leader says it at last.
             return Err(Unavailable::LearnerNotReady);
         }
-        if self.config.is_strict_reconfig {
+        if self.config.raft.is_strict_reconfig {
             self.check_quorum(change)?;
         }
         if let MemberChange::Add { peer_urls, is_learner: true } = change
-            && self.config.learners_max <= self.learners_count()
+            && self.config.raft.learners_max <= self.learners_count()
         {
             // Who asks again because the answer was lost knows the first one by its URLs.
             let is_known = |member: &Member| member.peer_urls.iter().any(|u| peer_urls.contains(u));
@@ -258,7 +258,9 @@ impl<M: PageMap> Replica<M> {
             [ChangeStep::Remove(id)] if self.is_needed_elsewhere(id.0) || self.is_missed(id) => {
                 Err(ChangeError::NoVoters)
             }
-            [ChangeStep::AddLearner(_)] if self.config.learners_max <= self.learners_count() => {
+            [ChangeStep::AddLearner(_)]
+                if self.config.raft.learners_max <= self.learners_count() =>
+            {
                 Err(ChangeError::TooManyMembers)
             }
             _ => Ok(()),
@@ -268,7 +270,7 @@ impl<M: PageMap> Replica<M> {
     /// Whether a removal would leave too few who ever started.
     fn is_missed(&self, id: ReplicaId) -> bool {
         let is_voter = self.raft.configuration().voters.contains(&id);
-        self.config.is_strict_reconfig && is_voter && !self.is_enough_started_without(id.0)
+        self.config.raft.is_strict_reconfig && is_voter && !self.is_enough_started_without(id.0)
     }
 
     fn learners_count(&self) -> usize {
@@ -294,7 +296,7 @@ impl<M: PageMap> Replica<M> {
         match command::decode(entry) {
             Ok((_, Command::MemberRemove { .. })) => Unavailable::NotEnoughStarted,
             Ok((_, Command::MemberAdd { is_learner: true, .. }))
-                if self.config.learners_max < MEMBERS_COUNT_MAX =>
+                if self.config.raft.learners_max < MEMBERS_COUNT_MAX =>
             {
                 Unavailable::TooManyLearners
             }
@@ -409,7 +411,7 @@ impl<M: PageMap> Replica<M> {
         };
         let members = match self.config.origin.clone() {
             // The others were left behind before this member received anything.
-            _ if self.config.is_force_new_cluster => vec![alone()],
+            _ if self.config.raft.is_force_new_cluster => vec![alone()],
             Birth::Founder { members } => members,
             // Who joins a cluster finds its members in what it is sent.
             Birth::Joiner { .. } => return,

@@ -690,7 +690,7 @@ impl<M: PageMap> Replica<M> {
     fn next_wake_us(&self) -> u64 {
         let is_alone = self.raft.configuration().members_count() <= 1 && self.is_leader();
         // A leader without followers has nothing to do at a tick.
-        let lazy_us = if is_alone { self.config.heartbeat_interval_us } else { 0 };
+        let lazy_us = if is_alone { self.config.raft.heartbeat_interval_us } else { 0 };
         let mut wake_us = self.next_tick_us + lazy_us;
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
         or_at(self.next_forwarding_us());

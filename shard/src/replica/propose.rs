@@ -128,7 +128,7 @@ impl<M: PageMap> Replica<M> {
 
     /// What may be stored; `None` is no bound.
     pub(super) fn quota_bytes(&self) -> Option<u64> {
-        match self.config.quota_backend_bytes {
+        match self.config.storage.quota_backend_bytes {
             0 => Some(QUOTA_DEFAULT_BYTES),
             quota => u64::try_from(quota).ok(),
         }
@@ -136,7 +136,7 @@ impl<M: PageMap> Replica<M> {
 
     /// etcd's 5 s and two election timeouts.
     pub(super) fn request_timeout_us(&self) -> u64 {
-        REQUEST_TIMEOUT_BASE_US + 2 * self.config.election_timeout_us
+        REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us
     }
 
     /// What is in use counts, not what is allocated: freed pages are taken again, nobody has to

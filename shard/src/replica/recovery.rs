@@ -223,7 +223,7 @@ impl<M: PageMap> Replica<M> {
         // The members that a corrupt page, a store or entries could be fetched from.
         let met_ids: Vec<u64> =
             wal.notes().map(|(member, _)| member).filter(|id| *id != config.member_id).collect();
-        let may_ask = !met_ids.is_empty() && !config.is_force_new_cluster;
+        let may_ask = !met_ids.is_empty() && !config.raft.is_force_new_cluster;
         let rebuilt = if may_ask { None } else { chosen.fall_back(&map, &group) };
         let (meta, lost) = match chosen.for_log(&group) {
             Ok(meta) => (meta, None),
@@ -270,7 +270,7 @@ impl<M: PageMap> Replica<M> {
             lease_log: LeaseLog::default(),
             versions: Versions::default(),
             rollback: Rollback::new(&config, incarnation, wal),
-            watches: Watches::new(config.watch_progress_interval_us, now_us),
+            watches: Watches::new(config.clients.watch_progress_interval_us, now_us),
             checkpoint,
             background: Background::default(),
             outbox: Outbox::default(),
@@ -312,7 +312,7 @@ impl<M: PageMap> Replica<M> {
             are_keyspaces_behind: true,
             following: Following::default(),
             keyspace_members: BTreeMap::new(),
-            is_forcing: config.is_force_new_cluster,
+            is_forcing: config.raft.is_force_new_cluster,
             removed_since_us: None,
             is_removal_known_here_only: false,
             is_configuration_new: false,
@@ -362,7 +362,7 @@ pub(super) fn consensus<M: PageMap>(
         log_base: group.log_base,
         incarnation,
     };
-    if config.is_force_new_cluster {
+    if config.raft.is_force_new_cluster {
         force(config, &mut restored);
     }
     let is_alone = restored.configuration.voters == [ReplicaId(config.member_id)];
@@ -370,7 +370,8 @@ pub(super) fn consensus<M: PageMap>(
     // A hole that the checkpoint covers costs nothing.
     let hole = group.missing.iter().find(|(_, last)| applied_index < *last);
     if let Some((first_index, last_index)) = hole.copied()
-        && (restored.configuration.voters.len() <= 1 && !has_others || config.is_force_new_cluster)
+        && (restored.configuration.voters.len() <= 1 && !has_others
+            || config.raft.is_force_new_cluster)
     {
         // Nobody could be asked.
         return Err(StartError::WalDamaged { first_index, last_index });
@@ -396,17 +397,19 @@ pub(super) fn consensus<M: PageMap>(
 /// Raft's settings are in ticks of ten milliseconds, or of a heartbeat where that is shorter; and of so
 /// little that election timeouts have many lengths to be drawn from.
 fn tick_us(config: &Config) -> u64 {
-    let of_election_us = (config.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
-    config.heartbeat_interval_us.min(of_election_us).min(TICK_US_MAX)
+    let of_election_us =
+        (config.raft.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
+    config.raft.heartbeat_interval_us.min(of_election_us).min(TICK_US_MAX)
 }
 
 pub(super) fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
     let ticks = |us: u64| u32::try_from(us.div_ceil(tick_us(config))).unwrap_or(u32::MAX);
-    let heartbeat_interval_ticks = ticks(config.heartbeat_interval_us);
+    let heartbeat_interval_ticks = ticks(config.raft.heartbeat_interval_us);
     raft::Config {
-        election_timeout_ticks: ticks(config.election_timeout_us).max(heartbeat_interval_ticks + 1),
+        election_timeout_ticks: ticks(config.raft.election_timeout_us)
+            .max(heartbeat_interval_ticks + 1),
         heartbeat_interval_ticks,
-        is_pre_vote: config.is_pre_vote,
+        is_pre_vote: config.raft.is_pre_vote,
         // Nobody serves lease reads: no vote has to wait for a lease to end.
         restart_quiet_ticks: 0,
         seed: config.seed ^ incarnation ^ config.member_id.rotate_left(17),

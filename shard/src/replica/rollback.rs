@@ -77,7 +77,7 @@ impl Rollback {
         let note = wal.notes().find(|(key, _)| *key == config.member_id);
         let written = note.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
         // An operator who forces a new cluster accepts this directory as it is.
-        let is_recovering = written.is_recovering && !config.is_force_new_cluster;
+        let is_recovering = written.is_recovering && !config.raft.is_force_new_cluster;
         let start_id = Random::new(config.seed ^ 0x7374_6172).bits().max(1);
         let (term, index) = wal.term_and_last_index();
         Rollback {

@@ -65,7 +65,7 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
     ) -> Result<(Start, RecoveredGroup, bool), StartError> {
         let mut segments = self.source.segments();
         segments.sort_unstable_by_key(|file| file.id);
-        let sizes = config.wal_segment_sizes;
+        let sizes = config.storage.wal_segment_sizes;
         // A segment gets its name when it has its full length, so a crash leaves no shorter one.
         let is_cut = |file: &&SegmentFile| {
             ![sizes.first_bytes, sizes.other_bytes].contains(&file.size_bytes)

@@ -76,7 +76,7 @@ pub(super) fn delete_range(
 
 #[inline(never)]
 pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, Status> {
-    check::check_txn(&request, context.config.max_txn_ops)?;
+    check::check_txn(&request, context.config.clients.max_txn_ops)?;
     check_txn_storable(&request, 1)?;
     if is_read_only(&request) {
         let ranges = || request.success.iter().chain(&request.failure);
@@ -111,7 +111,7 @@ pub(super) fn lease_grant(context: &mut Context, id: i64, ttl_s: i64) -> Result<
     if TTL_S_MAX < ttl_s {
         return Err(status::LEASE_TTL_TOO_LARGE);
     }
-    let ttl_s = ttl_s.max(ttl_s_min(context.config.election_timeout_us));
+    let ttl_s = ttl_s.max(ttl_s_min(context.config.raft.election_timeout_us));
     let id = if id == 0 { context.random_lease_id() } else { id };
     let class = ProposalClass::Write { cost_bytes: LEASE_COST_BYTES };
     encode(context, &Command::LeaseGrant { id, ttl_s }, class)
@@ -153,7 +153,7 @@ fn propose(context: &Context, command: Vec<u8>, class: ProposalClass) -> Result<
 /// Bounds the entry. etcd's limit is on its own message, which has no room for fields that are not set:
 /// what that lets in may be larger here.
 fn check_size(context: &Context, command_size_bytes: usize) -> Result<(), Status> {
-    let limit_bytes = context.config.max_request_bytes;
+    let limit_bytes = context.config.clients.max_request_bytes;
     if limit_bytes + limit_bytes / 2 < command_size_bytes {
         return Err(status::REQUEST_TOO_LARGE);
     }

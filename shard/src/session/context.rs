@@ -123,12 +123,12 @@ impl Context {
     /// Whether a call that needs a leader is refused. One that hands over is gone for some milliseconds
     /// only, and a client whose watch is refused for that reads everything anew.
     pub fn lacks_leader(&self) -> bool {
-        self.is_leaderless_for(self.config.election_timeout_us)
+        self.is_leaderless_for(self.config.raft.election_timeout_us)
     }
 
     /// Whether streams that need a leader are to be cut: etcd waits three election timeouts.
     pub fn is_leader_lost(&self) -> bool {
-        self.is_leaderless_for(3 * self.config.election_timeout_us)
+        self.is_leaderless_for(3 * self.config.raft.election_timeout_us)
     }
 
     fn is_leaderless_for(&self, bound_us: u64) -> bool {
@@ -155,7 +155,7 @@ impl Context {
     pub fn on_call_ended(&mut self, method: Method, code: u32, since_us: u64) {
         let spent_us = self.now_us.saturating_sub(since_us);
         self.metrics.grpc_handled(method.id() as usize - 1, code, spent_us);
-        if self.config.slow_call_us <= spent_us {
+        if self.config.clients.slow_call_us <= spent_us {
             self.slow_calls.on_end(method, code, spent_us, self.now_us);
         }
     }

@@ -112,7 +112,7 @@ impl World {
         let member = &mut self.members[chosen];
         member.disk.sync_all();
         member.is_removed = false;
-        member.config.is_force_new_cluster = true;
+        member.config.raft.is_force_new_cluster = true;
         member.config.epoch += 1;
         for client in &mut self.clients {
             if let Program::Steward(steward) = &mut client.program {
@@ -125,7 +125,7 @@ impl World {
 
     /// A member serves. If it was forced, the operator takes the flag away and often restarts it.
     pub(crate) fn on_serving(&mut self, slot: usize) {
-        let was_forced = std::mem::take(&mut self.members[slot].config.is_force_new_cluster);
+        let was_forced = std::mem::take(&mut self.members[slot].config.raft.is_force_new_cluster);
         if was_forced
             && self.phase == crate::sim::clients::session::Phase::Faults
             && self.random.chance(500)

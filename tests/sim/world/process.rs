@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use engine::wal::writer::{SegmentSizes, WalWrite};
-use shard::config::{Config, InitialMember, Origin};
+use shard::config::{ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions};
 use shard::input::{ConnectionId, CoreId};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard, StartError};
@@ -208,22 +208,31 @@ fn config(plan: &Plan, own: InitialMember, origin: Origin, random: &mut Random) 
         binary_urls: vec![format!("http://{name}:2378")],
         name: own.name,
         peer_urls: own.peer_urls,
-        learners_max: 1,
-        quota_backend_bytes: *random.pick(&[0, -1, 1 << 30]),
-        is_strict_reconfig: plan.is_strict_reconfig,
-        heartbeat_interval_us: plan.heartbeat_interval_us,
-        election_timeout_us: plan.election_timeout_us,
-        auth_token_ttl_us: 300_000_000,
-        has_signed_tokens: false,
-        watch_progress_interval_us: random.between(1_000_000, 600_000_000),
-        interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
-        interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
-        buried_keys_min: plan.buried_keys_min,
-        log_tail_entries: plan.log_tail_entries,
         cores: 1 + (birth_id >> 32) as u16 % plan.cores_max,
-        wal_segment_sizes: SegmentSizes {
-            first_bytes: plan.wal_segment_size_bytes,
-            other_bytes: plan.wal_segment_size_bytes,
+        raft: RaftOptions {
+            learners_max: 1,
+            is_strict_reconfig: plan.is_strict_reconfig,
+            heartbeat_interval_us: plan.heartbeat_interval_us,
+            election_timeout_us: plan.election_timeout_us,
+            ..crate::sim::member::config().raft
+        },
+        clients: ClientOptions {
+            auth_token_ttl_us: 300_000_000,
+            has_signed_tokens: false,
+            watch_progress_interval_us: random.between(1_000_000, 600_000_000),
+            ..crate::sim::member::config().clients
+        },
+        storage: StorageOptions {
+            quota_backend_bytes: *random.pick(&[0, -1, 1 << 30]),
+            interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
+            interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
+            buried_keys_min: plan.buried_keys_min,
+            log_tail_entries: plan.log_tail_entries,
+            wal_segment_sizes: SegmentSizes {
+                first_bytes: plan.wal_segment_size_bytes,
+                other_bytes: plan.wal_segment_size_bytes,
+            },
+            ..crate::sim::member::config().storage
         },
         ..crate::sim::member::config()
     }

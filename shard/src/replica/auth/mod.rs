@@ -122,7 +122,9 @@ impl<M: PageMap> Replica<M> {
             Claim::Member => Identity::Member,
             Claim::Certified(user) => Identity::User(Arc::clone(user), self.rules().revision()),
             Claim::Token(token)
-                if self.config.has_signed_tokens && self.asks_callers() && reads_token(&call) =>
+                if self.config.clients.has_signed_tokens
+                    && self.asks_callers()
+                    && reads_token(&call) =>
             {
                 match self.gate.signed.find(token, self.now_us) {
                     Signed::User(name, revision) => Identity::User(name, revision),
@@ -135,7 +137,7 @@ impl<M: PageMap> Replica<M> {
                 }
             }
             Claim::Token(token) if self.asks_callers() && reads_token(&call) => {
-                let ttl_us = self.config.auth_token_ttl_us;
+                let ttl_us = self.config.clients.auth_token_ttl_us;
                 match self.gate.tokens.find(token, self.now_us, ttl_us) {
                     Known::User(name) => Identity::User(name, self.rules().revision()),
                     Known::Not { index } if self.may_come(index) => {
@@ -229,7 +231,7 @@ impl<M: PageMap> Replica<M> {
             return self.gate.tokens.retain_valid(auth);
         };
         let user = auth.users().get(name).expect("it was given a token");
-        let (now_us, ttl_us) = (self.now_us, self.config.auth_token_ttl_us);
+        let (now_us, ttl_us) = (self.now_us, self.config.clients.auth_token_ttl_us);
         let user = (name.as_str(), user.password_hash.as_str());
         self.gate.tokens.insert(token.clone(), user, now_us, now_us + ttl_us);
     }

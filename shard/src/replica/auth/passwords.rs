@@ -201,7 +201,7 @@ impl<M: PageMap> Replica<M> {
                 }
             }
             (Purpose::Login { password_hash }, PasswordOutcome::Same { .. })
-                if self.config.has_signed_tokens =>
+                if self.config.clients.has_signed_tokens =>
             {
                 self.begin_signature(origin, name.to_string(), &password_hash);
             }

@@ -15,7 +15,7 @@ impl<M: PageMap> Replica<M> {
     /// Counts all responses and watch events against `memory`.
     pub fn limit_responses(&mut self, memory: &MemoryBudget) {
         self.engine.limit_responses(memory.clone());
-        self.watches.limit_events(memory.clone(), self.config.max_request_bytes);
+        self.watches.limit_events(memory.clone(), self.config.clients.max_request_bytes);
         self.reads.memory = memory.clone();
     }
 

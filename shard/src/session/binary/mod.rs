@@ -48,9 +48,9 @@ impl BinarySession {
             server_version: context.config.server_version.clone(),
         };
         let limits = ServerLimits {
-            request_size_bytes_max: u32::try_from(context.config.max_request_bytes)
+            request_size_bytes_max: u32::try_from(context.config.clients.max_request_bytes)
                 .unwrap_or(u32::MAX),
-            txn_ops_max: u32::try_from(context.config.max_txn_ops).unwrap_or(u32::MAX),
+            txn_ops_max: u32::try_from(context.config.clients.max_txn_ops).unwrap_or(u32::MAX),
             ..ServerLimits::default()
         };
         BinarySession {

@@ -127,8 +127,8 @@ impl Stream {
 impl GrpcSession {
     pub fn new(caller: Claim, context: &Context) -> GrpcSession {
         let limits = Limits {
-            message_size_bytes_max: context.config.max_request_bytes + MESSAGE_SLACK_BYTES,
-            ..context.config.http2.clone()
+            message_size_bytes_max: context.config.clients.max_request_bytes + MESSAGE_SLACK_BYTES,
+            ..context.config.clients.http2.clone()
         };
         let mut connection = Connection::new(limits);
         connection.transmit().set_plain_fields(CORS_FIELDS);

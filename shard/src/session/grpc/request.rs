@@ -65,7 +65,7 @@ pub(crate) fn call_put(
 
 /// etcd's limit, which is on the message as its log would hold it.
 fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
-    check::check_request_size(body.len(), context.config.max_request_bytes)
+    check::check_request_size(body.len(), context.config.clients.max_request_bytes)
 }
 
 /// What the replica is told when a call of this method is over before its answer, or never has one.
@@ -97,7 +97,7 @@ fn made_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, S
             admission::delete_range(context, &decode::decode_delete_range(body)?)?
         }
         Method::Txn => {
-            admission::txn(context, decode::decode_txn(body, context.config.max_txn_ops)?)?
+            admission::txn(context, decode::decode_txn(body, context.config.clients.max_txn_ops)?)?
         }
         Method::Compact => {
             let request = decode::decode_compaction(body)?;

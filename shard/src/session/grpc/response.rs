@@ -286,7 +286,7 @@ pub(crate) fn send_events(
     let header = responder(context, batch.raft_term).at(batch.header_revision);
     let events = delivery.events(batch);
     let filters = WatchFilters::default();
-    let size_bytes_max = context.config.max_request_bytes + FRAGMENT_SLACK_BYTES;
+    let size_bytes_max = context.config.clients.max_request_bytes + FRAGMENT_SLACK_BYTES;
     let (watch_id, prev_kv) = (delivery.watch_id, delivery.prev_kv);
     let mut pieces =
         WatchFragments::new(header, watch_id, filters, prev_kv, size_bytes_max, events);

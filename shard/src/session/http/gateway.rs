@@ -121,7 +121,8 @@ pub(crate) fn refuse(http: &mut dyn Reply, status: &Status) {
 
 /// Largest body of a request: any message that gRPC would take, as JSON writes its bytes.
 pub(crate) fn body_size_bytes_max(context: &Context) -> usize {
-    (context.config.max_request_bytes + grpc::MESSAGE_SLACK_BYTES).div_ceil(3) * 4 + BODY_ROOM_BYTES
+    (context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES).div_ceil(3) * 4
+        + BODY_ROOM_BYTES
 }
 
 /// What answers a larger one.
@@ -136,7 +137,7 @@ pub(crate) fn too_large() -> (u16, Vec<u8>) {
 fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailable> {
     let size = outcome.size();
     // Whatever one request may write can be read back.
-    let request_bytes = context.config.max_request_bytes + grpc::MESSAGE_SLACK_BYTES;
+    let request_bytes = context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES;
     if !size.is_large_list() || size.bytes <= GATEWAY_LIST_BYTES_MAX.max(request_bytes) {
         return None;
     }

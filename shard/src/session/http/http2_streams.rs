@@ -53,7 +53,7 @@ impl PlainStreams {
             // Browsers ask what the headers of every answer say.
             return transmit.respond(id, 200, "", b"");
         }
-        if gateway::is_path(path) && context.config.has_gateway {
+        if gateway::is_path(path) && context.config.clients.has_gateway {
             let HttpRequest { token, timeout, .. } = *request;
             let now_us = context.now_us;
             let request = match GatewayRequest::new(&verb, path, token, timeout, now_us) {

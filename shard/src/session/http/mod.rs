@@ -123,7 +123,7 @@ impl HttpSession {
                 continue;
             } else if gateway::is_path(request.path)
                 && self.is_clients_port
-                && context.config.has_gateway
+                && context.config.clients.has_gateway
             {
                 let timeout =
                     Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
