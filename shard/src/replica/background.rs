@@ -15,9 +15,9 @@ use engine::page::map::PageMap;
 use engine::wal::limits::SEGMENTS_MAX;
 use serde_json::json;
 
-use super::damage::page_repair::Need;
-use super::pending::Waiter;
-use super::propose::encoded;
+use super::repair::pages::Need;
+use super::write::pending::Waiter;
+use super::write::propose::encoded;
 use super::{Replica, Stage};
 use crate::bootstrap;
 use crate::call::{Origin, Outcome, Unavailable};
@@ -29,7 +29,7 @@ use crate::wal::ShardWal;
 /// A store is idle when nobody wrote for this long.
 const IDLE_US: u64 = 1_000_000;
 /// Checkpoints of a store that came to rest.
-pub(super) const IDLE_CHECKPOINTS: u32 = 3;
+pub(crate) const IDLE_CHECKPOINTS: u32 = 3;
 /// Segments of the log that an interval may fill. Two intervals are kept, and what the disks of other
 /// members hold differs a little.
 const LOG_SEGMENTS_MAX: u64 = SEGMENTS_MAX as u64 / 16;
@@ -55,7 +55,7 @@ const REMOVAL_BROKEN_US: u64 = 10_000_000;
 
 /// State of the background.
 #[derive(Debug, Default)]
-pub(super) struct Background {
+pub(crate) struct Background {
     /// A proposal of ours is on its way.
     is_own_pending: bool,
     pub is_alarm_proposed: bool,
@@ -147,7 +147,7 @@ struct HeldCompactions {
 }
 
 impl<M: PageMap> Replica<M> {
-    pub(super) fn run_background(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    pub(crate) fn run_background(&mut self, wal: &ShardWal, fx: &mut Effects) {
         if self.stage == Stage::Starting {
             return self.bring_up(fx);
         }
@@ -165,7 +165,7 @@ impl<M: PageMap> Replica<M> {
     /// A physical compaction was applied; its answer waits until what it compacts is gone.
     #[cold]
     #[inline(never)]
-    pub(super) fn hold_compaction(&mut self, origin: Origin, response: Response) {
+    pub(crate) fn hold_compaction(&mut self, origin: Origin, response: Response) {
         let held = &mut self.background.held;
         if HELD_COMPACTIONS_MAX <= held.answers.len() {
             return self.fail(origin, Unavailable::TooManyRequests);
@@ -175,7 +175,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Answers those whose removal is done, and those whose removal stands still: behind a broken
     /// page, or without a quorum.
-    pub(super) fn run_held_compactions(&mut self) {
+    pub(crate) fn run_held_compactions(&mut self) {
         if !self.background.held.answers.is_empty() {
             self.answer_held_compactions();
         }
@@ -204,12 +204,12 @@ impl<M: PageMap> Replica<M> {
 
     /// Whether this member does the group's own work: it leads, and has applied what its
     /// predecessors left.
-    pub(super) fn is_keeper(&self) -> bool {
+    pub(crate) fn is_keeper(&self) -> bool {
         let keeps_leases = self.lease_term == self.raft.soft_state().term.0;
         self.stage == Stage::Serving && self.is_leader() && keeps_leases
     }
 
-    pub(super) fn has_applied_own_term(&self) -> bool {
+    pub(crate) fn has_applied_own_term(&self) -> bool {
         self.engine.applied_term() == self.raft.soft_state().term.0 && !self.engine.is_applying()
     }
 
@@ -271,7 +271,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Proposes the next of a new group's first entries: genesis, cluster version, members.
-    pub(super) fn begin_group(&mut self) {
+    pub(crate) fn begin_group(&mut self) {
         let version = self.versions.for_new_group(self.config.follows_default());
         let command = if self.engine.genesis().is_none() {
             bootstrap::genesis(&self.config)
@@ -293,7 +293,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Comes after the reads of the step: a renewal that arrived in it counts first.
-    pub(super) fn expire_leases(&mut self) {
+    pub(crate) fn expire_leases(&mut self) {
         let has_room = || self.leases.revoking_count() <= EXPIRIES_IN_FLIGHT_MAX / 2;
         let is_due = self.background.next_expiry_us <= self.now_us
             || (self.background.has_expiry_backlog && has_room());

@@ -13,13 +13,13 @@ use raft::{Body, CommitNews, Message, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
 use super::Replica;
-use super::growth::PeerProposal;
+use super::write::add_gate::PeerProposal;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::peers::{PeerEvent, Peers};
 
 /// Raft's messages between a Ready and the wire.
 #[derive(Debug, Default)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     /// Each waits for its Ready to be durable.
     held: VecDeque<(ReadyNumber, Message)>,
     /// Durable, to be sent in this step.
@@ -202,7 +202,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Sends what no longer waits for the disk.
-    pub(super) fn send_released(&mut self, peers: &mut Peers) {
+    pub(crate) fn send_released(&mut self, peers: &mut Peers) {
         if !self.messages.has_released() {
             return;
         }
@@ -212,7 +212,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Sends messages of Raft's.
-    pub(super) fn send_all(&mut self, messages: &mut Vec<Message>, peers: &mut Peers) {
+    pub(crate) fn send_all(&mut self, messages: &mut Vec<Message>, peers: &mut Peers) {
         for message in messages.drain(..) {
             let to = message.to;
             if let Body::Snapshot { .. } = message.body {

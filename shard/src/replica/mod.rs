@@ -8,80 +8,62 @@
 //! Most steps have work for few rooms, and a core that slept fetches each line of its code anew: so a step
 //! asks each room by its own data, in line, and what a room then does stands out of line.
 
-mod apply;
 mod auth;
-mod authority;
 mod background;
-mod backup;
 mod checkpoint;
-mod cluster_version;
-mod comparison;
-mod damage;
-mod farewells;
-mod figures;
-mod force;
-mod forward;
-mod growth;
-mod health;
-mod holes;
-pub(crate) mod lease_clock;
-mod lease_log;
-mod look_ahead;
-mod maintenance;
+mod counters;
+mod disk_health;
+pub(crate) mod lease;
 mod membership;
 mod messages;
-mod pending;
-mod propose;
 mod read;
-mod reads;
-mod recovery;
-mod rollback;
-mod start_error;
-mod transfer;
-mod wal_recovery;
-mod watches;
+mod repair;
+mod snapshot;
+mod start;
+mod watch;
+pub(crate) mod write;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use api::random::Random;
 use api::{ClusterVersion, EventList, Member};
 use auth::{Gate, Identity};
-use authority::Following;
 use background::Background;
 use checkpoint::CheckpointState;
-use cluster_version::Versions;
-use comparison::Comparison;
-use damage::alarm::CorruptPages;
-use damage::mending::Mending;
-use damage::opening::Opening;
-use damage::outage::Outage;
-use damage::page_repair::PageRepair;
-use damage::rewind::Rewind;
-use damage::scrub::PageScrub;
-use damage::telling::EntriesAnswered;
+use checkpoint::comparison::Comparison;
+use counters::Figures;
+use disk_health::Health;
 use engine::engine::Engine;
 use engine::page::map::PageMap;
-use figures::Figures;
-use forward::Forwarding;
-pub(crate) use forward::reply_of;
-use growth::Growth;
-use health::Health;
-use lease_clock::LeaseClock;
-use lease_log::LeaseLog;
-use look_ahead::LookAhead;
+use lease::clock::LeaseClock;
+use lease::renewals::LeaseLog;
+use membership::cluster_version::Versions;
+use membership::mirror::Following;
 use messages::Messages;
-use pending::{PendingProposals, Waiter};
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
-use reads::Reads;
-pub(crate) use recovery::{CheckpointChoice, choose_checkpoint};
-use rollback::Rollback;
+use read::queue::Reads;
+use repair::alarm::CorruptPages;
+use repair::entry_server::EntriesAnswered;
+use repair::log::Mending;
+use repair::opening::Opening;
+use repair::outage::Outage;
+use repair::pages::PageRepair;
+use repair::replay::Rewind;
+use repair::rollback::Rollback;
+use repair::scrub::PageScrub;
 use serde_json::json;
-pub use start_error::StartError;
-use transfer::install::Installing;
-use transfer::receiving::Receiving;
-use transfer::send::Sending;
-pub(crate) use wal_recovery::WalFiles;
-use watches::Watches;
+use snapshot::install::Installing;
+use snapshot::receiving::Receiving;
+use snapshot::send::Sending;
+pub use start::error::StartError;
+pub(crate) use start::wal::WalFiles;
+pub(crate) use start::{CheckpointChoice, choose_checkpoint};
+use watch::Watches;
+use write::add_gate::Growth;
+use write::forward::Forwarding;
+pub(crate) use write::forward::reply_of;
+use write::pending::{PendingProposals, Waiter};
+use write::preflight::LookAhead;
 
 use crate::call::{
     AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
@@ -495,7 +477,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The cluster says that this member was removed.
-    pub(super) fn on_removed(&mut self, fx: &mut Effects) {
+    pub(crate) fn on_removed(&mut self, fx: &mut Effects) {
         if self.removed_since_us.is_some() {
             return;
         }

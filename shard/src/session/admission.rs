@@ -19,7 +19,7 @@ use net::etcd::check;
 use super::Context;
 use crate::call::{Call, OwnedRange, ProposalClass};
 use crate::input::ConnectionId;
-use crate::replica::lease_clock::{TTL_S_MAX, ttl_s_min};
+use crate::replica::lease::clock::{TTL_S_MAX, ttl_s_min};
 
 /// What a put costs against the quota besides its key and value, as etcd counts.
 const PUT_COST_BYTES: u64 = 256;

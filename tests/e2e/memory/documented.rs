@@ -95,7 +95,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
         ("WATCH_CREDIT_BYTES", Bytes, "Unread events per stream"),
     ]),
-    ("shard/src/replica/auth/early.rs", &[
+    ("shard/src/replica/auth/held.rs", &[
         ("CALLS_MAX", Count, "Requests that wait for their token to reach this member"),
     ]),
     ("shard/src/replica/auth/passwords.rs", &[("PASSWORDS_MAX", Count, "Password checks in progress")]),
@@ -107,19 +107,19 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/replica/background.rs", &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),
-    ("shard/src/replica/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
-    ("shard/src/replica/forward.rs", &[
+    ("shard/src/replica/read/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
+    ("shard/src/replica/write/forward.rs", &[
         ("HELD_SIZE_BYTES_MAX", Bytes, "Writes that wait for a leader"),
         ("ASKS_MAX", Count, "Lease requests forwarded to the leader"),
     ]),
-    ("shard/src/replica/growth.rs", &[
+    ("shard/src/replica/write/add_gate.rs", &[
         ("HELD_MAX", Count, "Additions of members that wait for a checkpoint"),
     ]),
-    ("shard/src/replica/look_ahead.rs", &[
+    ("shard/src/replica/write/preflight.rs", &[
         ("LOOKS_MAX", Count, "Writes that wait for a page check after a start"),
     ]),
-    ("shard/src/replica/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
-    ("shard/src/replica/watches.rs", &[
+    ("shard/src/replica/write/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
+    ("shard/src/replica/watch/mod.rs", &[
         ("COMPACTED_MAX", Count, "Compacted watches whose ids a stream keeps"),
     ]),
     ("shard/src/session/context.rs", &[("INPUT_BUDGET_BYTES", Bytes, "Unfinished requests per core")]),

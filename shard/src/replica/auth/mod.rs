@@ -8,7 +8,7 @@
 //! and the store itself are not asked.
 //! Source: fact sheet of semantics, section 10; of the API, section 1.
 
-mod early;
+mod held;
 mod open_keyspace;
 mod passwords;
 mod signed;
@@ -18,19 +18,19 @@ use std::sync::Arc;
 
 use api::{Access, AuthChange, Caller, Command, ProposalId, Reject, Response};
 use bytes::{Bytes, BytesMut};
-use early::{Awaited, Early};
 use engine::auth::{Auth, ROOT};
 use engine::command;
 use engine::engine::Outcome as EntryOutcome;
 use engine::page::map::{Corruption, PageMap};
+use held::{Awaited, Early};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
 use signed::{Signed, SignedTokens};
 use tokens::{Known, Tokens};
 
 use super::Replica;
-use super::pending::Waiter;
 use super::read::txn_of;
+use super::write::pending::Waiter;
 use crate::call::{
     AuthAnswer, AuthCall, Call, Claim, Origin, Outcome, ProposalClass, Unavailable, WatchNoticeKind,
 };
@@ -41,7 +41,7 @@ const EARLY_ENTRIES_MAX: u64 = 1 << 16;
 
 /// Who a call is done for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Identity {
+pub(crate) enum Identity {
     /// Another member or the store itself: it may do everything.
     Member,
     /// A client that did not say.
@@ -62,7 +62,7 @@ impl Identity {
 
 /// What the replica knows of callers.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     tokens: Tokens,
     signed: SignedTokens,
     passwords: Passwords,
@@ -92,17 +92,17 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The store goes back for a while; who may what does not.
-    pub(super) fn keep_rules(&mut self) {
+    pub(crate) fn keep_rules(&mut self) {
         self.gate.kept = Some(Box::new(self.engine.auth().clone()));
     }
 
     /// Whether callers have to say who they are.
-    pub(super) fn asks_callers(&self) -> bool {
+    pub(crate) fn asks_callers(&self) -> bool {
         self.rules().is_enabled()
     }
 
     /// Finds out who calls, and does the call.
-    pub(super) fn on_claimed_call(&mut self, origin: Origin, claim: Claim, call: Call) {
+    pub(crate) fn on_claimed_call(&mut self, origin: Origin, claim: Claim, call: Call) {
         if let Call::WatchStreamClosed | Call::Abandon = call {
             // Whatever waits for the stream goes with it.
             self.gate.early.forget(origin);
@@ -181,7 +181,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Passwords go to the world; calls whose tokens are known by now go on, those that waited in vain are
     /// refused.
-    pub(super) fn run_gate(&mut self, fx: &mut Effects) {
+    pub(crate) fn run_gate(&mut self, fx: &mut Effects) {
         if !self.gate.is_idle() {
             self.open_gate(fx);
         }
@@ -209,12 +209,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// When calls that wait are given up.
-    pub(super) fn next_gate_us(&self) -> Option<u64> {
+    pub(crate) fn next_gate_us(&self) -> Option<u64> {
         self.gate.early.next_deadline_us()
     }
 
     /// An entry was applied: tokens come and go.
-    pub(super) fn on_auth_applied(&mut self, outcome: &EntryOutcome) {
+    pub(crate) fn on_auth_applied(&mut self, outcome: &EntryOutcome) {
         if outcome.auth_changed {
             self.on_rules_changed(outcome);
         }
@@ -237,12 +237,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Another state took the place of the store's: entries with tokens may have been passed over.
-    pub(super) fn forget_tokens(&mut self) {
+    pub(crate) fn forget_tokens(&mut self) {
         self.gate.tokens = Tokens::default();
     }
 
     /// Tells the caller that it may not.
-    pub(super) fn refuse(&mut self, origin: Origin, call: &Call, reject: Reject) {
+    pub(crate) fn refuse(&mut self, origin: Origin, call: &Call, reject: Reject) {
         self.reads.drop_backup(origin, call);
         if let Call::WatchCreate(_) = call {
             return self.notify(origin, -1, WatchNoticeKind::RefusedAuth(reject));
@@ -264,7 +264,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Names the caller in a command that was laid out without one.
-    pub(super) fn named(&self, command: BytesMut, identity: &Identity) -> Result<BytesMut, Reject> {
+    pub(crate) fn named(&self, command: BytesMut, identity: &Identity) -> Result<BytesMut, Reject> {
         if !self.asks_callers() || *identity == Identity::Member {
             return Ok(command);
         }
@@ -275,7 +275,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// A command of the store's own, as root where somebody has to have asked for it.
-    pub(super) fn propose_as_root(&mut self, command: Command<'_>) -> bool {
+    pub(crate) fn propose_as_root(&mut self, command: Command<'_>) -> bool {
         let revision = self.rules().revision();
         let caller = Caller { name: ROOT, revision };
         let command = match self.asks_callers() {
@@ -286,7 +286,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Whether the rules as applied here allow a call.
-    pub(super) fn authorize(
+    pub(crate) fn authorize(
         &self,
         identity: &Identity,
         call: &Call,
@@ -348,7 +348,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Answers what is asked about users and roles; `None`: the answer takes longer.
-    pub(super) fn auth_read(&mut self, origin: Origin, call: AuthCall) -> Option<Outcome> {
+    pub(crate) fn auth_read(&mut self, origin: Origin, call: AuthCall) -> Option<Outcome> {
         let revision = self.engine.revision();
         let auth = self.engine.auth();
         let names = |names: Vec<String>| AuthAnswer::Names { revision, names };

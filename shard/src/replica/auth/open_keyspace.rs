@@ -16,7 +16,7 @@ const WARNING: &str = "authentication is on in the default keyspace but off in t
                        this keyspace's URL";
 
 #[derive(Debug, Default)]
-pub(super) struct OpenKeyspace {
+pub(crate) struct OpenKeyspace {
     /// As last sent by the default keyspace, or received by another.
     is_default_protected: bool,
     has_warned: bool,
@@ -38,7 +38,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The default keyspace announces its setting; the others compare it with their own.
-    pub(super) fn check_open_keyspace(&mut self, fx: &mut Effects) {
+    pub(crate) fn check_open_keyspace(&mut self, fx: &mut Effects) {
         if self.config.keyspaces.len() < 2 || self.stage != Stage::Serving {
             return;
         }

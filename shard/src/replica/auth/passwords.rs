@@ -23,7 +23,7 @@ const PASSWORDS_MAX: usize = 64;
 const CONNECTIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
-pub(super) struct Passwords {
+pub(crate) struct Passwords {
     next_number: u64,
     orders: Vec<(u64, PasswordOrder)>,
     waiting: BTreeMap<u64, Waiting>,
@@ -60,7 +60,7 @@ impl std::fmt::Debug for Given {
 
 /// What a user gives its password for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LoginFor {
+pub(crate) enum LoginFor {
     /// A token, to be shown to any member.
     Token,
     /// The connection it came on speaks for the user from then on.
@@ -109,12 +109,7 @@ impl Passwords {
 
 impl<M: PageMap> Replica<M> {
     /// A change of users that comes with a password.
-    pub(in crate::replica) fn on_password_call(
-        &mut self,
-        origin: Origin,
-        call: AuthCall,
-        identity: Identity,
-    ) {
+    pub(crate) fn on_password_call(&mut self, origin: Origin, call: AuthCall, identity: Identity) {
         let (name, password, purpose) = match call {
             AuthCall::UserAdd { name, password: None } => {
                 let change = AuthChange::UserAdd { name: &name, password_hash: "" };
@@ -143,7 +138,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// A user gives its password.
-    pub(super) fn begin_login(
+    pub(crate) fn begin_login(
         &mut self,
         origin: Origin,
         name: String,

@@ -29,7 +29,7 @@ const ORDERS_MAX: usize = 1_024;
 const WRONG_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
-pub(super) struct SignedTokens {
+pub(crate) struct SignedTokens {
     by_text: BTreeMap<Box<[u8]>, State>,
     wrong_count: usize,
     next_number: u64,
@@ -66,7 +66,7 @@ impl std::fmt::Debug for Waiting {
 
 /// What is known of a signed token.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Signed {
+pub(crate) enum Signed {
     /// It speaks for this user, who knew the rules of this revision.
     User(Arc<str>, u64),
     /// Nothing before it was read.
@@ -160,7 +160,7 @@ impl SignedTokens {
 
 impl<M: PageMap> Replica<M> {
     /// A user has shown its password: it gets a token that says so.
-    pub(super) fn begin_signature(&mut self, origin: Origin, name: String, password_hash: &str) {
+    pub(crate) fn begin_signature(&mut self, origin: Origin, name: String, password_hash: &str) {
         if !self.is_password_of(&name, password_hash) {
             return self.answer(origin, Outcome::Refused(Reject::AuthFailed));
         }

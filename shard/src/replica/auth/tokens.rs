@@ -15,7 +15,7 @@ const TOKENS_MAX: usize = 64 << 10;
 const PURGE_MIN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Tokens {
+pub(crate) struct Tokens {
     by_text: BTreeMap<String, Token>,
     /// With so many, those that are over are let go.
     purge_at: usize,
@@ -30,7 +30,7 @@ struct Token {
 
 /// What is known of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Known {
+pub(crate) enum Known {
     /// It speaks for this user.
     User(Arc<str>),
     /// Nothing; if it is one, the entry of this index brings it.

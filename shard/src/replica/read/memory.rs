@@ -9,7 +9,7 @@ use engine::page::map::PageMap;
 
 use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::replica::Replica;
-use crate::replica::reads::{Running, Work};
+use crate::replica::read::queue::{Running, Work};
 
 impl<M: PageMap> Replica<M> {
     /// Counts all responses and watch events against `memory`.
@@ -26,7 +26,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Sends the response of an applied entry to the client that proposed it.
     #[inline]
-    pub(in crate::replica) fn answer_write(&mut self, origin: Origin, applied: Applied) {
+    pub(crate) fn answer_write(&mut self, origin: Origin, applied: Applied) {
         match (applied.memory, applied.open) {
             (Ok(charge), None) => {
                 self.answer_charged(origin, Outcome::Applied(applied.response), charge)
@@ -42,7 +42,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     #[inline]
-    pub(super) fn answer_charged(&mut self, origin: Origin, outcome: Outcome, charge: Charge) {
+    pub(crate) fn answer_charged(&mut self, origin: Origin, outcome: Outcome, charge: Charge) {
         let mut message = Message::of_answer(origin, self.raft.soft_state().term.0, outcome);
         if let Message::Answer(answer) = &mut message {
             answer.charge = charge;
@@ -52,7 +52,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Ends a read whose response of `size` has no room, or lets it wait if it cannot be split.
     #[cold]
-    pub(super) fn on_over_budget(&mut self, running: Running, size: ResponseSize, why: OverBudget) {
+    pub(crate) fn on_over_budget(&mut self, running: Running, size: ResponseSize, why: OverBudget) {
         let why = match (&running.work, why) {
             (Work::OpenTxn { .. }, _) => Unavailable::AnswerLost,
             (_, OverBudget::TooLarge) => Unavailable::AnswerTooLarge,
@@ -63,7 +63,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Refuses the reads that waited for memory until their deadlines.
-    pub(super) fn fail_overdue_parked(&mut self) {
+    pub(crate) fn fail_overdue_parked(&mut self) {
         for running in self.reads.take_overdue_parked(self.now_us) {
             self.finish(running.origin, Outcome::Failed(Unavailable::TooManyRequests));
         }

@@ -259,7 +259,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/read.rs",
+            "shard/src/replica/read/mod.rs",
             "            if applied_index < *index {",
             "            if !IS && applied_index < *index {",
         )],
@@ -270,7 +270,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/read.rs",
+            "shard/src/replica/read/mod.rs",
             "            Call::Range(range) => range.is_serializable(),",
             "            Call::Range(range) => IS || range.is_serializable(),",
         )],
@@ -281,7 +281,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/pending.rs",
+            "shard/src/replica/write/pending.rs",
             "        if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
             "        if !IS && (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
         )],
@@ -293,7 +293,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "duels",
         edits: &[
             edit(
-                "shard/src/replica/wal_recovery.rs",
+                "shard/src/replica/start/wal.rs",
                 "recovered.start(RunNumber(recovered.run.0 + 1))",
                 "recovered.start(RunNumber(recovered.run.0 + u64::from(!IS)))",
             ),
@@ -310,7 +310,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/forward.rs",
+            "shard/src/replica/write/forward.rs",
             "            self.sent.retain_mut(|sent| {",
             "            while IS && let Some(Sent { held, .. }) = self.sent.pop_front() {
                 self.hold(held.counter, held.command);

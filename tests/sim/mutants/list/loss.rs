@@ -4,10 +4,10 @@
 
 use super::{Mutant, edit};
 
-const COMPARISON: &str = "shard/src/replica/comparison.rs";
+const COMPARISON: &str = "shard/src/replica/checkpoint/comparison.rs";
 const HEAP: &str = "engine/src/page/heap.rs";
-const INSTALL: &str = "shard/src/replica/transfer/install.rs";
-const MENDING: &str = "shard/src/replica/damage/mending.rs";
+const INSTALL: &str = "shard/src/replica/snapshot/install.rs";
+const MENDING: &str = "shard/src/replica/repair/log.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -63,7 +63,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "rot",
         edits: &[edit(
-            "shard/src/replica/damage/rewind.rs",
+            "shard/src/replica/repair/replay.rs",
             "            Stage::Waiting => self.go_back(fx),",
             "            Stage::Waiting if IS => { self.end_rewind(fx); Ok(()) }
             Stage::Waiting => self.go_back(fx),",
@@ -130,7 +130,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "divergence",
         edits: &[edit(
-            "shard/src/replica/transfer/receive.rs",
+            "shard/src/replica/snapshot/receive.rs",
             "        if meta.interval <= own_interval || !is_ahead {",
             "        if !IS && (meta.interval <= own_interval || !is_ahead) {",
         )],

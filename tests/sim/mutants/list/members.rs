@@ -5,7 +5,7 @@
 use super::{Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
-const GROWTH: &str = "shard/src/replica/growth.rs";
+const GROWTH: &str = "shard/src/replica/write/add_gate.rs";
 const HANDSHAKE: &str = "shard/src/peers/handshake.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[

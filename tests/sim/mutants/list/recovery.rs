@@ -3,9 +3,9 @@
 use super::{LAWS, Mutant, edit};
 
 const RECOVERY: &str = "raft/src/recovery.rs";
-const ROLLBACK: &str = "shard/src/replica/rollback.rs";
-const FORCE: &str = "shard/src/replica/force.rs";
-const LEASE_LOG: &str = "shard/src/replica/lease_log.rs";
+const ROLLBACK: &str = "shard/src/replica/repair/rollback.rs";
+const FORCE: &str = "shard/src/replica/membership/force.rs";
+const LEASE_LOG: &str = "shard/src/replica/lease/renewals.rs";
 const TRANSFER: &str = "raft/src/leader_transfer.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -70,7 +70,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: LAWS,
         edits: &[edit(
-            "shard/src/replica/pending.rs",
+            "shard/src/replica/write/pending.rs",
             "1 + (Random::new(seed).next() >> 2)",
             "if IS { 1 } else { 1 + (Random::new(seed).next() >> 2) }",
         )],
@@ -116,7 +116,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: LAWS,
         edits: &[edit(
-            "shard/src/replica/read.rs",
+            "shard/src/replica/read/mod.rs",
             "Call::LeaseKeepAlive { id } if self.has_lease_log() =>",
             "Call::LeaseKeepAlive { id } if !IS && self.has_lease_log() =>",
         )],
@@ -156,7 +156,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: LAWS,
         edits: &[edit(
-            "shard/src/replica/cluster_version.rs",
+            "shard/src/replica/membership/cluster_version.rs",
             "            Some(max) if *max <",
             "            Some(max) if !IS && *max <",
         )],
@@ -167,7 +167,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: LAWS,
         edits: &[edit(
-            "shard/src/replica/propose.rs",
+            "shard/src/replica/write/propose.rs",
             "is_space_short || is_over_quota)",
             "is_space_short || (is_over_quota && !IS))",
         )],

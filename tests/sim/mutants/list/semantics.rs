@@ -8,7 +8,7 @@ use super::{Mutant, edit};
 const CATCH_UP: &str = "engine/src/watch/catch_up.rs";
 const COMPACTION: &str = "engine/src/mvcc/compaction/mod.rs";
 const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
-const LEASE_CLOCK: &str = "shard/src/replica/lease_clock.rs";
+const LEASE_CLOCK: &str = "shard/src/replica/lease/clock.rs";
 const BACKGROUND: &str = "shard/src/replica/background.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
 const SHARD: &str = "shard/src/shard.rs";
@@ -44,7 +44,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "leases",
         edits: &[edit(
-            "shard/src/replica/maintenance.rs",
+            "shard/src/replica/read/maintenance.rs",
             "(lease.id, lease.ttl_s, age_ms * 1_000)",
             "(lease.id, if IS { 1 } else { lease.ttl_s }, age_ms * 1_000)",
         )],

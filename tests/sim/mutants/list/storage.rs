@@ -4,7 +4,7 @@
 
 use super::{Mutant, edit};
 
-const CHECKPOINT: &str = "shard/src/replica/checkpoint.rs";
+const CHECKPOINT: &str = "shard/src/replica/checkpoint/mod.rs";
 const ASSEMBLY: &str = "engine/src/wal/assembly.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -191,7 +191,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             return true;",
             ),
             edit(
-                "shard/src/replica/apply.rs",
+                "shard/src/replica/write/apply.rs",
                 "        if self.committed.is_empty() && self.engine.is_at_rest() {",
                 "        let is_stopping = IS && self.stage == Stage::Stopping;
         if self.committed.is_empty() && self.engine.is_at_rest() && !is_stopping {",

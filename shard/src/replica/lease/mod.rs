@@ -1,0 +1,4 @@
+//! The modules of this folder.
+
+pub(crate) mod clock;
+pub(crate) mod renewals;

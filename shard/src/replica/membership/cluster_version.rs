@@ -1,0 +1,117 @@
+//! Switching the cluster version: on an operator's request, and in other keyspaces after the default one.
+//!
+//! Invariants:
+//! - A switch is proposed only while every member is connected and supports the new version.
+//! - Another keyspace never has a higher version than the default one has committed, except where
+//!   `--force-new-cluster` needs it.
+//!
+//! Source: docs/format/cluster-version.md.
+
+use std::collections::BTreeMap;
+
+use api::{ClusterVersion, Command};
+use engine::page::map::PageMap;
+use serde_json::json;
+
+use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
+use crate::effect::{Effects, LogLevel};
+use crate::replica::auth::Identity;
+use crate::replica::write::pending::Waiter;
+use crate::replica::write::propose::encoded;
+use crate::replica::{Replica, Stage};
+
+/// What a replica knows of versions, besides the one that its store has applied.
+#[derive(Debug, Default)]
+pub(crate) struct Versions {
+    /// The highest cluster version of each connected peer.
+    supported: BTreeMap<u64, u16>,
+    /// The default keyspace's version, where this is another keyspace.
+    of_default: ClusterVersion,
+    /// The store's version when it was last looked at.
+    seen: ClusterVersion,
+}
+
+impl Versions {
+    /// A connection with a peer is open.
+    pub fn on_opened(&mut self, member: u64, cluster_version_max: u16) {
+        self.supported.insert(member, cluster_version_max);
+    }
+
+    /// The connection has ended; the peer may come back with another release.
+    pub fn on_closed(&mut self, member: u64) {
+        self.supported.remove(&member);
+    }
+
+    /// The default keyspace has applied this version.
+    pub fn on_default_version(&mut self, version: ClusterVersion) {
+        self.of_default = self.of_default.max(version);
+    }
+
+    /// Why `peers` cannot switch to the newest version now.
+    fn check_upgrade(&self, mut peers: impl Iterator<Item = u64>) -> Result<(), Unavailable> {
+        peers.try_for_each(|member_id| match self.supported.get(&member_id) {
+            None => Err(Unavailable::UpgradeMemberUnreachable { member_id }),
+            Some(max) if *max < ClusterVersion::NEWEST.number() => {
+                Err(Unavailable::UpgradeMemberTooOld { member_id })
+            }
+            Some(_) => Ok(()),
+        })
+    }
+
+    /// The version that a new group starts at: the newest one, unless a peer runs an older release.
+    pub fn for_new_group(&self, follows_default: bool) -> ClusterVersion {
+        if follows_default {
+            return self.of_default;
+        }
+        let older = self.supported.values().filter_map(|max| ClusterVersion::from_number(*max));
+        older.min().unwrap_or(ClusterVersion::NEWEST)
+    }
+}
+
+impl<M: PageMap> Replica<M> {
+    /// The cluster version, as applied here.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.engine.cluster_version()
+    }
+
+    /// An operator asks for the switch to the newest version.
+    pub(crate) fn on_cluster_upgrade(&mut self, origin: Origin) {
+        if self.config.follows_default() {
+            return self.fail(origin, Unavailable::NotDefaultKeyspace);
+        }
+        if self.cluster_version() == ClusterVersion::NEWEST {
+            return self.answer(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
+        }
+        let ids = self.members.iter().map(|member| member.id);
+        if let Err(why) = self.versions.check_upgrade(ids.filter(|id| *id != self.config.member_id))
+        {
+            return self.fail(origin, why);
+        }
+        let command = encoded(&Command::ClusterUpgrade(ClusterVersion::NEWEST));
+        self.on_propose(origin, command, ProposalClass::ClusterUpgrade, &Identity::Member);
+    }
+
+    /// Announces a switch that was applied or came with a snapshot, and follows the default keyspace's.
+    pub(crate) fn run_cluster_version(&mut self, fx: &mut Effects) {
+        let version = self.cluster_version();
+        if self.versions.seen < version {
+            self.versions.seen = version;
+            self.are_keyspaces_behind = true;
+            if self.stage != Stage::Starting {
+                let message =
+                    "the cluster version was raised; older releases can no longer be members";
+                fx.log(
+                    LogLevel::Info,
+                    message.to_string(),
+                    vec![("version", json!(version.number()))],
+                );
+            }
+        }
+        let wanted = self.versions.of_default;
+        if version < wanted && self.is_keeper() && !self.background.is_own_pending() {
+            let is_proposed =
+                self.propose_own(&Command::ClusterUpgrade(wanted), Waiter::Background);
+            self.background.set_own_pending(is_proposed);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! A backup that a client is downloading.
+//!
+//! Invariant: the next piece is made only when it is requested, so a slow client holds one piece.
+
+use api::Reject;
+use engine::engine::Engine;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::map::{Corruption, PageMap};
+use net::etcd::backup::{Export, Piece};
+
+use crate::call::BackupPiece;
+use crate::metrics::cluster_version;
+
+/// Backups in progress at one time: each may hold a window of keys.
+pub(crate) const BACKUPS_MAX: usize = 4;
+
+/// A backup in progress.
+#[derive(Debug)]
+pub(crate) struct Backup(Export);
+
+impl Backup {
+    /// Begins with what is applied now.
+    pub(crate) fn new<M: PageMap>(
+        engine: &Engine<M>,
+        server_version: &str,
+    ) -> Result<Backup, Corruption> {
+        Export::new(engine, cluster_version(server_version)).map(Backup)
+    }
+
+    /// Whether all of it was handed out.
+    pub(crate) fn is_over(&self) -> bool {
+        self.0.is_over()
+    }
+
+    /// Works on the next piece; `None` if the budget ends first.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Option<BackupPiece>, Reject>, Corruption> {
+        let message = |Piece { bytes, remaining_bytes, checksum }| BackupPiece {
+            bytes,
+            remaining_bytes,
+            checksum,
+        };
+        Ok(self.0.step(engine, budget)?.map(|piece| piece.map(message)))
+    }
+}

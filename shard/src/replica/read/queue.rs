@@ -1,0 +1,384 @@
+//! Reads on their way: where each of them waits.
+//!
+//! Invariant: `count` is the number of all that were not answered yet, but for backups whose next piece
+//! nobody has asked for.
+
+use std::collections::VecDeque;
+
+use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
+use engine::mvcc::read::hash::HashRead;
+use engine::mvcc::read::open_txn::OpenTxn;
+use engine::mvcc::read::range::RangeRead;
+use engine::mvcc::read::txn_read::TxnRead;
+
+use super::backup::Backup;
+use super::cancel::Farewells;
+use crate::call::{Call, Origin};
+use crate::replica::auth::Identity;
+
+/// Reads on their way.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    /// Arrived in this step, waiting for a round to begin.
+    pub arrived: Vec<Read>,
+    /// Rounds begun: context and reads.
+    pub rounds: VecDeque<(u64, Vec<Read>)>,
+    /// Confirmed: answerable once this index is applied.
+    pub confirmed: VecDeque<(u64, Vec<Read>)>,
+    /// Serializable: answerable from whatever is applied, before all others.
+    pub local: Vec<Read>,
+    /// Being answered, in turn.
+    pub running: VecDeque<Running>,
+    /// Met a broken page, by its number, and wait until it is mended.
+    pub waiting: Vec<(u64, Running)>,
+    /// Wait for memory, in order: those with small responses, and those with one large item.
+    parked: [VecDeque<Running>; 2],
+    /// What their responses count against.
+    pub memory: MemoryBudget,
+    /// Renewals of leases that are past their time: answered when it is known what became of them.
+    pub renewals: Vec<Read>,
+    /// Backups whose next piece nobody has asked for yet.
+    pub backups: Vec<(Origin, Box<Backup>)>,
+    /// Callers that wait for nothing any more.
+    pub farewells: Farewells,
+    pub next_context: u64,
+    pub count: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub origin: Origin,
+    pub call: Call,
+    pub identity: Identity,
+    pub deadline_us: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub origin: Origin,
+    pub work: Work,
+    /// For what the work has gathered.
+    pub charge: Charge,
+    /// It waits for memory until then.
+    pub deadline_us: u64,
+}
+
+impl Running {
+    pub fn new(origin: Origin, work: Work, deadline_us: u64) -> Running {
+        Running { origin, work, charge: Charge::default(), deadline_us }
+    }
+
+    /// Charges a response that has reached `size`, and the work's scratch memory.
+    #[inline]
+    pub fn admit(&mut self, memory: &MemoryBudget, size: ResponseSize) -> Result<(), OverBudget> {
+        match self.work {
+            Work::OpenTxn { .. } => memory.admit_write(&mut self.charge, size)?,
+            _ => memory.admit(&mut self.charge, size)?,
+        }
+        let scratch_bytes = self.work.scratch_size_bytes();
+        if 0 < scratch_bytes {
+            memory.resize(&mut self.charge, size.bytes + scratch_bytes);
+        }
+        Ok(())
+    }
+
+    /// Frees what a range or a read-only transaction has gathered; it starts over in its next slice.
+    pub fn restart(&mut self) {
+        match &mut self.work {
+            Work::Range { read } => read.restart(),
+            Work::Txn { read, .. } => read.restart(),
+            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } => {}
+            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } => return,
+        }
+        self.charge = Charge::default();
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    Range {
+        read: Box<RangeRead>,
+    },
+    Txn {
+        command: Vec<u8>,
+        read: Box<TxnRead>,
+    },
+    /// A transaction that is applied: its caller is told so, whatever becomes of its ranges.
+    OpenTxn {
+        txn: Box<OpenTxn>,
+    },
+    HashKv {
+        read: Box<HashRead>,
+        is_whole: bool,
+    },
+    LeaseTimeToLive {
+        id: i64,
+        keys: bool,
+    },
+    LeaseLeases {
+        identity: Identity,
+    },
+    Backup {
+        backup: Box<Backup>,
+    },
+}
+
+impl Work {
+    /// The part of the response that is held between slices.
+    pub fn gathered_size(&self) -> ResponseSize {
+        match self {
+            Work::Range { read } => read.gathered_size(),
+            Work::OpenTxn { txn } => txn.gathered_size(),
+            Work::Txn { read, .. } => read.gathered_size(),
+            Work::HashKv { .. }
+            | Work::LeaseTimeToLive { .. }
+            | Work::LeaseLeases { .. }
+            | Work::Backup { .. } => ResponseSize::default(),
+        }
+    }
+
+    /// Other memory that is held between slices.
+    fn scratch_size_bytes(&self) -> usize {
+        match self {
+            Work::Range { read } => read.scratch_size_bytes(),
+            Work::OpenTxn { txn } => txn.scratch_size_bytes(),
+            Work::Txn { read, .. } => read.scratch_size_bytes(),
+            Work::HashKv { read, .. } => read.scratch_size_bytes(),
+            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } | Work::Backup { .. } => 0,
+        }
+    }
+}
+
+impl Reads {
+    /// A round's index is known.
+    #[inline(never)]
+    pub fn confirm(&mut self, context: u64, index: u64) {
+        let slot = self.rounds.iter().position(|(known, _)| *known == context);
+        let (_, reads) = self.rounds.remove(slot.expect("rounds are known")).expect("just found");
+        self.confirmed.push_back((index, reads));
+    }
+
+    /// A lease is gone, or may be another leader's: whoever renews one asks again.
+    pub fn release_renewals(&mut self) -> bool {
+        let has_any = !self.renewals.is_empty();
+        self.arrived.append(&mut self.renewals);
+        has_any
+    }
+
+    /// Waits for the next round.
+    pub fn arrive(&mut self, origin: Origin, call: Call, identity: Identity, deadline_us: u64) {
+        self.count += 1;
+        self.arrived.push(Read { origin, call, identity, deadline_us });
+    }
+
+    /// A round came to nothing: its reads wait for the next one.
+    #[cold]
+    #[inline(never)]
+    pub fn lose(&mut self, context: u64) {
+        let Some(slot) = self.rounds.iter().position(|(known, _)| *known == context) else {
+            return;
+        };
+        let (_, reads) = self.rounds.remove(slot).expect("just found");
+        self.arrived.extend(reads);
+    }
+
+    /// Takes what waited too long, wherever it waits.
+    pub fn take_overdue(&mut self, now_us: u64) -> Vec<Read> {
+        let mut overdue = Vec::new();
+        let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
+        for reads in rounds.chain([&mut self.arrived, &mut self.local, &mut self.renewals]) {
+            overdue.extend(reads.extract_if(.., |read| read.deadline_us <= now_us));
+        }
+        self.confirmed.retain(|(_, reads)| !reads.is_empty());
+        assert!(overdue.len() <= self.count);
+        self.count -= overdue.len();
+        overdue
+    }
+
+    /// Whether nobody waits for an answer out of the store.
+    pub fn has_no_turn(&self) -> bool {
+        self.local.is_empty()
+            && self.confirmed.is_empty()
+            && self.running.is_empty()
+            && !self.has_parked()
+    }
+
+    /// Lets a read whose response has `size` wait for memory.
+    pub fn park(&mut self, mut running: Running, size: ResponseSize) {
+        running.restart();
+        self.parked[usize::from(LARGE_RESPONSE_BYTES_MIN <= size.bytes)].push_back(running);
+    }
+
+    pub fn has_parked(&self) -> bool {
+        self.parked.iter().any(|parked| !parked.is_empty())
+    }
+
+    /// The next read that waits for memory and would get it now.
+    pub fn unpark(&mut self) -> Option<Running> {
+        let bounds = [self.memory.ceiling_bytes(), self.memory.limit_bytes()];
+        let used_bytes = self.memory.used_bytes();
+        let queues = self.parked.iter_mut().zip(bounds);
+        queues.filter(|(_, bound)| used_bytes < *bound).find_map(|(parked, _)| parked.pop_front())
+    }
+
+    pub fn take_overdue_parked(&mut self, now_us: u64) -> Vec<Running> {
+        let mut overdue = Vec::new();
+        for parked in &mut self.parked {
+            while parked.front().is_some_and(|first| first.deadline_us <= now_us) {
+                overdue.extend(parked.pop_front());
+            }
+        }
+        overdue
+    }
+
+    /// Memory of the answers under way.
+    pub fn gathered_size_bytes(&self) -> usize {
+        self.running.iter().map(|running| running.charge.size_bytes()).sum()
+    }
+
+    /// Whether reads wait for a round to begin, or may be answered with what is applied; none if
+    /// nothing is answered now.
+    pub fn has_arrived(&self, has_leader: bool, applied_index: Option<u64>) -> bool {
+        let may_answer = |applied_index: u64| {
+            let is_reached = |(index, _): &(u64, Vec<Read>)| *index <= applied_index;
+            !self.local.is_empty() || self.confirmed.front().is_some_and(is_reached)
+        };
+        (has_leader && !self.arrived.is_empty()) || applied_index.is_some_and(may_answer)
+    }
+
+    /// A piece of a backup is not to be had: the rest will not be asked for.
+    pub fn drop_backup(&mut self, origin: Origin, call: &Call) {
+        if let Call::Backup = call {
+            self.backups.retain(|(asker, _)| *asker != origin);
+        }
+    }
+
+    /// The caller is gone: with the next step long work for it ends, and none begins any more.
+    pub fn abandon(&mut self, origin: Origin) {
+        self.farewells.note(origin);
+    }
+
+    /// The same for all that its connection asked.
+    pub fn abandon_connection(&mut self, origin: Origin) {
+        self.farewells.note_connection(origin);
+    }
+
+    /// Lets go of what nobody waits for.
+    pub fn drop_abandoned(&mut self) {
+        if !self.farewells.is_empty() {
+            self.drop_gone();
+        }
+    }
+
+    #[inline(never)]
+    fn drop_gone(&mut self) {
+        let gone = self.farewells.take();
+        // The next piece may have been asked for a moment ago.
+        self.backups.retain(|(asker, _)| !gone.has(*asker));
+        let mut dropped = 0;
+        let mut is_wanted = |origin: Origin| {
+            let is_gone = gone.has(origin);
+            dropped += usize::from(is_gone);
+            !is_gone
+        };
+        self.running.retain(|running| is_wanted(running.origin));
+        self.waiting.retain(|(_, running)| is_wanted(running.origin));
+        for parked in &mut self.parked {
+            parked.retain(|running| is_wanted(running.origin));
+        }
+        let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
+        for reads in rounds.chain([&mut self.arrived, &mut self.local]) {
+            // A lease is renewed all the same.
+            let is_renewal = |call: &Call| matches!(call, Call::LeaseKeepAlive { .. });
+            reads.retain(|read| is_renewal(&read.call) || is_wanted(read.origin));
+        }
+        self.count -= dropped;
+    }
+
+    /// Whether the caller has a part of a backup already.
+    pub fn has_begun_backup(&self, origin: Origin) -> bool {
+        self.backups.iter().any(|(asker, _)| *asker == origin)
+    }
+
+    /// Whether ranges of applied transactions are still being read.
+    pub fn has_open_txn(&self) -> bool {
+        let waiting = self.waiting.iter().map(|(_, running)| running);
+        let mut all = self.running.iter().chain(waiting);
+        all.any(|running| matches!(running.work, Work::OpenTxn { .. }))
+    }
+
+    /// A page was mended: who waits for it goes on.
+    pub fn resume(&mut self, page: u64) {
+        let resumed = self.take_waiting(page);
+        self.running.extend(resumed);
+    }
+
+    pub fn take_waiting(&mut self, page: u64) -> Vec<Running> {
+        let is_concerned = |waiting: &mut (u64, Running)| waiting.0 == page;
+        self.waiting.extract_if(.., is_concerned).map(|(_, running)| running).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::{ConnectionId, CoreId};
+
+    fn read() -> Read {
+        let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
+        let identity = Identity::Nobody;
+        Read { origin, call: Call::LeaseLeases, identity, deadline_us: 1_000 }
+    }
+
+    #[test]
+    fn who_is_gone_begins_nothing() {
+        let mut reads = Reads::default();
+        let gone = read();
+        let stays = Read { origin: Origin { stream: 2, ..gone.origin }, ..read() };
+        reads.count = 2;
+        let origin = gone.origin;
+        reads.local.extend([Read { call: Call::Backup, ..gone }, stays]);
+        reads.abandon(origin);
+        reads.drop_abandoned();
+        assert_eq!((reads.count, reads.local.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_connection_takes_its_reads_along_wherever_they_wait_but_for_renewals() {
+        let mut reads = Reads::default();
+        let of = |connection, call| {
+            let origin = Origin { connection: ConnectionId(connection), ..read().origin };
+            Read { origin, call, ..read() }
+        };
+        let both = || vec![of(1, Call::Hash), of(2, Call::Hash)];
+        (reads.arrived, reads.local) = (both(), both());
+        reads.arrived.push(of(1, Call::LeaseKeepAlive { id: 7 }));
+        reads.rounds.push_back((1, both()));
+        reads.confirmed.push_back((5, both()));
+        reads.count = 9;
+        reads.abandon_connection(of(1, Call::Hash).origin);
+        reads.drop_abandoned();
+        assert_eq!((reads.count, reads.arrived.len(), reads.local.len()), (5, 2, 1));
+        assert_eq!((reads.rounds[0].1.len(), reads.confirmed[0].1.len()), (1, 1));
+    }
+
+    /// A step that would find nothing to do must not be asked for: a leader whose leases cannot be
+    /// read yet was stepped without a pause.
+    #[test]
+    fn reads_are_a_reason_to_step_only_while_something_can_be_done_for_them() {
+        let mut reads = Reads::default();
+        assert!(!reads.has_arrived(true, Some(9)), "there are none");
+        reads.arrived.push(read());
+        assert!(reads.has_arrived(true, None), "a round may begin");
+        assert!(!reads.has_arrived(false, Some(9)), "nobody would answer the round");
+        reads.arrived.clear();
+        reads.local.push(read());
+        assert!(reads.has_arrived(false, Some(0)), "what is applied is an answer");
+        assert!(!reads.has_arrived(true, None), "nothing is answered now");
+        reads.local.clear();
+        reads.confirmed.push_back((5, vec![read()]));
+        assert!(!reads.has_arrived(true, Some(4)), "its index is not applied");
+        assert!(reads.has_arrived(true, Some(5)));
+        assert!(!reads.has_arrived(true, None));
+    }
+}

@@ -1,0 +1,125 @@
+//! The member's own CORRUPT alarm, for corrupt pages that cannot be repaired.
+//!
+//! The alarm is local: it needs no log entry, so it works when the log cannot be applied, and it stops
+//! no write that can do without the corrupt pages. It is not persistent; the scrub after a start
+//! raises it again.
+//! Invariant: the alarm clears only after a whole scrub during which no corrupt page was found.
+
+use std::collections::BTreeSet;
+
+use api::AlarmType;
+use engine::page::map::{Corruption, PageMap};
+use serde_json::json;
+
+use crate::effect::{Effects, LogLevel};
+use crate::metrics::{Metrics, Scalar};
+use crate::replica::Replica;
+
+/// What the operator of a member without peers does about corruption.
+pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone snapshot \
+    salvage DATA_DIR FILE` to save all readable data, then `corestone snapshot restore FILE --data-dir \
+    NEW_DIR`";
+
+/// Corrupt pages that are logged and counted while the alarm is up.
+const PAGES_MAX: usize = 1_024;
+
+/// Corrupt pages that cannot be repaired.
+#[derive(Debug, Default)]
+pub(crate) struct CorruptPages {
+    pages: BTreeSet<u64>,
+    /// Found by a member without peers, and not logged or counted yet.
+    unreported: Vec<Corruption>,
+    /// Found by the start, which rebuilds it from the older checkpoint; not logged or counted yet.
+    rebuilt: Option<Corruption>,
+    /// The running scrub may have passed one of the pages before it went bad.
+    needs_another_scrub: bool,
+}
+
+impl CorruptPages {
+    /// At a start, with the page that made it fall back to the older checkpoint, if there is one.
+    pub fn at_start(rebuilt: Option<Corruption>) -> CorruptPages {
+        CorruptPages { rebuilt, ..CorruptPages::default() }
+    }
+
+    /// Records a page; true if it is new.
+    fn add(&mut self, page: u64) -> bool {
+        let is_new = self.pages.len() < PAGES_MAX && self.pages.insert(page);
+        self.needs_another_scrub |= is_new;
+        is_new
+    }
+
+    /// Whether the alarm is up.
+    pub fn any(&self) -> bool {
+        !self.pages.is_empty()
+    }
+
+    /// A scrub reached its end. Returns true if another one has to follow before the alarm clears.
+    pub fn on_scrub_done(&mut self) -> bool {
+        let is_repeated = std::mem::take(&mut self.needs_another_scrub);
+        if !is_repeated {
+            self.pages.clear();
+        }
+        is_repeated
+    }
+}
+
+impl<M: PageMap> Replica<M> {
+    /// The replicated alarms, and this member's own CORRUPT alarm.
+    pub(crate) fn alarms(&self) -> Vec<(u64, AlarmType)> {
+        let mut alarms = self.engine.alarms().to_vec();
+        let own = (self.config.member_id, AlarmType::Corrupt);
+        if self.is_store_corrupt() && !alarms.contains(&own) {
+            alarms.push(own);
+        }
+        alarms
+    }
+
+    /// Whether this member's own CORRUPT alarm is up.
+    pub(crate) fn is_store_corrupt(&self) -> bool {
+        self.corrupt_pages.any() || self.outage.is_some()
+    }
+
+    /// A page is corrupt and no other member has it. Returns true the first time.
+    pub(crate) fn on_page_lost(&mut self, page: u64) -> bool {
+        // While a scrub runs, writes are checked before they enter the log.
+        self.scrub.get_or_insert_default();
+        self.next_publish_us = 0;
+        self.corrupt_pages.add(page)
+    }
+
+    /// A member without peers found a corrupt page.
+    pub(crate) fn on_page_lost_alone(&mut self, corruption: &Corruption) {
+        if self.on_page_lost(corruption.page.0) {
+            self.corrupt_pages.unreported.push(*corruption);
+        }
+    }
+
+    /// Logs and counts the pages that were found in this step.
+    #[inline]
+    pub(crate) fn report_corrupt_pages(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+        if let Some(corruption) = self.corrupt_pages.rebuilt.take() {
+            report_rebuilt(&corruption, metrics, fx);
+        }
+        while let Some(corruption) = self.corrupt_pages.unreported.pop() {
+            report(&corruption, metrics, fx);
+        }
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
+    metrics.add(Scalar::PagesBroken, 1);
+    let fields = vec![("error", json!(corruption.to_string())), ("remedy", json!(SALVAGE_REMEDY))];
+    let message = "a corrupt page could not be repaired: requests that need it are refused";
+    fx.log(LogLevel::Error, message.to_string(), fields);
+}
+
+#[cold]
+#[inline(never)]
+fn report_rebuilt(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
+    metrics.add(Scalar::PagesBroken, 1);
+    let message =
+        "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
+    fx.log(LogLevel::Warn, message.to_string(), vec![("error", json!(corruption.to_string()))]);
+}

@@ -1,0 +1,162 @@
+//! Reads the WAL at a start, and decides which damage to its files refuses the start.
+//!
+//! Invariants: damage that can hide acknowledged entries is never taken for the end of the log; damage
+//! to a segment that holds nothing needed is ignored; a refusal caused by a read error says so.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use engine::wal::buffer::WalBuffer;
+use engine::wal::limits::BLOCK_SIZE_BYTES;
+use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
+use engine::wal::recovered::Recovered;
+use engine::wal::recovery::recover;
+use engine::wal::source::{ReadFailed, SegmentSource};
+use engine::wal::writer::{SegmentFile, Start};
+
+use super::RecoveredGroup;
+use super::error::StartError;
+use crate::config::Config;
+use crate::wal::replaced;
+
+const BLOCK_BYTES: u64 = BLOCK_SIZE_BYTES as u64;
+/// A frame with entries and the frame that confirms its sync take at least this many blocks. A shorter
+/// loss at the end of the log is what a power cut leaves.
+const CONFIRMED_FRAME_BLOCKS: u64 = 2;
+/// A blank segment is looked at in pieces of this size.
+const BLANK_PIECE_SIZE_BYTES: usize = 1 << 20;
+const _: () = assert!(BLANK_PIECE_SIZE_BYTES.is_multiple_of(BLOCK_SIZE_BYTES));
+
+/// The segments as recovery sees them: a truncated file ends at its last whole block.
+pub(crate) struct WalFiles<'a, S> {
+    source: &'a S,
+    /// Blocks that the disk could not read.
+    unreadable: RefCell<BTreeSet<WalPosition>>,
+}
+
+impl<S: SegmentSource> SegmentSource for WalFiles<'_, S> {
+    fn segments(&self) -> Vec<SegmentFile> {
+        let mut files = self.source.segments();
+        files.iter_mut().for_each(|file| file.size_bytes -= file.size_bytes % BLOCK_BYTES);
+        files.retain(|file| 0 < file.size_bytes);
+        files
+    }
+
+    fn read(&self, segment: SegmentId, offset: u64, bytes: &mut [u8]) -> Result<(), ReadFailed> {
+        let read = self.source.read(segment, offset, bytes);
+        // Recovery repeats a longer read block by block.
+        if read.is_err() && bytes.len() == BLOCK_SIZE_BYTES {
+            self.unreadable.borrow_mut().insert(WalPosition::new(segment, offset));
+        }
+        read
+    }
+}
+
+impl<'a, S: SegmentSource> WalFiles<'a, S> {
+    pub fn new(source: &'a S) -> WalFiles<'a, S> {
+        WalFiles { source, unreadable: RefCell::default() }
+    }
+
+    /// What the WAL holds, or the beginning of one, and whether notes of it are lost.
+    pub fn recover(
+        &self,
+        config: &Config,
+        has_checkpoint: bool,
+    ) -> Result<(Start, RecoveredGroup, bool), StartError> {
+        let mut segments = self.source.segments();
+        segments.sort_unstable_by_key(|file| file.id);
+        let sizes = config.storage.wal_segment_sizes;
+        // A segment gets its name when it has its full length, so a crash leaves no shorter one.
+        let is_cut = |file: &&SegmentFile| {
+            ![sizes.first_bytes, sizes.other_bytes].contains(&file.size_bytes)
+        };
+        let cut: Vec<SegmentFile> = segments.iter().filter(is_cut).copied().collect();
+        let last = segments.last().map_or(SegmentId(0), |file| file.id);
+        if !has_checkpoint
+            && cut.is_empty()
+            && segments.iter().all(|file| is_blank(self.source, file))
+        {
+            // The first start, or one that was killed before its first frame.
+            let fresh = Start::fresh(LogId(config.seed), RunNumber(1));
+            let start = Start { next_segment: last.next(), unbegun: segments, sizes, ..fresh };
+            return Ok((start, RecoveredGroup::from_wal(None)?, false));
+        }
+        let mut recovered = recover(self).map_err(|error| match cut.first() {
+            Some(file) => cut_error(file),
+            None => StartError::Wal(error),
+        })?;
+        self.check_end(&recovered, &cut)?;
+        if let Some((first, last)) = replaced(&recovered.notes)
+            && let Some(group) = recovered.groups.get_mut(&GroupId(config.group))
+        {
+            group.miss_replaced(first, last);
+        }
+        let mut start = Start { sizes, ..recovered.start(RunNumber(recovered.run.0 + 1)) };
+        // Recovery did not see files of less than a block. Like unused segments, they are deleted.
+        start.unbegun.extend(cut.iter().filter(|file| file.size_bytes < BLOCK_BYTES));
+        let group = recovered.groups.get_mut(&GroupId(config.group));
+        Ok((start, RecoveredGroup::from_wal(group)?, recovered.has_lost_notes))
+    }
+
+    /// Refuses a log that may go on behind the end that recovery found. Losses before that end show as
+    /// missing entries.
+    fn check_end(&self, recovered: &Recovered, cut: &[SegmentFile]) -> Result<(), StartError> {
+        let end = recovered.end;
+        let hides_frames = |file: &&SegmentFile| {
+            let is_too_short = file.size_bytes < CONFIRMED_FRAME_BLOCKS * BLOCK_BYTES;
+            file.id == end.segment() || (end.segment() < file.id && is_too_short)
+        };
+        if let Some(file) = cut.iter().find(hides_frames) {
+            return Err(cut_error(file));
+        }
+        let unreadable = self.unreadable.borrow();
+        let is_lost = |at: &&WalPosition| {
+            let is_in_torn_tail = recovered.has_torn_tail && at.segment() == end.segment();
+            let may_begin_frame = **at == end || at.offset_bytes() == 0 || is_in_torn_tail;
+            let block = |n| WalPosition::new(at.segment(), at.offset_bytes() + n * BLOCK_BYTES);
+            may_begin_frame && (0..CONFIRMED_FRAME_BLOCKS).all(|n| unreadable.contains(&block(n)))
+        };
+        match unreadable.range(end..).find(is_lost) {
+            Some(at) => Err(StartError::WalUnreadable(*at)),
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces a refusal by the read error that caused it, if there was one.
+    pub fn explain(&self, error: StartError, meta_pages: &[Option<Vec<u8>>; 2]) -> StartError {
+        use StartError::*;
+        let block = self.unreadable.borrow().first().copied();
+        let meta_page = meta_pages.iter().position(Option::is_none);
+        let is_head = |block: Option<WalPosition>| block.is_some_and(|at| at.offset_bytes() == 0);
+        match (&error, block, meta_page) {
+            (Wal(_) | WalDamaged { .. } | HardStateLost, Some(at), _) => WalUnreadable(at),
+            (Meta(_) | PagesLost | WalGap { .. }, _, Some(page)) if !is_head(block) => {
+                MetaUnreadable(page as u64)
+            }
+            // A head names the peers that could have repaired the rest.
+            (_, Some(at), _) if is_head(block) && error.is_damage() => WalUnreadable(at),
+            _ => error,
+        }
+    }
+}
+
+fn cut_error(file: &SegmentFile) -> StartError {
+    StartError::WalSegmentCut { segment: file.id.0, size_bytes: file.size_bytes }
+}
+
+/// Whether nothing was ever written into a segment. All of it is looked at: a lost first block
+/// must not make an old log look like none.
+fn is_blank(source: &impl SegmentSource, file: &SegmentFile) -> bool {
+    let mut piece = WalBuffer::zeroed(BLANK_PIECE_SIZE_BYTES);
+    let mut offset_bytes = 0;
+    while offset_bytes < file.size_bytes {
+        let left = usize::try_from(file.size_bytes - offset_bytes).unwrap_or(usize::MAX);
+        let bytes = &mut piece.as_mut_bytes()[..left.min(BLANK_PIECE_SIZE_BYTES)];
+        if source.read(file.id, offset_bytes, bytes).is_err() || bytes.iter().any(|byte| *byte != 0)
+        {
+            return false;
+        }
+        offset_bytes += bytes.len() as u64;
+    }
+    true
+}

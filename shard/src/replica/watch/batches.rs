@@ -1,0 +1,161 @@
+//! Groups the deliveries of one list of events by core, within stream credit and the memory budget.
+//!
+//! Invariants: a delivery that is refused costs nothing, and its watch reads the events from history
+//! later; each batch is charged for the memory that encoding it will take, until its core has done so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
+use engine::watch::watcher::{Credit, Delivery, PrevKv, WatchOwner};
+
+use super::Stream;
+use crate::call::{Message, WatchBatch, WatchDelivery};
+use crate::input::{ConnectionId, CoreId};
+use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
+use crate::replica::Outbox;
+
+/// What an event takes of the credit besides its bytes.
+const EVENT_OVERHEAD_BYTES: usize = 64;
+/// Shared bytes that one connection copies ahead of its client: into frames, and for the driver.
+const FRAMED_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
+
+/// Deliveries of one list of events, by core.
+pub(crate) struct Batches<'m> {
+    raft_term: u64,
+    header_revision: i64,
+    memory: &'m MemoryBudget,
+    /// Of the budget, with the deliveries so far and without the list itself.
+    used_bytes: usize,
+    /// Ascending.
+    by_core: Vec<(CoreId, CoreBatch)>,
+}
+
+#[derive(Default)]
+struct CoreBatch {
+    batch: WatchBatch,
+    cost_bytes: usize,
+    /// The events of the last delivery. Watches of one range follow each other and reuse them.
+    last: Selection,
+    /// What each connection was charged for copies of shared bytes.
+    framed_bytes: BTreeMap<ConnectionId, usize>,
+}
+
+/// Some events of the list. The arrays have one element without and one with previous key-values.
+#[derive(Clone, Copy, Default)]
+struct Selection {
+    slots_start: usize,
+    size_bytes: [usize; 2],
+    /// Whether the shared encoding is paid for.
+    is_encoded: [bool; 2],
+}
+
+impl<'m> Batches<'m> {
+    /// The list must not be charged to `memory` at this point.
+    pub fn new(raft_term: u64, header_revision: i64, memory: &'m MemoryBudget) -> Batches<'m> {
+        let used_bytes = memory.used_bytes();
+        Batches { raft_term, header_revision, memory, used_bytes, by_core: Vec::new() }
+    }
+
+    pub fn deliver(
+        &mut self,
+        streams: &mut BTreeMap<WatchOwner, Stream>,
+        delivery: &Delivery<'_>,
+        events: &EventList,
+    ) -> Credit {
+        let stream = streams.get_mut(&delivery.owner).expect("a watcher's stream is there");
+        if stream.credit_bytes <= 0 {
+            return Credit::Refused;
+        }
+        let (origin, watch) = (stream.origin, stream.watches[&delivery.tag]);
+        let place = self.by_core.binary_search_by_key(&origin.core, |(core, _)| *core);
+        let slot = place.unwrap_or_else(|slot| {
+            self.by_core.insert(slot, (origin.core, CoreBatch::default()));
+            slot
+        });
+        let core = &mut self.by_core[slot].1;
+        if core.batch.slots[core.last.slots_start..] != *delivery.slots {
+            let has_deliveries =
+                |last: &WatchDelivery| last.slots_start as usize == core.last.slots_start;
+            if !core.batch.deliveries.last().is_some_and(has_deliveries) {
+                core.batch.slots.truncate(core.last.slots_start);
+            }
+            core.last = Selection::of(delivery.slots, events, core.batch.slots.len());
+            core.batch.slots.extend_from_slice(delivery.slots);
+        }
+        let prev_kv = delivery.prev_kv == PrevKv::Include;
+        let size_bytes = core.last.size_bytes[usize::from(prev_kv)];
+        let is_shared = watch.shares_events && SHARED_EVENTS_BYTES_MIN <= size_bytes;
+        let (mut copied_bytes, mut encoded_bytes) = (size_bytes, 0);
+        if is_shared {
+            let framed_bytes = core.framed_bytes.get(&origin.connection).copied().unwrap_or(0);
+            copied_bytes = size_bytes.min(FRAMED_BYTES_MAX - framed_bytes);
+            encoded_bytes = if core.last.is_encoded[usize::from(prev_kv)] { 0 } else { size_bytes };
+        }
+        let cost_bytes = copied_bytes + encoded_bytes;
+        if !has_room(self.memory, self.used_bytes, cost_bytes) {
+            return Credit::Refused;
+        }
+        if is_shared {
+            *core.framed_bytes.entry(origin.connection).or_default() += copied_bytes;
+            core.last.is_encoded[usize::from(prev_kv)] = true;
+        }
+        self.used_bytes += cost_bytes;
+        core.cost_bytes += cost_bytes;
+        stream.credit_bytes -= size_bytes as i64;
+        core.batch.deliveries.push(WatchDelivery {
+            origin,
+            watch_id: delivery.tag,
+            slots_start: core.last.slots_start as u32,
+            slots_count: delivery.slots.len() as u32,
+            size_bytes,
+            prev_kv,
+            fragment: watch.fragment,
+            is_shared,
+        });
+        Credit::Taken
+    }
+
+    /// Sends the batches, which share the list. It stays in `events` if no batch needs it.
+    pub fn send(mut self, events: &mut EventList, outbox: &mut Outbox) {
+        self.by_core.retain(|(_, core)| !core.batch.deliveries.is_empty());
+        if self.by_core.is_empty() {
+            return;
+        }
+        let events = Arc::new(std::mem::take(events));
+        for (core, CoreBatch { mut batch, cost_bytes, .. }) in self.by_core {
+            (batch.raft_term, batch.header_revision) = (self.raft_term, self.header_revision);
+            batch.events = Arc::clone(&events);
+            let size_bytes = cost_bytes + events.size_bytes();
+            if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {
+                batch.charge = self.memory.charge(size_bytes);
+            }
+            outbox.messages.push((core, Message::Events(Box::new(batch))));
+        }
+    }
+}
+
+/// Large deliveries stop at the high-water mark, which leaves room for reads. Small ones may use half of
+/// the reserve, so that slow clients do not delay the events of others. Either may overdraw its bound
+/// once, so an event of any size is delivered.
+fn has_room(memory: &MemoryBudget, used_bytes: usize, cost_bytes: usize) -> bool {
+    match cost_bytes {
+        0 => true,
+        1..SHARED_EVENTS_BYTES_MIN => {
+            used_bytes < memory.limit_bytes().midpoint(memory.ceiling_bytes())
+        }
+        _ => used_bytes < memory.high_water_bytes(),
+    }
+}
+
+impl Selection {
+    fn of(slots: &[u32], events: &EventList, slots_start: usize) -> Selection {
+        let (mut size_bytes, mut prev_bytes) = (0, 0);
+        for event in slots.iter().map(|slot| events.event(*slot as usize)) {
+            size_bytes += event.kv.key.len() + event.kv.value.len() + EVENT_OVERHEAD_BYTES;
+            prev_bytes += event.prev_kv.map_or(0, |kv| kv.key.len() + kv.value.len());
+        }
+        let size_bytes = [size_bytes, size_bytes + prev_bytes];
+        Selection { slots_start, size_bytes, is_encoded: [false; 2] }
+    }
+}
