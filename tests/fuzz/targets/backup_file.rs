@@ -1,0 +1,70 @@
+//! Fuzzes the reader of etcd's backup files (bbolt) and the decoders of the records in them.
+//!
+//! Input: a mode byte, then a raw file or a list of fields. The first field is the meta page, to
+//! which the target adds the checksum. Each further field is the start of one page.
+//!
+//! Invariants:
+//! - The reader visits a bucket's keys in ascending order, even in a corrupt file.
+//! - A decoded revision key or lease is unchanged by encoding and decoding it again.
+
+#![no_main]
+
+use std::ops::ControlFlow;
+
+use corestone_fuzz::Input;
+use net::etcd::backup::record::{self, Place};
+use net::etcd::backup::{Reader, Source, users};
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let mut input = Input(data);
+    let file = if input.byte() == 0 { input.0.to_vec() } else { build_file(input) };
+    let Ok(reader) = Reader::open(File(file)) else { return };
+    let _ = reader.size_bytes();
+    for bucket in reader.buckets().unwrap_or_default().iter().take(16) {
+        let mut previous: Option<Vec<u8>> = None;
+        let _ = reader.for_each(bucket, |key, value| {
+            assert!(previous.replace(key.to_vec()).is_none_or(|previous| *previous < *key));
+            decode_record(key, value);
+            ControlFlow::Continue(())
+        });
+    }
+});
+
+fn build_file(mut input: Input<'_>) -> Vec<u8> {
+    let mut file = input.field().to_vec();
+    file.resize(72, 0);
+    let fnv_1a = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let checksum = file[16..].iter().fold(0xcbf2_9ce4_8422_2325, fnv_1a);
+    file.extend(checksum.to_le_bytes());
+    for page in 1..=32 {
+        file.resize(page * 4096, 0);
+        if input.is_empty() {
+            break;
+        }
+        file.extend(input.field());
+    }
+    file
+}
+
+fn decode_record(key: &[u8], value: &[u8]) {
+    if let Some((revision, is_deletion)) = Place::decode(key) {
+        assert_eq!(key[..17], revision.encode());
+        assert_eq!(is_deletion, key == revision.encode_deletion());
+    }
+    if let Ok((id, ttl_s)) = record::decode_lease(value) {
+        assert_eq!(record::decode_lease(&record::encode_lease(id, ttl_s).1), Ok((id, ttl_s)));
+    }
+    let _ = (record::decode_key_value(value), users::decode_user(value), users::decode_role(value));
+}
+
+struct File(Vec<u8>);
+
+impl Source for File {
+    type Error = ();
+
+    fn read_exact_at(&self, offset: u64, out: &mut [u8]) -> Result<(), ()> {
+        let rest = self.0.get(offset as usize..).ok_or(())?;
+        out.copy_from_slice(rest.get(..out.len()).ok_or(())?);
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Fuzzes the server and client sides of the binary client protocol.
+//!
+//! Input: a chunk pattern, then a list of frames. A frame is an opcode, flags, a request id and a
+//! field with the body. The target adds the size and the checksums. Opcode 255 passes the field
+//! through unframed.
+//!
+//! Invariants:
+//! - Each side decodes the same messages however the bytes are split.
+//! - A decoded request is unchanged by encoding and decoding it again.
+
+#![no_main]
+
+use api::status::TOO_MANY_OPS;
+use api::wire::{
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, Message, Outbox,
+    Request, ServerIdentity, ServerLimits, WireApplication, WireSession,
+};
+use corestone_fuzz::{Input, chunks, seal_frame};
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let mut input = Input(data);
+    let pattern = input.byte();
+    let bytes = frames(input);
+    assert_eq!(serve(&bytes, 0, true), serve(&bytes, pattern, false));
+    assert_eq!(receive(&bytes, 0), receive(&bytes, pattern));
+});
+
+fn frames(mut input: Input<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while !input.is_empty() {
+        let (opcode, flags, id, body) = (input.byte(), input.byte(), input.byte(), input.field());
+        let start = bytes.len();
+        if opcode == u8::MAX {
+            bytes.extend(body);
+            continue;
+        }
+        bytes.extend([0; 16]);
+        bytes.extend((32 + body.len() as u32).to_le_bytes());
+        bytes.extend([opcode, flags, 0, 0]);
+        bytes.extend(u64::from(id).to_le_bytes());
+        bytes.extend(body);
+        seal_frame(&mut bytes[start..]);
+    }
+    bytes
+}
+
+/// Feeds `bytes` to a server and returns a description of each request.
+fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> Vec<String> {
+    let limits = ServerLimits { watches_max: 2, ..ServerLimits::default() };
+    let mut session = WireSession::new(ServerIdentity::default(), limits);
+    let mut recorder = Recorder { requests: Vec::new(), checks_round_trip };
+    for chunk in chunks(bytes, pattern) {
+        let _ = session.feed(chunk, &mut recorder);
+    }
+    recorder.requests
+}
+
+/// Feeds `bytes` to a client with 64 open requests and returns a description of each message.
+fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
+    let mut client = ClientSession::new(&ClientHello::default());
+    for _ in 0..64 {
+        client.ping();
+    }
+    let mut messages = Vec::new();
+    let mut record = |message: Message<'_>| match message {
+        Message::Reply { opcode, body, .. } => {
+            messages.push(format!("{:?}", Answer::decode(opcode, body)));
+        }
+        other => messages.push(format!("{other:?}")),
+    };
+    let outcome = chunks(bytes, pattern).try_for_each(|chunk| client.feed(chunk, &mut record));
+    messages.push(format!("{outcome:?}"));
+    messages
+}
+
+/// An application that records requests, keeps watches open and fails everything else.
+struct Recorder {
+    requests: Vec<String>,
+    checks_round_trip: bool,
+}
+
+impl Recorder {
+    fn record(&mut self, request: &(impl ClientRequest + std::fmt::Debug)) {
+        let description = format!("{request:?}");
+        if self.checks_round_trip && request.opcode().opens_request() {
+            let mut client = ClientSession::new(&ClientHello::default());
+            if client.request(request).is_ok() {
+                assert_eq!(serve(client.output(), 0, false), [description.as_str()]);
+            }
+        }
+        self.requests.push(description);
+    }
+}
+
+impl WireApplication for Recorder {
+    fn on_request(&mut self, outbox: &mut Outbox, id: u64, request: Request<'_>) -> Flow {
+        self.record(&request);
+        if outbox.watch_credit_bytes(id).is_none() {
+            outbox.error(id, &TOO_MANY_OPS);
+        }
+        Flow::Continue
+    }
+
+    fn on_cluster_request(&mut self, out: &mut Outbox, id: u64, it: ClusterRequest<'_>) -> Flow {
+        self.record(&it);
+        out.error(id, &TOO_MANY_OPS);
+        Flow::Continue
+    }
+
+    fn on_watch_credit(&mut self, _: &mut Outbox, watch_id: u64, credit_bytes: i64) {
+        self.requests.push(format!("watch {watch_id} has {credit_bytes} bytes of credit"));
+    }
+}

@@ -1,0 +1,60 @@
+//! Fuzzes the HTTP/1.1 server and its WebSocket upgrade.
+//!
+//! Input: a chunk pattern, a mode byte, then the bytes from the client.
+//!
+//! Invariants:
+//! - The same requests and messages are parsed however the bytes are split.
+//! - No body or message exceeds the configured limit.
+
+#![no_main]
+
+use corestone_fuzz::{Input, chunks};
+use net::http1::{BodyBound, Http1, REQUEST_MS_MAX, sniff};
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let mut input = Input(data);
+    let (pattern, mode) = (input.byte(), input.byte());
+    let _ = sniff(input.0);
+    let bytes = [if mode & 1 == 1 { UPGRADE } else { b"" }, input.0].concat();
+    assert_eq!(serve(&bytes, 0, mode), serve(&bytes, pattern, mode));
+});
+
+/// Echoes every request and WebSocket message, and returns a description of each.
+fn serve(bytes: &[u8], pattern: u8, mode: u8) -> Vec<String> {
+    let mut server = Http1::new();
+    server.bound_bodies(BodyBound { size_bytes_max: BODY_LIMIT, refusal: (429, b"{}".to_vec()) });
+    let mut parsed = Vec::new();
+    for chunk in chunks(bytes, pattern) {
+        server.feed(chunk);
+        while let Some(request) = server.next_request() {
+            assert!(request.body.len() <= BODY_LIMIT);
+            parsed.push(format!("{request:?}"));
+            let body = request.body.to_vec();
+            if request.asks_for_websocket {
+                server.upgrade();
+            } else if mode & 2 == 0 {
+                server.respond(200, "text/plain", &body);
+            } else {
+                server.begin_chunks(200, "text/plain");
+                server.send_chunk(&body);
+                server.end_chunks();
+            }
+        }
+        while let Some(message) = server.next_message() {
+            assert!(message.len() <= BODY_LIMIT);
+            server.send_chunk(&message);
+            parsed.push(message.escape_ascii().to_string());
+        }
+        server.output().clear();
+    }
+    server.tick(0);
+    server.tick(REQUEST_MS_MAX);
+    server.drain();
+    parsed
+}
+
+const BODY_LIMIT: usize = 1000;
+
+const UPGRADE: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\n\
+    Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+    Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";

@@ -1,0 +1,94 @@
+//! Fuzzes the protocol between members: the handshake, the frames and the messages in them.
+//!
+//! Input: a chunk pattern, a byte that selects the dialing or the accepting side, then a list of
+//! frames. A frame is a kind, a message count and a field with the body. The target adds the
+//! magic, frame numbers, sizes and checksums. Kind 255 passes the field through unframed.
+//!
+//! Invariants:
+//! - The same events are decoded however the bytes are split.
+//! - A decoded message is unchanged by encoding and decoding it again.
+
+#![no_main]
+
+use corestone_fuzz::{Input, LOCAL_MEMBER, chunks, seal_frame};
+use net::peer::{self, Event, Hello, PeerConnection, Purpose};
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let mut input = Input(data);
+    let (pattern, is_dialer) = (input.byte(), input.byte() & 1 == 0);
+    let frames = frames(input);
+    let _ = (peer::is_hello(&frames.concat()), peer::cluster_meant(&frames.concat()));
+    let events = receive(&frames, 0, is_dialer);
+    assert_eq!(events, receive(&frames, pattern, is_dialer));
+    if let [Event::Hello(remote), messages @ ..] = &events[..] {
+        check_round_trip(remote.from_member, messages);
+    }
+});
+
+fn frames(mut input: Input<'_>) -> Vec<Vec<u8>> {
+    let mut frames = vec![peer::MAGIC.to_vec()];
+    while !input.is_empty() {
+        let (kind, count, body) = (input.byte(), input.byte(), input.field());
+        let number = (frames.len() as u64 - 1).to_le_bytes();
+        let size = (32 + body.len() as u32).to_le_bytes();
+        let mut frame = [&[0; 16][..], &number, &size, &[count, 0, kind, 0], body].concat();
+        seal_frame(&mut frame);
+        frames.push(if kind == u8::MAX { body.to_vec() } else { frame });
+    }
+    frames
+}
+
+fn receive(frames: &[Vec<u8>], pattern: u8, is_dialer: bool) -> Vec<Event> {
+    let local = hello(LOCAL_MEMBER);
+    let mut connection =
+        if is_dialer { PeerConnection::dialer(&local) } else { PeerConnection::acceptor() };
+    let mut events = Vec::new();
+    for frame in frames {
+        if chunks(frame, pattern).any(|chunk| connection.receive(chunk, &mut events).is_err()) {
+            break;
+        }
+        if !connection.is_open() && matches!(events[..], [Event::Hello(_)]) {
+            connection.accept(&local);
+        }
+    }
+    events
+}
+
+/// Sends `messages` from member `remote` over a new connection and expects them to arrive intact.
+fn check_round_trip(remote: u64, messages: &[Event]) {
+    let mut sender = PeerConnection::dialer(&hello(remote));
+    let mut receiver = PeerConnection::acceptor();
+    deliver(&mut sender, &mut receiver);
+    receiver.accept(&hello(LOCAL_MEMBER));
+    deliver(&mut receiver, &mut sender);
+    for event in messages {
+        let Event::Message { group, message } = event else { panic!("{event:?} after the hello") };
+        sender.send(*group, message).expect("a decoded message can be sent");
+        assert_eq!(deliver(&mut sender, &mut receiver), std::slice::from_ref(event));
+    }
+}
+
+fn deliver(from: &mut PeerConnection, to: &mut PeerConnection) -> Vec<Event> {
+    let mut events = Vec::new();
+    while let Some(frame) = from.take_frame(Vec::new()) {
+        to.receive(&frame, &mut events).expect("an encoded frame can be decoded");
+    }
+    events
+}
+
+fn hello(from_member: u64) -> Hello {
+    Hello {
+        cluster_id: 1,
+        epoch: 1,
+        from_member,
+        to_member: 0,
+        birth_id: 1,
+        incarnation: 1,
+        purpose: Purpose::Raft,
+        cores: 1,
+        name: String::new(),
+        peer_urls: Vec::new(),
+        cluster_version_max: 1,
+        witnessed: Default::default(),
+    }
+}

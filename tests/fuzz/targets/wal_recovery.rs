@@ -1,0 +1,123 @@
+//! Fuzzes recovery from the write-ahead log (docs/format/wal.md).
+//!
+//! Input: a mode byte, then one raw segment or a list of frames. A frame is a control byte, a run
+//! number, and fields with its directory, its payload and the corruption to apply after sealing.
+//! The target computes positions and checksums and chains the frames.
+//!
+//! Invariants:
+//! - A recovered group's entries ascend and follow its checkpoint.
+//! - Every index up to a group's last one is either recovered or reported missing.
+
+#![no_main]
+
+use corestone_fuzz::{Input, corrupt};
+use engine::wal::limits::BLOCK_SIZE_BYTES;
+use engine::wal::position::{SegmentId, WalPosition};
+use engine::wal::recovery::{recover, recover_history};
+use engine::wal::source::{ReadFailed, SegmentSource};
+use engine::wal::writer::SegmentFile;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let mut input = Input(data);
+    let segments = if input.byte() == 0 {
+        let mut raw = input.0.to_vec();
+        raw.resize(raw.len().next_multiple_of(BLOCK_SIZE_BYTES), 0);
+        Segments(vec![raw])
+    } else {
+        build_log(input)
+    };
+    let _ = recover_history(&segments);
+    let Ok(recovered) = recover(&segments) else { return };
+    for group in recovered.groups.values() {
+        let mut ranges = group.missing.clone();
+        assert!(group.entries.iter().is_sorted_by(|a, b| a.index < b.index));
+        ranges.extend(group.entries.iter().map(|entry| (entry.index, entry.index)));
+        ranges.sort_unstable();
+        let mut covered = group.state.checkpoint.index;
+        for (first, last) in ranges {
+            assert_eq!(first, covered + 1, "{group:?}");
+            covered = last;
+        }
+        assert!(group.last().index <= covered, "{group:?}");
+    }
+});
+
+/// Builds up to 16 frames. In a control byte, bits 0 and 1 are the frame's flags (bit 0 starts a
+/// segment), bit 2 says that earlier frames were not synced, and bit 3 drops the previous frame
+/// from the chain, as a restart after a torn write does.
+fn build_log(mut input: Input<'_>) -> Segments {
+    let mut segments: Vec<Vec<u8>> = Vec::new();
+    // The checksum and end position of each frame in the chain.
+    let mut chain: Vec<(u64, u64)> = Vec::new();
+    let mut synced = 0;
+    for _ in 0..16 {
+        if input.is_empty() {
+            break;
+        }
+        let (control, run) = (input.byte(), input.byte());
+        let (directory, payload, edits) = (input.field(), input.field(), input.field());
+        if control & 1 == 1 || segments.is_empty() {
+            segments.push(Vec::new());
+        }
+        if control & 8 != 0 {
+            chain.pop();
+        }
+        let (previous, previous_end) = chain.last().copied().unwrap_or_default();
+        if control & 4 == 0 {
+            synced = previous_end;
+        }
+        let id = SegmentId(segments.len() as u64);
+        let segment = segments.last_mut().expect("the first frame starts a segment");
+        let position = WalPosition::new(id, segment.len() as u64).0;
+        let links = [LOG_ID, run.into(), position, previous, previous_end, synced];
+        let (mut frame, checksum) = seal(control & 3, links, directory, payload);
+        chain.push((checksum, position + frame.len() as u64));
+        corrupt(&mut frame, edits);
+        segment.extend(frame);
+    }
+    Segments(segments)
+}
+
+/// Lays out one frame and returns it with the checksum of its header.
+fn seal(flags: u8, links: [u64; 6], directory: &[u8], payload: &[u8]) -> (Vec<u8>, u64) {
+    let hash = |bytes: &[u8]| xxh3_64_with_seed(bytes, LOG_ID);
+    let count = directory.len() / DIRECTORY_LINE_SIZE;
+    let directory = &directory[..count * DIRECTORY_LINE_SIZE];
+    let edge = HEADER_SIZE + directory.len();
+    let offset = edge.max(512);
+    let size = (offset + payload.len() + edge).next_multiple_of(BLOCK_SIZE_BYTES);
+
+    let mut fields = [*b"WALF", [1, 0, flags, 0]].concat();
+    fields.extend(links.map(u64::to_le_bytes).as_flattened());
+    fields.extend([directory, payload].map(|part| hash(part).to_le_bytes()).as_flattened());
+    fields.extend([size, offset, payload.len(), count].map(|n| (n as u32).to_le_bytes()).concat());
+    let checksum = hash(&fields);
+    let header = [&checksum.to_le_bytes(), &fields[..]].concat();
+
+    let mut frame = [&header, directory].concat();
+    frame.resize(offset, 0);
+    frame.extend(payload);
+    frame.resize(size - edge, 0);
+    frame.extend([directory, &header].concat());
+    (frame, checksum)
+}
+
+/// Segment files in memory, with ids from 1.
+struct Segments(Vec<Vec<u8>>);
+
+impl SegmentSource for Segments {
+    fn segments(&self) -> Vec<SegmentFile> {
+        let files = (1..).map(SegmentId).zip(&self.0);
+        files.map(|(id, bytes)| SegmentFile { id, size_bytes: bytes.len() as u64 }).collect()
+    }
+
+    fn read(&self, id: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), ReadFailed> {
+        out.copy_from_slice(&self.0[id.0 as usize - 1][offset as usize..][..out.len()]);
+        Ok(())
+    }
+}
+
+const LOG_ID: u64 = 7;
+const HEADER_SIZE: usize = 96;
+const DIRECTORY_LINE_SIZE: usize = 112;
