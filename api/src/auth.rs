@@ -11,7 +11,7 @@ pub enum Access {
 
 impl Access {
     /// The one with this number.
-    pub fn of(number: u8) -> Option<Access> {
+    pub fn from_number(number: u8) -> Option<Access> {
         [Access::Read, Access::Write, Access::ReadWrite].get(usize::from(number)).copied()
     }
 }

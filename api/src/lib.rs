@@ -218,20 +218,20 @@ pub enum RevokeCause {
 /// How a group keeps versions, fixed by its first entry. Each has what those before it brought.
 /// Source: `docs/format/versions.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+pub enum VersionLayout {
     /// An event repeats the value that was put.
     FullEvents,
     /// An event leaves that to the key's versions.
     BareEvents,
     /// Compaction takes away what events at its revision replaced.
-    ForgetsReplaced,
+    CompactsReplaced,
     /// Jumps lead to few of a key's versions, so that a change seldom reads history.
     SparseJumps,
 }
 
-impl Form {
+impl VersionLayout {
     /// That of groups which are founded now.
-    pub const NEWEST: Form = Form::SparseJumps;
+    pub const NEWEST: VersionLayout = VersionLayout::SparseJumps;
 }
 
 /// What a log entry asks of the state machine. Apply reads the command and the replicated state,
@@ -246,8 +246,8 @@ pub enum Command<'a> {
         interval_pages_max: u32,
         interval_bytes_max: u64,
         /// A deletion of so many keys and more takes them away as a tree; 0 for none.
-        buried_keys_min: u32,
-        form: Form,
+        range_tombstone_keys_min: u32,
+        version_layout: VersionLayout,
     },
     Put(PutRequest<'a>),
     DeleteRange(DeleteRangeRequest<'a>),
@@ -277,8 +277,8 @@ pub enum Command<'a> {
     },
     /// The members that the group begins with; behind `Genesis`; the first of
     /// either counts.
-    MembersFound {
-        founders: Vec<Founder<'a>>,
+    MembersBootstrap {
+        initial_members: Vec<BootstrapMember<'a>>,
     },
     /// A member tells its name, and where clients reach it: those of etcd's API and those of the
     /// binary protocol.
@@ -309,7 +309,7 @@ pub enum Command<'a> {
     },
     /// Makes this member the only one, as a voter, even if it was removed before. Since cluster
     /// version 2; proposed only by `--force-new-cluster`.
-    MembersReset(Founder<'a>),
+    MembersReset(BootstrapMember<'a>),
     /// Raises the cluster version. A version that is not higher changes nothing.
     ClusterUpgrade(ClusterVersion),
     /// Advances the lease clock, by at most `LEASE_TICK_MS_MAX`. Since cluster version 2.
@@ -325,7 +325,7 @@ pub enum Command<'a> {
     /// Who may do what.
     Auth(AuthChange<'a>),
     /// A command of a caller who said who it is; never one of these again.
-    Of {
+    AsUser {
         caller: Caller<'a>,
         command: Box<Command<'a>>,
     },
@@ -334,7 +334,7 @@ pub enum Command<'a> {
 /// A member that a group begins with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Founder<'a> {
+pub struct BootstrapMember<'a> {
     pub member_id: u64,
     pub name: &'a str,
     pub peer_urls: Vec<&'a str>,
@@ -393,7 +393,7 @@ pub enum Reject {
     /// The token is unknown, or no longer valid.
     InvalidAuthToken,
     /// The user has none, so it cannot be right.
-    PasswordNotTaken,
+    NoPasswordUser,
 }
 
 /// The answer of a range.

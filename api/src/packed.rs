@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packed_events_come_back_as_they_went_in() {
+    fn packed_events_round_trip() {
         let kv = KeyValue {
             key: b"k",
             value: b"v",

@@ -170,7 +170,7 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::AuthFailed => AUTH_FAILED,
         Reject::AuthOldRevision => AUTH_OLD_REVISION,
         Reject::InvalidAuthToken => INVALID_AUTH_TOKEN,
-        Reject::PasswordNotTaken => NO_PASSWORD_USER,
+        Reject::NoPasswordUser => NO_PASSWORD_USER,
     }
 }
 
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_whole_and_no_message_stands_twice() {
+    fn the_table_is_complete_and_messages_are_unique() {
         // As many as etcd has, those included that nothing here answers: clients know all of them.
         assert_eq!(TYPED.len(), 63);
         let all: Vec<_> = TYPED.iter().chain(PLAIN).collect();
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_speak_as_etcd_does() {
+    fn rejects_map_to_etcds_codes_and_messages() {
         let told = |reject: Reject| (from_reject(reject).code, from_reject(reject).message);
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         assert_eq!(told(Reject::Compacted), (Code::OutOfRange, compacted.into()));

@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use api::{Command, Event, Form, ProposalId, PutRequest};
+use api::{Command, Event, ProposalId, PutRequest, VersionLayout};
 use bench::workload::{KeyOrder, Workload};
 use criterion::{Criterion, Throughput};
 use engine::command;
@@ -37,8 +37,8 @@ impl Store {
             value_inline_bytes_max: 640,
             interval_pages_max: INTERVAL_PAGES_MAX,
             interval_bytes_max: 64 << 20,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         };
         command::encode(&genesis, ProposalId::default(), &mut store.entry);
         store.apply();
@@ -162,7 +162,7 @@ fn drain(writer: &mut Writer, index: u64) {
         if let Some(file) = writer.wants_segment() {
             writer.segment_ready(file.id);
         }
-        match writer.seal() {
+        match writer.finish_frame() {
             Some(write) => {
                 writer.synced(write.end);
                 writer.recycle(write.buffer);

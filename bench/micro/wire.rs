@@ -2,8 +2,8 @@
 
 use api::PutRequest;
 use api::wire::{
-    ClientHello, ClientSession, FeedOutcome, Flow, Outbox, ReplyHeader, Request, ServerIdentity,
-    ServerLimits, WireApplication, WireSession,
+    ClientHello, ClientSession, FeedOutcome, Flow, Outbox, Request, ServerIdentity, ServerLimits,
+    WireApplication, WireResponseHeader, WireSession,
 };
 use criterion::{Criterion, Throughput};
 use net::grpc::Metadata;
@@ -33,12 +33,12 @@ impl Application for Unary {
 
     fn message(&mut self, transmit: &mut Transmit, stream: StreamId, _: u32, body: &[u8]) {
         self.calls += 1;
-        transmit.answer(stream, |out| out.extend_from_slice(&body[..8]));
+        transmit.send_unary(stream, |out| out.extend_from_slice(&body[..8]));
     }
 
     fn half_close(&mut self, _: &mut Transmit, _: StreamId, _: u32) {}
 
-    fn gone(&mut self, _: StreamId, _: u32) -> Work {
+    fn aborted(&mut self, _: StreamId, _: u32) -> Work {
         Work::Cancelled
     }
 
@@ -131,7 +131,10 @@ impl WireApplication for Puts {
     fn on_request(&mut self, outbox: &mut Outbox, request_id: u64, request: Request<'_>) -> Flow {
         assert!(matches!(request, Request::Put(_)));
         self.calls += 1;
-        outbox.put_reply(request_id, ReplyHeader { revision: self.calls as i64, raft_term: 1 });
+        outbox.respond_to_put(
+            request_id,
+            WireResponseHeader { revision: self.calls as i64, raft_term: 1 },
+        );
         Flow::Continue
     }
 

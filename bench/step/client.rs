@@ -65,7 +65,7 @@ impl Client {
         match &mut self.protocol {
             Protocol::Binary(session) => {
                 let fed = session.feed(bytes, &mut |message| match message {
-                    Message::Reply { .. } => answers += 1,
+                    Message::Response { .. } => answers += 1,
                     Message::Error { message, .. } => panic!("a put was refused: {message}"),
                     _ => {}
                 });

@@ -11,7 +11,7 @@ mod world;
 
 use bench::workload::{KeyOrder, Workload};
 use client::Client;
-use shard::input::{ConnectionId, Door, Input};
+use shard::input::{ConnectionId, Input, ListenerKind};
 use world::World;
 
 /// Calls that are outstanding at a time, over all connections, unless told otherwise.
@@ -55,11 +55,11 @@ struct Load {
 impl Load {
     fn opened(is_grpc: bool, keys: u64, connections: usize) -> Load {
         let mut world = World::serving();
-        let door = if is_grpc { Door::Client } else { Door::Binary };
+        let door = if is_grpc { ListenerKind::Client } else { ListenerKind::Binary };
         let mut clients: Vec<Client> = (0..connections).map(|_| Client::new(is_grpc)).collect();
         for (number, client) in clients.iter_mut().enumerate() {
             let connection = ConnectionId(number as u64);
-            world.inputs.push(Input::Accepted { connection, door });
+            world.inputs.push(Input::Accepted { connection, listener: door });
             world.inputs.push(Input::Received { connection, bytes: client.take_output() });
         }
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];

@@ -10,7 +10,7 @@ use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, SegmentSizes};
 use net::http2::Limits;
 use shard::config::{
-    AutoCompaction, ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions,
+    AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
@@ -69,7 +69,7 @@ impl World {
             self.shard.step(self.now_us, &mut self.inputs, &mut self.fx);
         }
         self.inputs.clear();
-        self.fx.spent.clear();
+        self.fx.spent_inputs.clear();
         self.fx.wake_at_us = None;
         let mut list = std::mem::take(&mut self.fx.list);
         for effect in list.drain(..) {
@@ -123,7 +123,7 @@ fn config() -> Config {
     Config {
         core: CoreId(0),
         cores: 1,
-        keyspaces: vec![Keyspace::of_cluster(1)],
+        keyspaces: vec![Keyspace::default_of(1)],
         group: DEFAULT_GROUP,
         cluster_id: 1,
         member_id: member.id,
@@ -131,7 +131,7 @@ fn config() -> Config {
         epoch: 0,
         checks_peer_addresses: false,
         name: member.name.clone(),
-        origin: Origin::Founder { members: vec![member] },
+        origin: MemberOrigin::Initial { members: vec![member] },
         peer_urls,
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         binary_urls: Vec::new(),
@@ -154,16 +154,16 @@ fn config() -> Config {
             slow_call_us: u64::MAX,
             has_gateway: true,
             watch_progress_interval_us: 600_000_000,
-            answer_budget_bytes: 64 << 20,
+            response_memory_bytes: 64 << 20,
         },
         storage: StorageOptions {
             quota_backend_bytes: -1,
             auto_compaction: AutoCompaction::Off,
-            is_compared_first: false,
+            has_initial_corrupt_check: false,
             is_log_retained: false,
             interval_bytes_max: 64 << 20,
             interval_pages_max: 24_576,
-            buried_keys_min: 4_096,
+            range_tombstone_keys_min: 4_096,
             log_tail_entries: 5_000,
             wal_segment_sizes: SegmentSizes::default(),
         },

@@ -22,7 +22,7 @@ impl Backoff {
     }
 
     /// The next pause: between half and the whole of what it doubles to.
-    pub(crate) fn pause(&mut self) -> Duration {
+    pub(crate) fn next_delay(&mut self) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(self.max);
         let random = RandomState::new().build_hasher().finish();
@@ -36,15 +36,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_bound_and_start_again() {
+    fn delays_double_up_to_the_maximum_and_reset() {
         let (min, max) = (Duration::from_millis(10), Duration::from_millis(70));
         let mut backoff = Backoff::new(min, max);
         for whole_ms in [10, 20, 40, 70, 70] {
-            let pause = backoff.pause();
+            let pause = backoff.next_delay();
             let whole = Duration::from_millis(whole_ms);
             assert!(whole / 2 <= pause && pause <= whole, "{pause:?} of {whole:?}");
         }
         backoff.reset();
-        assert!(backoff.pause() <= min);
+        assert!(backoff.next_delay() <= min);
     }
 }

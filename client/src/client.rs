@@ -17,7 +17,7 @@ use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::keeper::LeaseKeeper;
 use crate::link::Body;
-use crate::link_task::manage;
+use crate::link_task::maintain_connection;
 use crate::options::Options;
 use crate::shared::Shared;
 use crate::txn::Txn;
@@ -92,7 +92,7 @@ macro_rules! expect_answer {
     ($outcome:expr, $pattern:pat => $body:expr) => {{
         let (header, answer) = $outcome?;
         match answer {
-            Body::Answer($pattern) => Ok(Response { header, body: $body }),
+            Body::Common($pattern) => Ok(Response { header, body: $body }),
             _ => Err(Error::Protocol(Malformed::Opcode)),
         }
     }};
@@ -116,7 +116,7 @@ impl Client {
     /// [`Error::LoginRefused`].
     pub async fn connect_with(options: Options) -> Result<Client, Error> {
         let client = Client::lazy(options)?;
-        client.inner.shared.first_link().await?;
+        client.inner.shared.wait_for_first_connection().await?;
         Ok(client)
     }
 
@@ -128,13 +128,13 @@ impl Client {
         let addresses = options
             .endpoints
             .iter()
-            .map(|endpoint| Endpoint::check(endpoint, &options))
+            .map(|endpoint| Endpoint::parse(endpoint, &options))
             .collect::<Result<Vec<_>, Error>>()?;
         if addresses.is_empty() {
             return Err(Error::InvalidEndpoint { endpoint: String::new() });
         }
         let shared = Arc::new(Shared::new(options, addresses));
-        tokio::spawn(manage(Arc::clone(&shared)));
+        tokio::spawn(maintain_connection(Arc::clone(&shared)));
         Ok(Client { inner: Arc::new(Inner { shared }) })
     }
 
@@ -419,7 +419,7 @@ impl Client {
     async fn version_call(&self, request: VersionRequest) -> Result<Response<Versions>, Error> {
         match self.call(request).await? {
             (header, Body::Versions(body)) => Ok(Response { header, body }),
-            (_, Body::Answer(_)) => Err(Error::Protocol(Malformed::Opcode)),
+            (_, Body::Common(_)) => Err(Error::Protocol(Malformed::Opcode)),
         }
     }
 

@@ -18,12 +18,12 @@ pub(crate) struct Endpoint {
     /// `host:port`.
     pub(crate) address: String,
     /// Whether TLS is spoken there.
-    pub(crate) is_sealed: bool,
+    pub(crate) uses_tls: bool,
 }
 
 impl Endpoint {
     /// An endpoint as users write it. Without a scheme it has TLS if the client does.
-    pub(crate) fn check(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
+    pub(crate) fn parse(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
         let invalid = || Error::InvalidEndpoint { endpoint: endpoint.to_owned() };
         let (is_sealed, address) = match endpoint.split_once("://") {
             None => (options.has_tls(), endpoint),
@@ -41,7 +41,7 @@ impl Endpoint {
             Some((_, port)) if port.parse::<u16>().is_ok() => address.to_owned(),
             Some(_) => return Err(invalid()),
         };
-        Ok(Endpoint { address, is_sealed })
+        Ok(Endpoint { address, uses_tls: is_sealed })
     }
 
     fn unreachable(&self, reason: impl std::fmt::Display) -> Error {
@@ -76,8 +76,8 @@ async fn open(
 ) -> Result<(Box<dyn Stream>, ClientSession), Error> {
     let socket = connect(endpoint).await?;
     let mut stream: Box<dyn Stream> =
-        if endpoint.is_sealed { seal(socket, endpoint, options).await? } else { Box::new(socket) };
-    let session = greet(&mut stream, endpoint, &options.client_name).await?;
+        if endpoint.uses_tls { seal(socket, endpoint, options).await? } else { Box::new(socket) };
+    let session = exchange_hellos(&mut stream, endpoint, &options.client_name).await?;
     Ok((stream, session))
 }
 
@@ -86,9 +86,9 @@ pub(crate) async fn dial_plain(
     endpoint: &Endpoint,
     client_name: &str,
 ) -> Result<(TcpStream, ClientSession), Error> {
-    assert!(!endpoint.is_sealed);
+    assert!(!endpoint.uses_tls);
     let mut socket = connect(endpoint).await?;
-    let session = greet(&mut socket, endpoint, client_name).await?;
+    let session = exchange_hellos(&mut socket, endpoint, client_name).await?;
     Ok((socket, session))
 }
 
@@ -120,7 +120,7 @@ async fn seal(_: TcpStream, _: &Endpoint, _: &Options) -> Result<Box<dyn Stream>
     unreachable!("no endpoint is sealed without the feature")
 }
 
-async fn greet(
+async fn exchange_hellos(
     stream: &mut impl Stream,
     endpoint: &Endpoint,
     client_name: &str,
@@ -143,7 +143,7 @@ async fn log_in(
     let request = Request::Authenticate { name, password: Password(password) };
     let id = session.request(&request).expect("two texts fit a frame");
     let answer_in = |message: &Message<'_>| match message {
-        Message::Reply { request_id, opcode: Opcode::AuthenticateReply, .. }
+        Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. }
             if *request_id == id =>
         {
             Some(Ok(()))
@@ -207,8 +207,8 @@ mod tests {
     #[test]
     fn endpoints_are_hosts_with_or_without_port_and_scheme() {
         let check = |endpoint: &str| {
-            let checked = Endpoint::check(endpoint, &Options::default()).ok()?;
-            assert!(!checked.is_sealed, "nothing to seal with");
+            let checked = Endpoint::parse(endpoint, &Options::default()).ok()?;
+            assert!(!checked.uses_tls, "nothing to seal with");
             Some(checked.address)
         };
         assert_eq!(check("a:1").as_deref(), Some("a:1"));

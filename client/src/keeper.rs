@@ -33,7 +33,7 @@ pub struct LeaseKeeper {
 impl LeaseKeeper {
     pub(crate) fn start(client: Client, id: i64, ttl_s: i64) -> LeaseKeeper {
         let (sender, state) = watch::channel(LeaseState::Alive { ttl_s });
-        let task = tokio::spawn(keep(client, id, ttl_s, sender));
+        let task = tokio::spawn(renew_until_expired(client, id, ttl_s, sender));
         LeaseKeeper { task, state, id }
     }
 
@@ -65,7 +65,12 @@ impl Drop for LeaseKeeper {
     }
 }
 
-async fn keep(client: Client, id: i64, mut ttl_s: i64, state: watch::Sender<LeaseState>) {
+async fn renew_until_expired(
+    client: Client,
+    id: i64,
+    mut ttl_s: i64,
+    state: watch::Sender<LeaseState>,
+) {
     let mut expires_at = Instant::now() + seconds(ttl_s);
     loop {
         let asked_at = Instant::now();
@@ -83,7 +88,7 @@ async fn keep(client: Client, id: i64, mut ttl_s: i64, state: watch::Sender<Leas
         };
         let pause = match &next {
             LeaseState::Alive { .. } => seconds(ttl_s) / 3,
-            LeaseState::Retrying(_) => RETRY_PAUSE,
+            LeaseState::Retrying(_) => RETRY_DELAY,
             LeaseState::Expired => {
                 state.send_replace(next);
                 return;
@@ -99,4 +104,4 @@ fn seconds(ttl_s: i64) -> Duration {
 }
 
 /// Pause after a renewal that failed, as long as there is time.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);

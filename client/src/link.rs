@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
-    Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, ReplyHeader, Request,
-    Versions,
+    Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, Request, Versions,
+    WireResponseHeader,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -27,18 +27,18 @@ pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
 /// were added later stand beside it.
 #[derive(Debug)]
 pub(crate) enum Body {
-    Answer(Answer),
+    Common(Answer),
     Versions(Versions),
 }
 
 impl Body {
-    fn decode(opcode: Opcode, bytes: &[u8]) -> Result<(ReplyHeader, Body), Malformed> {
+    fn decode(opcode: Opcode, bytes: &[u8]) -> Result<(WireResponseHeader, Body), Malformed> {
         match opcode {
             Opcode::VersionsReply | Opcode::ClusterUpgradeReply => {
                 Versions::decode(bytes).map(|(header, versions)| (header, Body::Versions(versions)))
             }
             _ => {
-                Answer::decode(opcode, bytes).map(|(header, answer)| (header, Body::Answer(answer)))
+                Answer::decode(opcode, bytes).map(|(header, answer)| (header, Body::Common(answer)))
             }
         }
     }
@@ -62,8 +62,8 @@ pub(crate) enum Failure {
 
 /// Whether a connection goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkFate {
-    GoesOn,
+pub(crate) enum ConnectionState {
+    Open,
     /// It is retired and nothing is left to do on it.
     Done,
 }
@@ -72,16 +72,16 @@ pub(crate) enum LinkFate {
 #[derive(Debug)]
 pub(crate) enum Notice {
     /// The server asks to move, to this address or (empty) to a new connection of the same.
-    Move { address: String },
+    Redirect { address: String },
     /// The server goes away.
     GoAway,
     /// The server does not know any more who calls.
-    LoginOver,
+    LoginExpired,
     /// The server ends the connection with this.
     Refused(Error),
 }
 
-pub(crate) struct Link {
+pub(crate) struct Connection {
     pub(crate) generation: u64,
     pub(crate) endpoint: Endpoint,
     /// The user's password was given on it.
@@ -102,15 +102,15 @@ pub(crate) struct Link {
     member_id: u64,
 }
 
-impl Link {
+impl Connection {
     pub(crate) fn new(
         generation: u64,
         endpoint: Endpoint,
         session: ClientSession,
         has_login: bool,
-    ) -> Link {
+    ) -> Connection {
         let server = session.server().expect("a dialled session is open");
-        Link {
+        Connection {
             generation,
             endpoint,
             has_login,
@@ -177,7 +177,7 @@ impl Link {
         let mut executed_id_last = None;
         let (waiters, watch_keys) = (&mut self.waiters, &mut self.watch_keys);
         let (cluster_id, member_id, has_login) = (self.cluster_id, self.member_id, self.has_login);
-        let header_of = |header: ReplyHeader| ResponseHeader {
+        let header_of = |header: WireResponseHeader| ResponseHeader {
             cluster_id,
             member_id,
             revision: header.revision,
@@ -191,8 +191,8 @@ impl Link {
             }
         };
         self.session.feed(bytes, &mut |message| match message {
-            Message::Reply { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
-            Message::Reply { request_id, opcode, body } => {
+            Message::Response { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
+            Message::Response { request_id, opcode, body } => {
                 let outcome = Body::decode(opcode, body)
                     .map(|(header, answer)| (header_of(header), answer))
                     .map_err(Failure::Malformed);
@@ -226,15 +226,15 @@ impl Link {
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {
                 let Some(key) = watch_keys.remove(&watch_id) else { return };
-                if has_login && is_login_over(canceled.reason) {
-                    watches.displace_one(key);
-                    notices.push(Notice::LoginOver);
+                if has_login && is_login_expired(canceled.reason) {
+                    watches.detach(key);
+                    notices.push(Notice::LoginExpired);
                 } else {
                     watches.on_canceled(key, canceled.compact_revision, canceled.reason);
                 }
             }
             Message::Reconnect { endpoint } => {
-                notices.push(Notice::Move { address: endpoint.to_owned() });
+                notices.push(Notice::Redirect { address: endpoint.to_owned() });
             }
             Message::GoAway { request_id_last, .. } => {
                 executed_id_last = Some(request_id_last);
@@ -258,7 +258,7 @@ impl Link {
 }
 
 /// Whether a refusal says that the password has to be given again. Nothing was done then.
-pub(crate) fn is_login_over(message: &str) -> bool {
+pub(crate) fn is_login_expired(message: &str) -> bool {
     let refusals = [INVALID_AUTH_TOKEN, USER_EMPTY, AUTH_OLD_REVISION];
     refusals.iter().any(|refusal| message.ends_with(&*refusal.message))
 }

@@ -10,21 +10,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use crate::backoff::Backoff;
 use crate::dial::{Stream, dial};
 use crate::error::Error;
-use crate::link::LinkFate;
+use crate::link::ConnectionState;
 use crate::shared::{Outgoing, Shared};
 
 /// Connects whenever there is no connection, until the client is closed.
-pub(crate) async fn manage(shared: Arc<Shared>) {
+pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     let options = &shared.options;
     let mut backoff = Backoff::new(options.backoff_min, options.backoff_max);
     let mut slot = 0;
     let mut installed_at: Option<Instant> = None;
-    while let Some(hint) = shared.link_wanted().await {
+    while let Some(hint) = shared.wait_until_connect_needed().await {
         match installed_at.take() {
             // A server that takes connections only to drop them, or to send the client elsewhere,
             // is not asked without a pause.
             Some(at) if at.elapsed() < options.backoff_max => {
-                sleep(backoff.pause()).await;
+                sleep(backoff.next_delay()).await;
             }
             Some(_) => backoff.reset(),
             None => {}
@@ -36,7 +36,7 @@ pub(crate) async fn manage(shared: Arc<Shared>) {
                 let Some((generation, outgoing)) = shared.install(endpoint, session) else {
                     return;
                 };
-                tokio::spawn(run(Arc::clone(&shared), generation, stream, outgoing));
+                tokio::spawn(run_connection(Arc::clone(&shared), generation, stream, outgoing));
                 installed_at = Some(Instant::now());
                 // When this one is lost, the next endpoint is the better bet.
                 slot += 1;
@@ -47,20 +47,25 @@ pub(crate) async fn manage(shared: Arc<Shared>) {
         shared.on_dial_failed(error);
         slot += 1;
         if slot.is_multiple_of(shared.endpoints.len()) {
-            sleep(backoff.pause()).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 }
 
 /// Carries one connection to its end.
-async fn run(shared: Arc<Shared>, generation: u64, stream: Box<dyn Stream>, outgoing: Arc<Notify>) {
+async fn run_connection(
+    shared: Arc<Shared>,
+    generation: u64,
+    stream: Box<dyn Stream>,
+    outgoing: Arc<Notify>,
+) {
     let (read_half, write_half) = split(stream);
     let error = tokio::select! {
         error = read_all(&shared, generation, read_half) => error,
         error = write_all(&shared, generation, write_half, &outgoing) => error,
         error = keep_alive(&shared, generation) => error,
     };
-    shared.on_link_lost(generation, error);
+    shared.on_connection_lost(generation, error);
 }
 
 async fn read_all(
@@ -73,8 +78,8 @@ async fn read_all(
         match stream.read(&mut buffer).await {
             Ok(0) => return lost("closed by the server"),
             Ok(size) => match shared.on_received(generation, &buffer[..size]) {
-                Ok(LinkFate::GoesOn) => {}
-                Ok(LinkFate::Done) => return lost("retired"),
+                Ok(ConnectionState::Open) => {}
+                Ok(ConnectionState::Done) => return lost("retired"),
                 Err(error) => return error,
             },
             Err(error) => return lost(&error.to_string()),

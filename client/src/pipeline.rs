@@ -81,7 +81,7 @@ impl Pipeline {
     /// # Errors
     /// [`Error::InvalidEndpoint`] or [`Error::Unreachable`].
     pub async fn connect(endpoint: &str) -> Result<Pipeline, Error> {
-        let endpoint = Endpoint::check(endpoint, &Options::default())?;
+        let endpoint = Endpoint::parse(endpoint, &Options::default())?;
         let (socket, session) = dial_plain(&endpoint, CLIENT_NAME).await?;
         let server = session.server().expect("a dialled session is open");
         let in_flight_max = server.limits.requests_in_flight_max as usize;
@@ -197,7 +197,9 @@ impl Pipeline {
             on_completion(Completion { token, outcome, ids });
         };
         let fed = self.session.feed(&self.read_buffer[..size], &mut |message| match message {
-            Message::Reply { request_id, opcode, body } => complete(request_id, Ok((opcode, body))),
+            Message::Response { request_id, opcode, body } => {
+                complete(request_id, Ok((opcode, body)))
+            }
             Message::Error { request_id: 0, code, message } => {
                 refusal = Some(Error::Status { code, message: message.to_owned() });
             }

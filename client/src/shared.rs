@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::client::ResponseHeader;
 use crate::dial::Endpoint;
 use crate::error::Error;
-use crate::link::{Body, Failure, Link, LinkFate, Notice, Outcome, is_login_over};
+use crate::link::{Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired};
 use crate::options::Options;
 use crate::watch::{OpenedWatch, WatchRequest, WatchTable};
 
@@ -26,23 +26,23 @@ pub(crate) struct Shared {
     /// A link came or went, or its output has room again.
     changed: Notify,
     /// The manager has something to look at.
-    wanted: Notify,
+    connect_needed: Notify,
     /// One for each call that may wait for its answer.
     permits: Semaphore,
 }
 
 struct State {
-    current: Option<Link>,
-    retired: Vec<Link>,
+    current: Option<Connection>,
+    retired: Vec<Connection>,
     generation_last: u64,
     watches: WatchTable,
     /// Where the server wants this client to be.
-    hint: Option<Endpoint>,
+    redirect: Option<Endpoint>,
     /// The last refusal to let the user in, and how many there were. Whoever was waiting then hears of it.
     refusal: Option<Error>,
     refusals: u64,
     /// Nobody has called since: each try costs the server a tenth of a second.
-    is_turned_away: bool,
+    is_login_refused: bool,
     attempts_failed: usize,
     error_last: Option<Error>,
     closed: bool,
@@ -72,10 +72,10 @@ impl Shared {
             retired: Vec::new(),
             generation_last: 0,
             watches: WatchTable::default(),
-            hint: None,
+            redirect: None,
             refusal: None,
             refusals: 0,
-            is_turned_away: false,
+            is_login_refused: false,
             attempts_failed: 0,
             error_last: None,
             closed: false,
@@ -85,7 +85,7 @@ impl Shared {
             endpoints,
             state: Mutex::new(state),
             changed: Notify::new(),
-            wanted: Notify::new(),
+            connect_needed: Notify::new(),
             permits,
         }
     }
@@ -124,7 +124,9 @@ impl Shared {
             *sent = true;
             match receiver.await.unwrap_or(Err(Failure::LostSent)) {
                 Ok(answer) => return Ok(answer),
-                Err(Failure::Status { message, .. }) if may_log_in && is_login_over(&message) => {
+                Err(Failure::Status { message, .. })
+                    if may_log_in && is_login_expired(&message) =>
+                {
                     (*sent, may_log_in) = (false, false);
                     self.retire(&mut self.lock(), generation);
                 }
@@ -190,7 +192,7 @@ impl Shared {
     }
 
     /// Waits until there is a connection, or until every endpoint was tried in vain.
-    pub(crate) async fn first_link(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_first_connection(&self) -> Result<(), Error> {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
@@ -200,7 +202,7 @@ impl Shared {
                     return Ok(());
                 }
                 if let Some(error) = &state.error_last
-                    && (self.endpoints.len() <= state.attempts_failed || state.is_turned_away)
+                    && (self.endpoints.len() <= state.attempts_failed || state.is_login_refused)
                 {
                     return Err(error.clone());
                 }
@@ -211,26 +213,26 @@ impl Shared {
 
     /// Whoever calls anew may be let in by now. How many refusals there were so far.
     fn begin_call(&self, state: &mut State) -> u64 {
-        if std::mem::take(&mut state.is_turned_away) {
-            self.wanted.notify_one();
+        if std::mem::take(&mut state.is_login_refused) {
+            self.connect_needed.notify_one();
         }
         state.refusals
     }
 
     /// Waits until a connection is to be made; where to, if the server said so. `None` at the end.
-    pub(crate) async fn link_wanted(&self) -> Option<Option<Endpoint>> {
+    pub(crate) async fn wait_until_connect_needed(&self) -> Option<Option<Endpoint>> {
         loop {
-            let mut wanted = pin!(self.wanted.notified());
+            let mut wanted = pin!(self.connect_needed.notified());
             wanted.as_mut().enable();
             {
                 let mut state = self.lock();
                 if state.closed {
                     return None;
                 }
-                if let Some(endpoint) = state.hint.take() {
+                if let Some(endpoint) = state.redirect.take() {
                     return Some(Some(endpoint));
                 }
-                if state.current.is_none() && !state.is_turned_away {
+                if state.current.is_none() && !state.is_login_refused {
                     return Some(None);
                 }
             }
@@ -244,7 +246,7 @@ impl Shared {
         if let Error::LoginRefused { .. } = error
             && state.current.is_none()
         {
-            (state.refusal, state.is_turned_away) = (Some(error.clone()), true);
+            (state.refusal, state.is_login_refused) = (Some(error.clone()), true);
             state.refusals += 1;
             state.watches.end_all(&error);
         }
@@ -266,14 +268,14 @@ impl Shared {
         }
         state.generation_last += 1;
         let has_login = self.options.credentials.is_some();
-        let mut link = Link::new(state.generation_last, endpoint, session, has_login);
+        let mut link = Connection::new(state.generation_last, endpoint, session, has_login);
         let before = state.current.take();
         for mut retired in before.into_iter().chain(std::mem::take(&mut state.retired)) {
             retired.retired = true;
-            state.watches.displace(&mut retired);
+            state.watches.detach_all(&mut retired);
             state.retired.push(retired);
         }
-        state.watches.place_all(&mut link, self.watch_window_bytes());
+        state.watches.attach_all(&mut link, self.watch_window_bytes());
         let handles = (link.generation, Arc::clone(&link.outgoing));
         state.current = Some(link);
         state.error_last = None;
@@ -287,7 +289,7 @@ impl Shared {
         if state.closed {
             return Outgoing::End;
         }
-        let Some(link) = state.link(generation) else {
+        let Some(link) = state.connection(generation) else {
             return Outgoing::End;
         };
         if link.is_done() {
@@ -303,12 +305,16 @@ impl Shared {
     }
 
     /// Handles what a link received.
-    pub(crate) fn on_received(&self, generation: u64, bytes: &[u8]) -> Result<LinkFate, Error> {
+    pub(crate) fn on_received(
+        &self,
+        generation: u64,
+        bytes: &[u8],
+    ) -> Result<ConnectionState, Error> {
         let mut state = self.lock();
         let State { current, retired, watches, .. } = &mut *state;
         let mut links = current.iter_mut().chain(retired);
         let Some(link) = links.find(|link| link.generation == generation) else {
-            return Ok(LinkFate::Done);
+            return Ok(ConnectionState::Done);
         };
         let mut notices = Vec::new();
         let fed = link.on_received(bytes, watches, &self.permits, &mut notices);
@@ -316,24 +322,24 @@ impl Shared {
             self.on_notice(&mut state, generation, notice)?;
         }
         fed.map_err(|malformed: Malformed| Error::Protocol(malformed))?;
-        let done = state.link(generation).is_none_or(|link| link.is_done());
-        Ok(if done { LinkFate::Done } else { LinkFate::GoesOn })
+        let done = state.connection(generation).is_none_or(|link| link.is_done());
+        Ok(if done { ConnectionState::Done } else { ConnectionState::Open })
     }
 
     fn on_notice(&self, state: &mut State, generation: u64, notice: Notice) -> Result<(), Error> {
         match notice {
             Notice::Refused(error) => return Err(error),
-            Notice::Move { address } => {
+            Notice::Redirect { address } => {
                 let current = state.current.as_ref().filter(|link| link.generation == generation);
                 if let Some(link) = current {
-                    state.hint = match &address[..] {
+                    state.redirect = match &address[..] {
                         "" => Some(link.endpoint.clone()),
-                        address => Endpoint::check(address, &self.options).ok(),
+                        address => Endpoint::parse(address, &self.options).ok(),
                     };
                 }
-                self.wanted.notify_one();
+                self.connect_needed.notify_one();
             }
-            Notice::GoAway | Notice::LoginOver => self.retire(state, generation),
+            Notice::GoAway | Notice::LoginExpired => self.retire(state, generation),
         }
         Ok(())
     }
@@ -344,7 +350,7 @@ impl Shared {
             link.retired = true;
             state.retired.push(link);
         }
-        self.wanted.notify_one();
+        self.connect_needed.notify_one();
     }
 
     /// Asks whether the server is there if it was silent for too long; an error if it stays so. Also
@@ -352,7 +358,7 @@ impl Shared {
     pub(crate) fn on_tick(&self, generation: u64) -> Result<(), Error> {
         let mut state = self.lock();
         let now = Instant::now();
-        let Some(link) = state.link(generation) else {
+        let Some(link) = state.connection(generation) else {
             return Ok(());
         };
         match link.pinged_at {
@@ -362,12 +368,12 @@ impl Shared {
             None if self.options.keep_alive_interval <= now - link.received_at => link.ping(now),
             _ => {}
         }
-        self.place_watches(&mut state);
+        self.attach_watches(&mut state);
         Ok(())
     }
 
     /// A link ended: its calls fail, its watches wait for the next one.
-    pub(crate) fn on_link_lost(&self, generation: u64, error: Error) {
+    pub(crate) fn on_connection_lost(&self, generation: u64, error: Error) {
         let mut state = self.lock();
         let state = &mut *state;
         let lost = if state.current.as_ref().is_some_and(|link| link.generation == generation) {
@@ -378,12 +384,12 @@ impl Shared {
             slot.map(|slot| state.retired.swap_remove(slot))
         };
         if let Some(mut link) = lost {
-            state.watches.displace(&mut link);
+            state.watches.detach_all(&mut link);
             link.fail_waiters(&self.permits);
-            self.place_watches(state);
+            self.attach_watches(state);
         }
         self.changed.notify_waiters();
-        self.wanted.notify_one();
+        self.connect_needed.notify_one();
     }
 
     /// Ends everything: the last handle is gone.
@@ -397,21 +403,21 @@ impl Shared {
         }
         drop(state);
         self.changed.notify_waiters();
-        self.wanted.notify_one();
+        self.connect_needed.notify_one();
     }
 
     pub(crate) fn open_watch(&self, request: WatchRequest) -> OpenedWatch {
         let mut state = self.lock();
         self.begin_call(&mut state);
         let opened = state.watches.open(request);
-        self.place_watches(&mut state);
+        self.attach_watches(&mut state);
         opened
     }
 
     pub(crate) fn close_watch(&self, key: u64) {
         let mut state = self.lock();
         if let Some((generation, id)) = state.watches.remove(key)
-            && let Some(link) = state.link(generation)
+            && let Some(link) = state.connection(generation)
         {
             link.watch_keys.remove(&id);
             link.session.watch_cancel(id);
@@ -422,7 +428,7 @@ impl Shared {
     pub(crate) fn on_watch_read(&self, key: u64, cost_bytes: i64) {
         let mut state = self.lock();
         if let Some((generation, id)) = state.watches.on_read(key, cost_bytes)
-            && let Some(link) = state.link(generation)
+            && let Some(link) = state.connection(generation)
         {
             link.session.watch_credit(id, cost_bytes);
             link.outgoing.notify_one();
@@ -431,17 +437,17 @@ impl Shared {
 
     pub(crate) fn request_watch_progress(&self, key: u64) {
         let mut state = self.lock();
-        if let Some((generation, id)) = state.watches.placed(key)
-            && let Some(link) = state.link(generation)
+        if let Some((generation, id)) = state.watches.attachment(key)
+            && let Some(link) = state.connection(generation)
         {
             link.session.watch_progress(id);
             link.outgoing.notify_one();
         }
     }
 
-    fn place_watches(&self, state: &mut State) {
+    fn attach_watches(&self, state: &mut State) {
         if let Some(link) = &mut state.current {
-            state.watches.place_all(link, self.watch_window_bytes());
+            state.watches.attach_all(link, self.watch_window_bytes());
         }
     }
 
@@ -451,7 +457,7 @@ impl Shared {
 }
 
 impl State {
-    fn link(&mut self, generation: u64) -> Option<&mut Link> {
+    fn connection(&mut self, generation: u64) -> Option<&mut Connection> {
         let mut links = self.current.iter_mut().chain(&mut self.retired);
         links.find(|link| link.generation == generation)
     }

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_end_where_they_can_grow() {
+    fn prefix_end_increments_the_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"ab"), b"ac");
         assert_eq!(prefix_end(b"a\xff\xff"), b"b");
         assert_eq!(prefix_end(b"\xff"), b"\0");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_builder_says_what_a_request_would() {
+    fn the_builder_produces_the_expected_request() {
         let txn = Txn::new()
             .when(Compare::version("k").greater(3))
             .when(Compare::value_equal("k", "v"))

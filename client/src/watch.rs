@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::client::ResponseHeader;
 use crate::error::{Error, UNAVAILABLE};
-use crate::link::Link;
+use crate::link::Connection;
 use crate::shared::Shared;
 use crate::txn::prefix_end;
 
@@ -139,7 +139,7 @@ pub(crate) struct WatchEntry {
     messages: mpsc::UnboundedSender<Result<WatchMessage, Error>>,
     created: Option<oneshot::Sender<Result<ResponseHeader, Error>>>,
     /// Generation of the connection that carries it, and its id there.
-    placed: Option<(u64, u64)>,
+    attachment: Option<(u64, u64)>,
     queued_bytes: i64,
 }
 
@@ -168,7 +168,7 @@ impl WatchTable {
             request,
             messages,
             created: Some(created),
-            placed: None,
+            attachment: None,
             queued_bytes: 0,
         };
         self.entries.insert(self.key_last, entry);
@@ -176,10 +176,10 @@ impl WatchTable {
     }
 
     /// Opens on `link` every watch that no connection carries.
-    pub(crate) fn place_all(&mut self, link: &mut Link, window_bytes: i64) {
+    pub(crate) fn attach_all(&mut self, link: &mut Connection, window_bytes: i64) {
         let mut too_large = Vec::new();
         for (key, entry) in &mut self.entries {
-            if entry.placed.is_some() {
+            if entry.attachment.is_some() {
                 continue;
             }
             let request = Request::WatchCreate(WatchCreateRequest {
@@ -192,7 +192,7 @@ impl WatchTable {
                 filter: entry.request.filter,
             });
             match link.open_watch(&request, *key) {
-                Some(id) => entry.placed = Some((link.generation, id)),
+                Some(id) => entry.attachment = Some((link.generation, id)),
                 None => too_large.push(*key),
             }
         }
@@ -202,21 +202,21 @@ impl WatchTable {
     }
 
     /// Takes every watch off `link`, to be placed elsewhere.
-    pub(crate) fn displace(&mut self, link: &mut Link) {
+    pub(crate) fn detach_all(&mut self, link: &mut Connection) {
         for (id, key) in std::mem::take(&mut link.watch_keys) {
             link.session.watch_cancel(id);
             if let Some(entry) = self.entries.get_mut(&key) {
-                assert_eq!(entry.placed, Some((link.generation, id)));
-                entry.placed = None;
+                assert_eq!(entry.attachment, Some((link.generation, id)));
+                entry.attachment = None;
             }
         }
         link.outgoing.notify_one();
     }
 
     /// The server has let a watch go: it is to be placed elsewhere.
-    pub(crate) fn displace_one(&mut self, key: u64) {
+    pub(crate) fn detach(&mut self, key: u64) {
         if let Some(entry) = self.entries.get_mut(&key) {
-            entry.placed = None;
+            entry.attachment = None;
         }
     }
 
@@ -228,12 +228,12 @@ impl WatchTable {
     }
 
     /// Where a watch is: generation and id.
-    pub(crate) fn placed(&self, key: u64) -> Option<(u64, u64)> {
-        self.entries.get(&key)?.placed
+    pub(crate) fn attachment(&self, key: u64) -> Option<(u64, u64)> {
+        self.entries.get(&key)?.attachment
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<(u64, u64)> {
-        self.entries.remove(&key)?.placed
+        self.entries.remove(&key)?.attachment
     }
 
     pub(crate) fn on_created(&mut self, key: u64, header: ResponseHeader) {
@@ -288,7 +288,9 @@ impl WatchTable {
     /// The server could not open it. One that was open before waits for a better moment.
     pub(crate) fn on_error(&mut self, key: u64, code: u32, message: String) {
         match self.entries.get_mut(&key) {
-            Some(entry) if entry.created.is_none() && code == UNAVAILABLE => entry.placed = None,
+            Some(entry) if entry.created.is_none() && code == UNAVAILABLE => {
+                entry.attachment = None
+            }
             _ => self.end(key, Error::Status { code, message }),
         }
     }
@@ -298,7 +300,7 @@ impl WatchTable {
         let entry = self.entries.get_mut(&key)?;
         entry.queued_bytes -= cost_bytes;
         assert!(0 <= entry.queued_bytes);
-        entry.placed
+        entry.attachment
     }
 
     fn end(&mut self, key: u64, error: Error) {

@@ -27,7 +27,7 @@ async fn client(server: &FakeServer) -> Client {
 }
 
 #[tokio::test]
-async fn every_call_gets_its_kind_of_answer() {
+async fn every_call_gets_its_response_type() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     let put = client.put("a/1", "one").await.unwrap();
@@ -64,7 +64,7 @@ async fn every_call_gets_its_kind_of_answer() {
 }
 
 #[tokio::test]
-async fn calls_made_together_leave_together_and_find_their_answers_in_any_order() {
+async fn concurrent_calls_are_batched_and_match_out_of_order_responses() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     for slot in 0..100 {
@@ -85,7 +85,7 @@ async fn calls_made_together_leave_together_and_find_their_answers_in_any_order(
     for call in calls {
         call.await.unwrap();
     }
-    let (batch_max, requests) = server.see(|world| (world.batch_max, world.requests));
+    let (batch_max, requests) = server.inspect(|world| (world.batch_max, world.requests));
     assert_eq!(requests, 100);
     assert!(50 <= batch_max, "100 calls at once came in pieces of at most {batch_max}");
 }
@@ -110,11 +110,11 @@ async fn a_cut_connection_fails_writes_and_repeats_reads() {
     assert!(lost.is_outcome_unknown());
     // It did happen, as it happens.
     assert_eq!(read.await.unwrap().unwrap().kvs.first().unwrap().value, b"w");
-    assert_eq!(server.see(|world| world.connections), 2);
+    assert_eq!(server.inspect(|world| world.connections), 2);
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_over_cut_connections_without_gap_or_repetition() {
+async fn a_watch_resumes_after_reconnects_without_gaps_or_duplicates() {
     let server = Arc::new(FakeServer::start(5).await);
     let client = client(&server).await;
     server.change(|world| world.put(b"k/before", b""));
@@ -152,7 +152,7 @@ async fn a_watch_goes_on_over_cut_connections_without_gap_or_repetition() {
     let expected: Vec<i64> =
         (0..300).filter(|step| step % 3 != 0).map(|step| first + step).collect();
     assert_eq!(revisions, expected);
-    assert!(7 <= server.see(|world| world.connections));
+    assert!(7 <= server.inspect(|world| world.connections));
 
     server.change(|world| world.put(b"other", b"now"));
     let message = other.next().await.unwrap().unwrap();
@@ -160,7 +160,7 @@ async fn a_watch_goes_on_over_cut_connections_without_gap_or_repetition() {
     watch.request_progress();
     let progress = watch.next().await.unwrap().unwrap();
     assert!(progress.is_progress());
-    assert_eq!(progress.revision, server.see(|world| world.revision()));
+    assert_eq!(progress.revision, server.inspect(|world| world.revision()));
 }
 
 #[tokio::test]
@@ -213,13 +213,13 @@ async fn a_dropped_watch_is_canceled_at_the_server() {
     let client = client(&server).await;
     let watch = client.watch(WatchRequest::key("k")).await.unwrap();
     drop(watch);
-    let seen = server.see(|world| world.requests);
+    let seen = server.inspect(|world| world.requests);
     assert_eq!(seen, 1);
     server.until(|world| world.requests == 2).await;
 }
 
 #[tokio::test]
-async fn garbage_from_the_server_costs_the_connection_only() {
+async fn garbage_from_the_server_causes_a_reconnect() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     server.change(|world| world.garbage = Some(vec![0xab; 100]));
@@ -230,7 +230,7 @@ async fn garbage_from_the_server_costs_the_connection_only() {
 }
 
 #[tokio::test]
-async fn requests_that_a_leaving_server_dropped_are_made_elsewhere() {
+async fn after_go_away_new_calls_use_another_server_and_old_ones_finish() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
     let client = Client::connect_with(options(&[&first, &second])).await.unwrap();
     assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 1);
@@ -258,11 +258,11 @@ async fn a_hint_moves_calls_and_watches() {
     // The watch stood at revision 2 on the first server, and goes on there on the second.
     let message = watch.next().await.unwrap().unwrap();
     assert_eq!(message.events.iter().next().unwrap().kv.value, b"on the second");
-    assert_eq!(first.see(|world| world.connections), 1);
+    assert_eq!(first.inspect(|world| world.connections), 1);
 }
 
 #[tokio::test]
-async fn a_silent_server_is_left() {
+async fn the_client_leaves_a_server_that_stops_responding() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
     // Accepts, says nothing more after hello: its connections are never served.
     let options = Options {
@@ -356,7 +356,7 @@ fn refusal(code: u32, message: &str) -> Error {
 }
 
 #[tokio::test]
-async fn each_connection_says_once_who_calls() {
+async fn each_connection_authenticates_once() {
     let server = FakeServer::start(5).await;
     server.change(|world| world.password = Some("pw".to_owned()));
     let nobody = client(&server).await;
@@ -365,10 +365,10 @@ async fn each_connection_says_once_who_calls() {
     let ann = Client::connect_with(options_of_ann(&server, "pw")).await.unwrap();
     let mut watch = ann.watch(WatchRequest::prefix("k")).await.unwrap();
     ann.put("k1", "v").await.unwrap();
-    assert_eq!(server.see(|world| world.logins), 1);
+    assert_eq!(server.inspect(|world| world.logins), 1);
     server.change(|world| world.cuts += 1);
     while ann.put("k2", "v").await.is_err() {}
-    assert_eq!(server.see(|world| world.logins), 2);
+    assert_eq!(server.inspect(|world| world.logins), 2);
     for key in [b"k1", b"k2"] {
         let message = watch.next().await.unwrap().unwrap();
         assert_eq!(message.events.iter().next().unwrap().kv.key, key);
@@ -382,13 +382,13 @@ async fn a_wrong_password_fails_calls_at_once_and_is_tried_once_for_each() {
     let wrong = Error::LoginRefused { message: WRONG_PASSWORD.to_owned() };
     let failure = Client::connect_with(options_of_ann(&server, "guess")).await.err();
     assert_eq!(failure.as_ref(), Some(&wrong));
-    let logins = server.see(|world| world.logins);
+    let logins = server.inspect(|world| world.logins);
     let ann = Client::lazy(options_of_ann(&server, "guess")).unwrap();
     for _ in 0..3 {
         assert_eq!(ann.put("k", "v").await.unwrap_err(), wrong);
     }
     assert_eq!(ann.watch(WatchRequest::key("k")).await.err(), Some(wrong.clone()));
-    let tried = server.see(|world| world.logins) - logins;
+    let tried = server.inspect(|world| world.logins) - logins;
     assert!((4..=5).contains(&tried), "{tried}");
     // Several at a time: nobody's next call leaves another one waiting.
     let callers: Vec<_> = (0..4)
@@ -409,7 +409,7 @@ async fn a_wrong_password_fails_calls_at_once_and_is_tried_once_for_each() {
 }
 
 #[tokio::test]
-async fn who_was_not_asked_before_gives_the_password_when_it_is_asked_for() {
+async fn the_client_authenticates_again_when_authentication_is_enabled_later() {
     let server = FakeServer::start(5).await;
     let ann = Client::connect_with(options_of_ann(&server, "pw")).await.unwrap();
     ann.put("k", "v").await.unwrap();
@@ -428,7 +428,7 @@ async fn who_was_not_asked_before_gives_the_password_when_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn permits_bound_what_is_in_flight_and_come_back() {
+async fn requests_in_flight_are_bounded() {
     let server = FakeServer::start(5).await;
     let options = Options { requests_in_flight_max: 10, ..options(&[&server]) };
     let client = Client::connect_with(options).await.unwrap();
@@ -451,11 +451,11 @@ async fn permits_bound_what_is_in_flight_and_come_back() {
     for call in calls.into_iter().skip(5) {
         call.await.unwrap().unwrap();
     }
-    assert_eq!(server.see(|world| world.requests), 50);
+    assert_eq!(server.inspect(|world| world.requests), 50);
 }
 
 #[tokio::test]
-async fn a_request_too_large_for_the_server_is_refused_here() {
+async fn a_request_too_large_for_the_server_is_refused_locally() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     let error = client.put("k", vec![0; 3 << 20]).await.unwrap_err();

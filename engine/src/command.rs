@@ -11,9 +11,9 @@ mod auth;
 use std::fmt;
 
 use api::{
-    AlarmAction, AlarmType, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
-    DeleteRangeRequest, Form, Founder, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
-    RevokeCause, SortOrder, SortTarget, TxnRequest,
+    AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
+    CompareResult, CompareTarget, DeleteRangeRequest, Operand, ProposalId, PutRequest,
+    RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest, VersionLayout,
 };
 use bytes::BufMut;
 
@@ -26,7 +26,7 @@ pub const COMMAND_VERSION: u8 = 1;
 pub const COMMAND_HEADER_SIZE_BYTES: usize = 26;
 
 /// What stands before a put's key: flags, lease and the key's size.
-const PUT_FRONT_SIZE_BYTES: usize = 13;
+const PUT_FIXED_SIZE_BYTES: usize = 13;
 
 const KIND_GENESIS: u8 = 1;
 const KIND_PUT: u8 = 2;
@@ -39,7 +39,7 @@ const KIND_LEASE_REVOKE: u8 = 8;
 const KIND_ALARM: u8 = 9;
 const KIND_MEMBER_PUBLISH: u8 = 10;
 const KIND_CHECKPOINT: u8 = 11;
-const KIND_MEMBERS_FOUND: u8 = 12;
+const KIND_MEMBERS_BOOTSTRAP: u8 = 12;
 const KIND_MEMBER_ADD: u8 = 13;
 const KIND_MEMBER_REMOVE: u8 = 14;
 const KIND_MEMBER_PROMOTE: u8 = 15;
@@ -47,16 +47,16 @@ const KIND_MEMBER_UPDATE: u8 = 16;
 /// A publish with URLs of the binary protocol; without them it keeps its older kind.
 const KIND_MEMBER_PUBLISH_BINARY: u8 = 17;
 /// A genesis of a group whose large deletions bury trees; without them it keeps its older kind.
-const KIND_GENESIS_THAT_BURIES: u8 = 18;
+const KIND_GENESIS_RANGE_TOMBSTONES: u8 = 18;
 
 const KIND_AUTH: u8 = 19;
-const KIND_OF: u8 = 20;
+const KIND_WITH_CALLER: u8 = 20;
 /// A genesis of a group whose events are bare, and whose large deletions may bury trees.
-const KIND_GENESIS_OF_BARE_EVENTS: u8 = 21;
+const KIND_GENESIS_BARE_EVENTS: u8 = 21;
 /// The same of a group whose compactions take away what events at their revision replaced.
-const KIND_GENESIS_THAT_FORGETS: u8 = 22;
+const KIND_GENESIS_DROPS_REPLACED: u8 = 22;
 /// The same of a group whose jumps are sparse.
-const KIND_GENESIS_OF_SPARSE_JUMPS: u8 = 23;
+const KIND_GENESIS_SPARSE_JUMPS: u8 = 23;
 
 // Cluster version 2.
 const KIND_CLUSTER_UPGRADE: u8 = 24;
@@ -65,7 +65,7 @@ const KIND_LEASE_RENEW: u8 = 26;
 const KIND_MEMBERS_RESET: u8 = 27;
 
 /// A founder's id and two sizes.
-const FOUNDER_SIZE_BYTES_MIN: usize = 16;
+const INITIAL_MEMBER_SIZE_BYTES_MIN: usize = 16;
 
 const OP_RANGE: u8 = 1;
 const OP_PUT: u8 = 2;
@@ -113,9 +113,9 @@ pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
 }
 
 /// The entry that `entry` becomes when its caller is named, with the same proposal id.
-pub fn encode_of(caller: &Caller<'_>, entry: &[u8], out: &mut Vec<u8>) {
-    assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_OF);
-    out.extend_from_slice(&[COMMAND_VERSION, KIND_OF]);
+pub fn encode_with_caller(caller: &Caller<'_>, entry: &[u8], out: &mut Vec<u8>) {
+    assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_WITH_CALLER);
+    out.extend_from_slice(&[COMMAND_VERSION, KIND_WITH_CALLER]);
     out.extend_from_slice(&entry[2..COMMAND_HEADER_SIZE_BYTES]);
     put_caller(caller, out);
     out.push(entry[1]);
@@ -134,14 +134,14 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            buried_keys_min,
-            form,
+            range_tombstone_keys_min: buried_keys_min,
+            version_layout: form,
         } => {
             for field in [page_size_bytes, value_inline_bytes_max, interval_pages_max] {
                 out.extend_from_slice(&field.to_le_bytes());
             }
             out.extend_from_slice(&interval_bytes_max.to_le_bytes());
-            if *buried_keys_min != 0 || Form::BareEvents <= *form {
+            if *buried_keys_min != 0 || VersionLayout::BareEvents <= *form {
                 out.extend_from_slice(&buried_keys_min.to_le_bytes());
             }
         }
@@ -160,11 +160,11 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             out.push(*alarm as u8);
             out.extend_from_slice(&member_id.to_le_bytes());
         }
-        Command::MembersFound { founders } => {
+        Command::MembersBootstrap { initial_members: founders } => {
             put_size(founders.len(), out);
-            founders.iter().for_each(|founder| put_founder(founder, out));
+            founders.iter().for_each(|founder| put_initial_member(founder, out));
         }
-        Command::MembersReset(founder) => put_founder(founder, out),
+        Command::MembersReset(founder) => put_initial_member(founder, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
         Command::LeaseRenew { ids } => {
@@ -193,7 +193,7 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         }
         Command::Checkpoint => {}
         Command::Auth(change) => auth::put(change, out),
-        Command::Of { caller, command } => {
+        Command::AsUser { caller, command } => {
             put_caller(caller, out);
             out.push(kind_of(command));
             put_fields(command, out);
@@ -201,7 +201,7 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
     }
 }
 
-fn put_founder(founder: &Founder<'_>, out: &mut Vec<u8>) {
+fn put_initial_member(founder: &BootstrapMember<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&founder.member_id.to_le_bytes());
     put_bytes(founder.name.as_bytes(), out);
     put_texts(&founder.peer_urls, out);
@@ -213,7 +213,7 @@ pub fn encode_put(put: &PutRequest<'_>, proposal: ProposalId, out: &mut impl Buf
     // What has a fixed size is put together first: each piece more would be another look for room.
     let mut head = [0; PUT_HEAD_SIZE_BYTES];
     (head[0], head[1]) = (COMMAND_VERSION, KIND_PUT);
-    stamp(&mut head, proposal);
+    set_proposal_id(&mut head, proposal);
     let (_, fields) = head.split_at_mut(COMMAND_HEADER_SIZE_BYTES);
     fields[0] = put_flags(put);
     fields[1..9].copy_from_slice(&put.lease.to_le_bytes());
@@ -230,7 +230,7 @@ pub fn put_size_bytes(put: &PutRequest<'_>) -> usize {
 }
 
 /// What stands before the key of a single put: header, flags, lease, the key's size.
-const PUT_HEAD_SIZE_BYTES: usize = COMMAND_HEADER_SIZE_BYTES + PUT_FRONT_SIZE_BYTES;
+const PUT_HEAD_SIZE_BYTES: usize = COMMAND_HEADER_SIZE_BYTES + PUT_FIXED_SIZE_BYTES;
 
 /// Who proposed the entry, without looking at the rest of it.
 pub fn proposal_id(entry: &[u8]) -> Result<ProposalId, Malformed> {
@@ -255,7 +255,7 @@ pub fn is_compaction(entry: &[u8]) -> bool {
         reader.text("caller").ok()?;
         reader.u8().ok()
     };
-    kind == KIND_COMPACT || (kind == KIND_OF && inner() == Some(KIND_COMPACT))
+    kind == KIND_COMPACT || (kind == KIND_WITH_CALLER && inner() == Some(KIND_COMPACT))
 }
 
 /// Reads an entry. The command borrows from `entry`.
@@ -263,14 +263,14 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
     let mut reader = Reader { rest: entry };
     let (kind, proposal) = take_header(&mut reader)?;
     // Most entries are puts: they do not pass through the fields of all others.
-    if let Some(put) = (kind == KIND_PUT).then(|| whole_put(reader.rest)).flatten() {
+    if let Some(put) = (kind == KIND_PUT).then(|| parse_single_put(reader.rest)).flatten() {
         return Ok((proposal, Command::Put(put)));
     }
     let command = match kind {
-        KIND_OF => {
+        KIND_WITH_CALLER => {
             let caller = Caller { revision: reader.u64()?, name: reader.text("caller")? };
             let kind = reader.u8()?;
-            Command::Of { caller, command: Box::new(take_fields(kind, &mut reader)?) }
+            Command::AsUser { caller, command: Box::new(take_fields(kind, &mut reader)?) }
         }
         kind => take_fields(kind, &mut reader)?,
     };
@@ -279,10 +279,12 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
 
 fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
     Ok(match kind {
-        KIND_GENESIS | KIND_GENESIS_THAT_BURIES => take_genesis(reader, kind, Form::FullEvents)?,
-        KIND_GENESIS_OF_BARE_EVENTS => take_genesis(reader, kind, Form::BareEvents)?,
-        KIND_GENESIS_THAT_FORGETS => take_genesis(reader, kind, Form::ForgetsReplaced)?,
-        KIND_GENESIS_OF_SPARSE_JUMPS => take_genesis(reader, kind, Form::SparseJumps)?,
+        KIND_GENESIS | KIND_GENESIS_RANGE_TOMBSTONES => {
+            take_genesis(reader, kind, VersionLayout::FullEvents)?
+        }
+        KIND_GENESIS_BARE_EVENTS => take_genesis(reader, kind, VersionLayout::BareEvents)?,
+        KIND_GENESIS_DROPS_REPLACED => take_genesis(reader, kind, VersionLayout::CompactsReplaced)?,
+        KIND_GENESIS_SPARSE_JUMPS => take_genesis(reader, kind, VersionLayout::SparseJumps)?,
         KIND_PUT => Command::Put(take_put(reader)?),
         KIND_DELETE_RANGE => Command::DeleteRange(take_delete_range(reader)?),
         KIND_TXN => Command::Txn(take_txn(reader, 1)?),
@@ -310,7 +312,9 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
                 _ => take_binary_urls(reader)?,
             },
         },
-        KIND_MEMBERS_FOUND => Command::MembersFound { founders: take_founders(reader)? },
+        KIND_MEMBERS_BOOTSTRAP => {
+            Command::MembersBootstrap { initial_members: take_initial_members(reader)? }
+        }
         KIND_MEMBER_ADD => Command::MemberAdd {
             member_id: reader.u64()?,
             is_learner: match reader.u8()? {
@@ -327,7 +331,7 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             peer_urls: reader.texts("peer_urls")?,
         },
         KIND_CHECKPOINT => Command::Checkpoint,
-        KIND_MEMBERS_RESET => Command::MembersReset(take_founder(reader)?),
+        KIND_MEMBERS_RESET => Command::MembersReset(take_initial_member(reader)?),
         KIND_CLUSTER_UPGRADE => {
             let version = ClusterVersion::from_number(u16::from_le_bytes(reader.array()?));
             Command::ClusterUpgrade(version.ok_or(Malformed::Field("cluster version"))?)
@@ -356,26 +360,30 @@ fn take_binary_urls<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, Malform
 fn take_genesis<'a>(
     reader: &mut Reader<'a>,
     kind: u8,
-    form: Form,
+    form: VersionLayout,
 ) -> Result<Command<'a>, Malformed> {
     Ok(Command::Genesis {
         page_size_bytes: reader.u32()?,
         value_inline_bytes_max: reader.u32()?,
         interval_pages_max: reader.u32()?,
         interval_bytes_max: reader.u64()?,
-        buried_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
-        form,
+        range_tombstone_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
+        version_layout: form,
     })
 }
 
 fn kind_of(command: &Command<'_>) -> u8 {
     match command {
-        Command::Genesis { form, buried_keys_min, .. } => match form {
-            Form::FullEvents if *buried_keys_min == 0 => KIND_GENESIS,
-            Form::FullEvents => KIND_GENESIS_THAT_BURIES,
-            Form::BareEvents => KIND_GENESIS_OF_BARE_EVENTS,
-            Form::ForgetsReplaced => KIND_GENESIS_THAT_FORGETS,
-            Form::SparseJumps => KIND_GENESIS_OF_SPARSE_JUMPS,
+        Command::Genesis {
+            version_layout: form,
+            range_tombstone_keys_min: buried_keys_min,
+            ..
+        } => match form {
+            VersionLayout::FullEvents if *buried_keys_min == 0 => KIND_GENESIS,
+            VersionLayout::FullEvents => KIND_GENESIS_RANGE_TOMBSTONES,
+            VersionLayout::BareEvents => KIND_GENESIS_BARE_EVENTS,
+            VersionLayout::CompactsReplaced => KIND_GENESIS_DROPS_REPLACED,
+            VersionLayout::SparseJumps => KIND_GENESIS_SPARSE_JUMPS,
         },
         Command::Put(_) => KIND_PUT,
         Command::DeleteRange(_) => KIND_DELETE_RANGE,
@@ -389,7 +397,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
             KIND_MEMBER_PUBLISH_BINARY
         }
         Command::MemberPublish { .. } => KIND_MEMBER_PUBLISH,
-        Command::MembersFound { .. } => KIND_MEMBERS_FOUND,
+        Command::MembersBootstrap { .. } => KIND_MEMBERS_BOOTSTRAP,
         Command::MemberAdd { .. } => KIND_MEMBER_ADD,
         Command::MemberRemove { .. } => KIND_MEMBER_REMOVE,
         Command::MemberPromote { .. } => KIND_MEMBER_PROMOTE,
@@ -400,7 +408,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::LeaseTick { .. } => KIND_LEASE_TICK,
         Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
         Command::Auth(_) => KIND_AUTH,
-        Command::Of { .. } => KIND_OF,
+        Command::AsUser { .. } => KIND_WITH_CALLER,
     }
 }
 
@@ -423,7 +431,7 @@ pub fn is_lease_time(entry: &[u8]) -> bool {
 
 /// Writes another proposal id over that of an entry, in place: who receives a request lays the
 /// entry out, who proposes it gives the id.
-pub fn stamp(entry: &mut [u8], proposal: ProposalId) {
+pub fn set_proposal_id(entry: &mut [u8], proposal: ProposalId) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len());
     assert!(entry[0] == COMMAND_VERSION);
     let fields = [proposal.member_id, proposal.incarnation, proposal.counter];
@@ -670,8 +678,8 @@ fn take_put<'a>(reader: &mut Reader<'a>) -> Result<PutRequest<'a>, Malformed> {
 
 /// As [`take_put`], of all that is left of an entry; `None` where something is wrong with it.
 #[inline]
-fn whole_put(fields: &[u8]) -> Option<PutRequest<'_>> {
-    let (front, rest) = fields.split_first_chunk::<PUT_FRONT_SIZE_BYTES>()?;
+fn parse_single_put(fields: &[u8]) -> Option<PutRequest<'_>> {
+    let (front, rest) = fields.split_first_chunk::<PUT_FIXED_SIZE_BYTES>()?;
     let (flags, lease) = (front[0], i64::from_le_bytes(*front[1..].first_chunk()?));
     let key_size = u32::from_le_bytes(*front.last_chunk()?);
     let (key, rest) = rest.split_at_checked(key_size as usize)?;
@@ -781,13 +789,15 @@ fn take_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, Malformed> {
     Ok(Compare { result, target, key, range_end, operand })
 }
 
-fn take_founders<'a>(reader: &mut Reader<'a>) -> Result<Vec<Founder<'a>>, Malformed> {
-    let count = reader.count(FOUNDER_SIZE_BYTES_MIN)?;
-    (0..count).map(|_| take_founder(reader)).collect()
+fn take_initial_members<'a>(
+    reader: &mut Reader<'a>,
+) -> Result<Vec<BootstrapMember<'a>>, Malformed> {
+    let count = reader.count(INITIAL_MEMBER_SIZE_BYTES_MIN)?;
+    (0..count).map(|_| take_initial_member(reader)).collect()
 }
 
-fn take_founder<'a>(reader: &mut Reader<'a>) -> Result<Founder<'a>, Malformed> {
-    Ok(Founder {
+fn take_initial_member<'a>(reader: &mut Reader<'a>) -> Result<BootstrapMember<'a>, Malformed> {
+    Ok(BootstrapMember {
         member_id: reader.u64()?,
         name: reader.text("name")?,
         peer_urls: reader.texts("peer_urls")?,

@@ -55,8 +55,8 @@ fn samples() -> Vec<Command<'static>> {
             value_inline_bytes_max: 640,
             interval_pages_max: 10,
             interval_bytes_max: 1 << 33,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         },
         Command::Put(put),
         Command::DeleteRange(delete),
@@ -78,22 +78,26 @@ fn samples() -> Vec<Command<'static>> {
             client_urls: vec!["http://a:2379"],
             binary_urls: vec![],
         },
-        Command::MembersFound {
-            founders: vec![
-                Founder { member_id: 9, name: "m1", peer_urls: vec!["http://a:2380"] },
-                Founder { member_id: 10, name: "", peer_urls: vec![] },
+        Command::MembersBootstrap {
+            initial_members: vec![
+                BootstrapMember { member_id: 9, name: "m1", peer_urls: vec!["http://a:2380"] },
+                BootstrapMember { member_id: 10, name: "", peer_urls: vec![] },
             ],
         },
         Command::MemberAdd { member_id: 11, peer_urls: vec!["http://c:2380"], is_learner: true },
         Command::MemberRemove { member_id: 9 },
         Command::MemberPromote { member_id: 11 },
         Command::MemberUpdate { member_id: 11, peer_urls: vec!["http://d:2380"] },
-        Command::MembersReset(Founder { member_id: 9, name: "m1", peer_urls: vec!["http://a:1"] }),
+        Command::MembersReset(BootstrapMember {
+            member_id: 9,
+            name: "m1",
+            peer_urls: vec!["http://a:1"],
+        }),
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },
         Command::Checkpoint,
-        Command::Of {
+        Command::AsUser {
             caller: Caller { name: "ann", revision: 9 },
             command: Box::new(Command::Put(put)),
         },
@@ -104,7 +108,7 @@ fn samples() -> Vec<Command<'static>> {
 }
 
 #[test]
-fn a_change_of_users_that_no_tree_could_hold_is_no_entry() {
+fn an_oversized_auth_change_is_malformed() {
     let size_bytes = crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
     let name = "n".repeat(size_bytes);
     let add = |name| Command::Auth(AuthChange::UserAdd { name, password_hash: "" });
@@ -136,20 +140,20 @@ fn auth_changes() -> impl Iterator<Item = AuthChange<'static>> {
 }
 
 #[test]
-fn an_entry_takes_on_its_caller_and_keeps_its_proposer() {
+fn adding_a_caller_keeps_the_proposal_id() {
     let caller = Caller { name: "ann", revision: 3 };
     for command in samples() {
-        if let Command::Of { .. } = command {
+        if let Command::AsUser { .. } = command {
             continue;
         }
         let mut bytes = Vec::new();
-        encode_of(&caller, &encoded(&command), &mut bytes);
-        assert_eq!(bytes, encoded(&Command::Of { caller, command: Box::new(command) }));
+        encode_with_caller(&caller, &encoded(&command), &mut bytes);
+        assert_eq!(bytes, encoded(&Command::AsUser { caller, command: Box::new(command) }));
     }
 }
 
 #[test]
-fn every_command_comes_back_as_it_went_in() {
+fn every_command_round_trips() {
     for command in samples() {
         let bytes = encoded(&command);
         assert_eq!(decode(&bytes), Ok((proposal(), command)));
@@ -191,7 +195,7 @@ fn golden_bytes_of_a_put_and_a_txn() {
 }
 
 #[test]
-fn a_publish_has_one_form() {
+fn a_member_publish_has_one_encoding() {
     let publish = |binary_urls| Command::MemberPublish {
         member_id: 1,
         name: "m",
@@ -246,7 +250,7 @@ fn unknown_versions_kinds_and_depths_are_refused() {
 
 proptest! {
     #[test]
-    fn bytes_from_anywhere_never_panic(kind in 0u8..20, rest in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(kind in 0u8..20, rest in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut bytes = vec![COMMAND_VERSION, kind];
         bytes.extend_from_slice(&rest);
         if let Ok((proposal, command)) = decode(&bytes) {
@@ -270,7 +274,7 @@ proptest! {
 }
 
 #[test]
-fn the_key_of_a_put_is_read_alone_and_of_nothing_else() {
+fn put_key_returns_the_key_of_puts_only() {
     for command in samples() {
         let entry = encoded(&command);
         let key = match &command {

@@ -12,15 +12,15 @@ mod load;
 use std::fmt;
 
 use api::{
-    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, Form, KeyRange, KeyValue,
-    Member, OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest,
-    TxnResponse,
+    Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, KeyRange, KeyValue, Member,
+    OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
+    VersionLayout,
 };
 
 use crate::auth::Auth;
 use crate::command::Malformed;
 use crate::lease::{self, Lease, LeaseChange};
-use crate::limits::BURIED_KEYS_PASSED_MAX;
+use crate::limits::STALE_ATTACHMENTS_SKIPPED_MAX;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history;
@@ -33,9 +33,9 @@ use crate::mvcc::scrub::Scrub;
 use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::mvcc::write::range_tombstone::Buried;
-use crate::mvcc::write::run::OpRun;
-use crate::mvcc::write::txn::PathRun;
+use crate::mvcc::write::range_tombstone::RangeTombstone;
+use crate::mvcc::write::run::OpExecutor;
+use crate::mvcc::write::txn::PathResolver;
 use crate::mvcc::{compaction, members, verify};
 use crate::page::checkpoint::CheckpointPlan;
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
@@ -62,16 +62,16 @@ pub struct Engine<M> {
     /// Bytes of entries applied since the interval began.
     interval_bytes: u64,
     /// An entry asked for the end of the interval.
-    checkpoint_asked: bool,
+    checkpoint_requested: bool,
     /// Whose proposals are answered with key-values; `None` is everyone's.
-    answered: Option<(u64, u64)>,
+    local_proposer: Option<(u64, u64)>,
     /// The long entry under way.
-    running: Option<Running>,
+    long_entry: Option<LongEntry>,
 }
 
 /// A long entry between two slices.
 #[derive(Debug)]
-struct Running {
+struct LongEntry {
     index: u64,
     term: u64,
     entry: Vec<u8>,
@@ -84,13 +84,13 @@ struct Running {
 #[derive(Debug)]
 enum Stage {
     /// Evaluates the guards of a transaction.
-    Path(PathRun),
+    Path(PathResolver),
     /// Checks the operations on its path, from this one on.
     Check { path: Vec<bool>, slot: usize },
     /// Runs them.
-    Ops { path: Vec<bool>, run: OpRun },
+    Ops { path: Vec<bool>, run: OpExecutor },
     /// Deletes the keys of a lease.
-    Revoke { run: OpRun },
+    Revoke { run: OpExecutor },
 }
 
 /// What came of an entry, or of one slice of it.
@@ -229,8 +229,8 @@ pub struct Genesis {
     pub value_inline_bytes_max: u32,
     pub interval_pages_max: u32,
     pub interval_bytes_max: u64,
-    pub buried_keys_min: u32,
-    pub form: Form,
+    pub range_tombstone_keys_min: u32,
+    pub form: VersionLayout,
 }
 
 impl<M: PageMap> Engine<M> {
@@ -244,7 +244,7 @@ impl<M: PageMap> Engine<M> {
     pub fn open(map: M, meta: &Meta) -> Result<Engine<M>, OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
         let mut trees = Trees::new(Store::open(map, meta)?, meta.trees, state.compact_revision);
-        trees.buried = buried_of(&state, meta)?;
+        trees.range_tombstones = range_tombstones_of(&state, meta)?;
         let alarms = system::alarms(&trees.store, &trees.system)?;
         let auth = Auth::load(&trees.store, &trees.system)?;
         let mut engine = Engine::new(trees, state, meta.applied_index, alarms);
@@ -260,7 +260,7 @@ impl<M: PageMap> Engine<M> {
     pub fn reopen(&mut self, meta: &Meta) -> Result<(), OpenError> {
         let durable = self.trees.store.durable_interval();
         assert!(durable < meta.interval, "a transfer brings something newer");
-        self.go_on_from(meta)
+        self.restore(meta)
     }
 
     /// Goes back to the newest durable checkpoint, `meta`, after applying an entry failed: what was
@@ -271,18 +271,18 @@ impl<M: PageMap> Engine<M> {
     /// As [`Engine::reopen`].
     pub fn rewind(&mut self, meta: &Meta) -> Result<(), OpenError> {
         assert!(meta.interval == self.trees.store.durable_interval());
-        self.go_on_from(meta)
+        self.restore(meta)
     }
 
-    fn go_on_from(&mut self, meta: &Meta) -> Result<(), OpenError> {
+    fn restore(&mut self, meta: &Meta) -> Result<(), OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
-        let buried = buried_of(&state, meta)?;
+        let buried = range_tombstones_of(&state, meta)?;
         let trees = &mut self.trees;
         trees.store.reopen(meta)?;
-        trees.go_on_from(meta.trees, buried);
+        trees.restore(meta.trees, buried);
         trees.compact_revision = state.compact_revision;
         if let Some(genesis) = state.genesis {
-            trees.follow(&genesis);
+            trees.configure(&genesis);
         }
         self.alarms = system::alarms(&trees.store, &trees.system)?;
         self.auth = Auth::load(&trees.store, &trees.system)?;
@@ -294,8 +294,8 @@ impl<M: PageMap> Engine<M> {
         self.cluster_version = state.cluster_version;
         self.lease_clock_ms = state.lease_clock_ms;
         self.interval_bytes = 0;
-        self.checkpoint_asked = false;
-        self.running = None;
+        self.checkpoint_requested = false;
+        self.long_entry = None;
         Ok(())
     }
 
@@ -306,7 +306,7 @@ impl<M: PageMap> Engine<M> {
         alarms: Vec<(u64, AlarmType)>,
     ) -> Engine<M> {
         if let Some(genesis) = state.genesis {
-            trees.follow(&genesis);
+            trees.configure(&genesis);
         }
         Engine {
             trees,
@@ -320,9 +320,9 @@ impl<M: PageMap> Engine<M> {
             alarms,
             auth: Auth::default(),
             interval_bytes: 0,
-            checkpoint_asked: false,
-            answered: None,
-            running: None,
+            checkpoint_requested: false,
+            local_proposer: None,
+            long_entry: None,
         }
     }
 
@@ -366,7 +366,7 @@ impl<M: PageMap> Engine<M> {
         request: &RangeRequest<'_>,
     ) -> Result<Result<RangeResponse, Reject>, Corruption> {
         match self.range_start(request) {
-            Ok(mut read) => whole(|budget| self.range_step(&mut read, budget)),
+            Ok(mut read) => run_to_completion(|budget| self.range_step(&mut read, budget)),
             Err(reject) => Ok(Err(reject)),
         }
     }
@@ -394,7 +394,7 @@ impl<M: PageMap> Engine<M> {
         txn: &TxnRequest<'_>,
     ) -> Result<Result<TxnResponse, Reject>, Corruption> {
         let mut read = self.txn_read_start();
-        whole(|budget| self.txn_read_step(txn, &mut read, budget))
+        run_to_completion(|budget| self.txn_read_step(txn, &mut read, budget))
     }
 
     /// Begins a transaction of ranges only that may take several steps.
@@ -477,7 +477,7 @@ impl<M: PageMap> Engine<M> {
     /// HashKV in one go.
     pub fn hash_kv(&self, revision: i64) -> Result<Result<KvHash, Reject>, Corruption> {
         match self.hash_start(revision) {
-            Ok(mut read) => whole(|budget| self.hash_step(&mut read, budget)),
+            Ok(mut read) => run_to_completion(|budget| self.hash_step(&mut read, budget)),
             Err(reject) => Ok(Err(reject)),
         }
     }
@@ -508,7 +508,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Keys attached to a lease, in key order, shown to `sink`.
     pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
-        let Trees { store, system, buried, .. } = &self.trees;
+        let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
         if id == 0 {
             return Ok(());
         }
@@ -519,7 +519,7 @@ impl<M: PageMap> Engine<M> {
         let mut checked = Ok(());
         lease::for_each_key(store, system, id, &mut |key| {
             if checked.is_ok() {
-                checked = self.trees.is_held(id, key).map(|is_held| {
+                checked = self.trees.is_leased_by(id, key).map(|is_held| {
                     if is_held {
                         sink(key);
                     }
@@ -532,7 +532,7 @@ impl<M: PageMap> Engine<M> {
     /// The first key from `from` on that a lease holds. What was buried is attached until that is
     /// compacted; after so many of those the next one is taken for held, rather than to go on for long.
     fn next_lease_key(&self, id: i64, from: &[u8]) -> Result<Option<Vec<u8>>, Corruption> {
-        let Trees { store, system, buried, .. } = &self.trees;
+        let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
         if id == 0 {
             return Ok(None);
         }
@@ -540,9 +540,9 @@ impl<M: PageMap> Engine<M> {
             [] => lease::first_key(store, system, id)?,
             from => lease::key_at_or_after(store, system, id, from)?,
         };
-        for _ in 0..BURIED_KEYS_PASSED_MAX {
+        for _ in 0..STALE_ATTACHMENTS_SKIPPED_MAX {
             let Some(key) = next else { return Ok(None) };
-            if buried.is_empty() || self.trees.is_held(id, key)? {
+            if buried.is_empty() || self.trees.is_leased_by(id, key)? {
                 break;
             }
             next = lease::key_at_or_after(store, system, id, &[key, &[0]].concat())?;
@@ -638,7 +638,7 @@ impl<M: PageMap> Engine<M> {
     /// Panics if an invariant of the whole store is broken. Slow: for simulations and tests, with no
     /// entry under way.
     pub fn verify(&self) -> Result<(), Corruption> {
-        assert!(self.running.is_none());
+        assert!(self.long_entry.is_none());
         assert!(self.compact_revision() <= self.revision);
         verify::verify(&self.trees)
     }
@@ -647,8 +647,10 @@ impl<M: PageMap> Engine<M> {
 
     /// Whether the interval has to end before the next entry is applied.
     pub fn interval_is_full(&self) -> bool {
-        let Some(genesis) = self.genesis.filter(|_| self.running.is_none()) else { return false };
-        self.checkpoint_asked
+        let Some(genesis) = self.genesis.filter(|_| self.long_entry.is_none()) else {
+            return false;
+        };
+        self.checkpoint_requested
             || genesis.interval_bytes_max <= self.interval_bytes
             || u64::from(genesis.interval_pages_max) <= self.trees.store.dirty_pages()
     }
@@ -664,30 +666,33 @@ impl<M: PageMap> Engine<M> {
 
     /// Whether the interval may end: the checkpoint of the last one is durable.
     pub fn may_end_interval(&self) -> bool {
-        self.running.is_none() && self.trees.store.may_end_interval()
+        self.long_entry.is_none() && self.trees.store.may_end_interval()
     }
 
     /// Seals leaves ahead while an interval fills up, `pages_max` at most: what is left at its end, when
     /// nothing is applied, are those that changed since.
-    pub fn seal_ahead(&mut self, pages_max: usize) {
+    pub fn checksum_ahead(&mut self, pages_max: usize) {
         if self.is_interval_late() {
-            let late = self.interval_used_permille().saturating_sub(AHEAD_PERMILLE);
-            self.trees.store.seal_ahead(late * 1_000 / (1_000 - AHEAD_PERMILLE), pages_max);
+            let late = self.interval_used_permille().saturating_sub(CHECKSUM_AHEAD_PERMILLE);
+            self.trees
+                .store
+                .checksum_ahead(late * 1_000 / (1_000 - CHECKSUM_AHEAD_PERMILLE), pages_max);
         }
     }
 
     /// Whether no entry is under way and the interval has room for long, so that nothing is to be done for
     /// its end: then it is not full, and nothing is sealed ahead.
-    pub fn is_at_rest(&self) -> bool {
-        self.running.is_none() && !self.checkpoint_asked && !self.is_interval_late()
+    pub fn is_idle(&self) -> bool {
+        self.long_entry.is_none() && !self.checkpoint_requested && !self.is_interval_late()
     }
 
     /// Whether so much of the interval's room is used up that leaves are sealed ahead. Asked several times a
     /// step and mostly in vain, so without a division.
     fn is_interval_late(&self) -> bool {
         let Some(genesis) = self.genesis else { return false };
-        let is_late =
-            |used: u64, max: u64| AHEAD_PERMILLE.saturating_mul(max) <= used.saturating_mul(1_000);
+        let is_late = |used: u64, max: u64| {
+            CHECKSUM_AHEAD_PERMILLE.saturating_mul(max) <= used.saturating_mul(1_000)
+        };
         is_late(self.interval_bytes, genesis.interval_bytes_max)
             || is_late(self.trees.store.dirty_pages(), genesis.interval_pages_max.into())
     }
@@ -695,11 +700,11 @@ impl<M: PageMap> Engine<M> {
     /// Seals up to `pages_max` pages of an interval that is full, so that its end is short: true when
     /// all are, and [`Engine::end_interval`] may come. Nothing is applied in between. Panics unless
     /// [`Engine::may_end_interval`].
-    pub fn seal_some(&mut self, pages_max: u64) -> bool {
+    pub fn checksum_some(&mut self, pages_max: u64) -> bool {
         assert!(self.may_end_interval());
         self.trees.close_history();
         let roots = self.trees.roots();
-        self.trees.store.seal_some(&roots, pages_max)
+        self.trees.store.checksum_some(&roots, pages_max)
     }
 
     /// Ends the interval and returns what to write. Panics unless [`Engine::may_end_interval`].
@@ -713,15 +718,20 @@ impl<M: PageMap> Engine<M> {
             genesis: self.genesis,
             cluster_version: self.cluster_version,
             lease_clock_ms: self.lease_clock_ms,
-            buried: self.trees.buried.iter().map(|buried| buried.revision).collect(),
+            range_tombstones: self
+                .trees
+                .range_tombstones
+                .iter()
+                .map(|buried| buried.revision)
+                .collect(),
         };
         self.trees.close_history();
         let mut roots = self.trees.roots();
         let trees = &mut self.trees;
         let plan = trees.store.end_interval(&mut roots, self.applied_index, &state.encode());
-        trees.seal_roots(&roots);
+        trees.adopt_roots(&roots);
         self.interval_bytes = 0;
-        self.checkpoint_asked = false;
+        self.checkpoint_requested = false;
         plan
     }
 
@@ -733,22 +743,22 @@ impl<M: PageMap> Engine<M> {
 
 /// From here on, of an interval's thousand parts, its leaves are sealed ahead. Sooner, more of them change
 /// again; later, more are left to do at once.
-const AHEAD_PERMILLE: u64 = 600;
+const CHECKSUM_AHEAD_PERMILLE: u64 = 600;
 
 /// The buried trees of a checkpoint.
-fn buried_of(state: &GroupState, meta: &Meta) -> Result<Vec<Buried>, OpenError> {
-    let buried = state.buried.iter().zip(&meta.buried);
+fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombstone>, OpenError> {
+    let buried = state.range_tombstones.iter().zip(&meta.range_tombstones);
     // What compaction is taking away may have nothing but tombstones left.
     let is_dead =
         |(revision, tree): (&i64, &Tree)| state.compact_revision <= *revision && tree.weight == 0;
-    if state.buried.len() != meta.buried.len() || buried.clone().any(is_dead) {
+    if state.range_tombstones.len() != meta.range_tombstones.len() || buried.clone().any(is_dead) {
         return Err(OpenError::State);
     }
-    Ok(buried.map(|(revision, keys)| Buried { revision: *revision, keys: *keys }).collect())
+    Ok(buried.map(|(revision, keys)| RangeTombstone { revision: *revision, keys: *keys }).collect())
 }
 
 /// A read without a bound on its work.
-fn whole<T>(
+fn run_to_completion<T>(
     mut step: impl FnMut(&mut WorkBudget) -> Result<Result<Step<T>, Reject>, Corruption>,
 ) -> Result<Result<T, Reject>, Corruption> {
     let mut budget = WorkBudget::unlimited();

@@ -15,7 +15,7 @@ pub const TXN_DEPTH_MAX: usize = 128;
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_024;
 
 /// The same where events are not bare: there a record holds two values.
-pub const VALUE_INLINE_BYTES_MAX_OF_FULL: usize = 640;
+pub const FULL_EVENT_VALUE_INLINE_BYTES_MAX: usize = 640;
 
 /// Largest key that stands inline in a history record; of a longer one the record borrows the run
 /// that the keys tree owns.
@@ -28,7 +28,7 @@ pub const PUT_KEY_SIZE_BYTES_MAX: usize = KEY_SIZE_BYTES_MAX - 9;
 pub const AUTH_CHANGE_SIZE_BYTES_MAX: usize = 1 << 20;
 
 /// Keys of a lease that a search for one that is not buried passes over.
-pub const BURIED_KEYS_PASSED_MAX: usize = 1_000;
+pub const STALE_ATTACHMENTS_SKIPPED_MAX: usize = 1_000;
 
 /// Largest TTL of a lease, etcd's.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;

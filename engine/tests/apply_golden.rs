@@ -13,12 +13,12 @@ mod common;
 use std::path::Path;
 
 use api::{
-    Access, AuthChange, Caller, ClusterVersion, Command, Form, Founder, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    Access, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, VersionLayout,
 };
 use common::naive::Naive;
 use common::random::Pool;
-use common::{Random, Replica, genesis_that_buries, with_form};
+use common::{Random, Replica, genesis_with_range_tombstones, with_form};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Logs with the checksum of the pages that they come to.
@@ -34,7 +34,7 @@ const RECORDED: [(&[u8], u64); 4] = [
 ];
 
 #[test]
-fn every_entry_comes_to_what_it_came_to() {
+fn recorded_logs_produce_the_recorded_revisions_and_pages() {
     for (number, (log, checksum)) in RECORDED.into_iter().enumerate() {
         let entries = decode(log);
         assert!(1_000 < entries.len());
@@ -52,10 +52,16 @@ fn every_entry_comes_to_what_it_came_to() {
 
 #[test]
 fn a_log_can_be_recorded() {
-    let forms = [Form::FullEvents, Form::ForgetsReplaced, Form::NEWEST, Form::NEWEST];
+    let forms = [
+        VersionLayout::FullEvents,
+        VersionLayout::CompactsReplaced,
+        VersionLayout::NEWEST,
+        VersionLayout::NEWEST,
+    ];
     for (number, form) in forms.into_iter().enumerate() {
         let version = if number < 3 { ClusterVersion::V1 } else { ClusterVersion::V2 };
-        let log = record(&with_form(genesis_that_buries(3), form), version, number as u64);
+        let log =
+            record(&with_form(genesis_with_range_tombstones(3), form), version, number as u64);
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -100,7 +106,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
             revision: replica.engine.auth().revision() - u64::from(random.chance(10)),
         };
         if random.chance(70) {
-            replica.apply(&Command::Of { caller, command: Box::new(command) });
+            replica.apply(&Command::AsUser { caller, command: Box::new(command) });
         } else {
             replica.apply(&command);
         }
@@ -108,7 +114,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
     }
     for command in long_chain(replica.engine.revision()) {
         let caller = Caller { name: "root", revision: replica.engine.auth().revision() };
-        replica.apply(&Command::Of { caller, command: Box::new(command) });
+        replica.apply(&Command::AsUser { caller, command: Box::new(command) });
         revisions.push(replica.engine.revision());
     }
     assert!(known.revision + 500 < replica.engine.revision(), "the long chain was taken");
@@ -119,7 +125,7 @@ fn of_version_2(random: &mut Random) -> Command<'static> {
     match random.below(10) {
         0 => {
             let (member_id, peer_urls) = (1 + random.below(3), vec!["http://a:2380"]);
-            Command::MembersReset(Founder { member_id, name: "m", peer_urls })
+            Command::MembersReset(BootstrapMember { member_id, name: "m", peer_urls })
         }
         1..5 => Command::LeaseTick { elapsed_ms: random.below(3_000) as u32 },
         _ => Command::LeaseRenew { ids: (0..3).map(|_| random.below(6) as i64).collect() },

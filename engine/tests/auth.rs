@@ -26,11 +26,11 @@ fn change(replica: &mut Replica, change: AuthChange<'_>) -> Option<Reject> {
 /// As `name`, by today's rules.
 fn call(replica: &mut Replica, name: &str, command: Command<'_>) -> Option<Reject> {
     let caller = Caller { name, revision: replica.engine.auth().revision() };
-    reject_of(&replica.apply(&Command::Of { caller, command: Box::new(command) }).response)
+    reject_of(&replica.apply(&Command::AsUser { caller, command: Box::new(command) }).response)
 }
 
 /// Ann may write from `a` on and below `c`, and read `b`.
-fn guarded() -> Replica {
+fn with_auth_enabled() -> Replica {
     let mut replica = Replica::new(100);
     for name in ["root", "ann"] {
         assert_eq!(change(&mut replica, AuthChange::UserAdd { name, password_hash: HASH }), None);
@@ -51,13 +51,13 @@ fn put<'a>(key: &'a [u8], lease: i64) -> Command<'a> {
 }
 
 #[test]
-fn who_may_not_is_refused_when_the_entry_is_applied() {
-    let mut replica = guarded();
+fn permissions_are_checked_when_the_entry_is_applied() {
+    let mut replica = with_auth_enabled();
     let denied = Some(Reject::PermissionDenied);
     // Whoever proposed these did not know that authentication is on.
     assert_eq!(reject_of(&replica.apply(&put(b"a", 0)).response), Some(Reject::UserEmpty));
     let old = Caller { name: "root", revision: replica.engine.auth().revision() - 1 };
-    let outcome = replica.apply(&Command::Of { caller: old, command: Box::new(put(b"a", 0)) });
+    let outcome = replica.apply(&Command::AsUser { caller: old, command: Box::new(put(b"a", 0)) });
     assert_eq!(reject_of(&outcome.response), Some(Reject::AuthOldRevision));
     assert_eq!(replica.engine.revision(), 1);
 
@@ -79,8 +79,8 @@ fn who_may_not_is_refused_when_the_entry_is_applied() {
 }
 
 #[test]
-fn keys_of_a_lease_are_written_by_who_uses_it() {
-    let mut replica = guarded();
+fn using_a_lease_needs_write_access_to_all_its_keys() {
+    let mut replica = with_auth_enabled();
     assert_eq!(call(&mut replica, "ann", Command::LeaseGrant { id: 7, ttl_s: 60 }), None);
     assert_eq!(call(&mut replica, "ann", put(b"a", 7)), None);
     assert_eq!(call(&mut replica, "root", put(b"x", 7)), None);
@@ -93,8 +93,8 @@ fn keys_of_a_lease_are_written_by_who_uses_it() {
 }
 
 #[test]
-fn a_name_that_is_no_user_has_leases_but_no_keys() {
-    let mut replica = guarded();
+fn a_name_without_a_user_may_use_leases_but_no_keys() {
+    let mut replica = with_auth_enabled();
     let denied = Some(Reject::PermissionDenied);
     let revoke = Command::LeaseRevoke { id: 7, cause: RevokeCause::Client };
     assert_eq!(call(&mut replica, "bob", Command::LeaseGrant { id: 7, ttl_s: 60 }), None);
@@ -109,13 +109,13 @@ fn a_name_that_is_no_user_has_leases_but_no_keys() {
 }
 
 #[test]
-fn nobody_can_lock_everybody_out() {
+fn root_cannot_be_removed_while_auth_is_enabled() {
     let mut replica = Replica::new(100);
     let root = "root";
     assert_eq!(change(&mut replica, AuthChange::Enable), Some(Reject::RootUserMissing));
     change(&mut replica, AuthChange::UserAdd { name: root, password_hash: HASH });
     assert_eq!(change(&mut replica, AuthChange::Enable), Some(Reject::RootRoleMissing));
-    let mut replica = guarded();
+    let mut replica = with_auth_enabled();
     let guarded = Some(Reject::InvalidAuthManagement);
     for change in [
         AuthChange::UserDelete { name: root },
@@ -127,8 +127,8 @@ fn nobody_can_lock_everybody_out() {
 }
 
 #[test]
-fn a_token_is_given_for_the_password_of_today() {
-    let mut replica = guarded();
+fn a_token_needs_the_current_password() {
+    let mut replica = with_auth_enabled();
     let authenticate = |password_hash| {
         Command::Auth(AuthChange::Authenticate { name: "ann", password_hash, nonce: "n" })
     };
@@ -142,7 +142,7 @@ fn a_token_is_given_for_the_password_of_today() {
 
 /// Whatever was changed and wherever a run ended, the tree says what the memory knew.
 #[test]
-fn the_next_run_knows_the_same_users_and_roles() {
+fn users_and_roles_survive_a_restart() {
     for seed in 0..30 {
         let mut random = Random::new(seed);
         let mut replica = Replica::new(100);

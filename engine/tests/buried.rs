@@ -5,12 +5,12 @@
 mod common;
 
 use api::*;
-use common::{Replica, genesis_that_buries};
+use common::{Replica, genesis_with_range_tombstones};
 use engine::engine::{EventsState, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
-use engine::page::limits::BURIED_TREES_MAX;
+use engine::page::limits::RANGE_TOMBSTONES_MAX;
 use engine::watch::catch_up::{CatchUp, CatchUpState};
 use engine::watch::registry::Registry;
 use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
@@ -30,7 +30,7 @@ fn name(number: u32) -> Vec<u8> {
 }
 
 fn filled() -> Replica {
-    let mut replica = Replica::with_genesis(&genesis_that_buries(1_000), 512);
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(1_000), 512);
     replica.verifies = false;
     (0..KEYS).for_each(|number| {
         replica.apply(&put(&name(number), 0));
@@ -39,7 +39,7 @@ fn filled() -> Replica {
 }
 
 #[test]
-fn thirty_thousand_keys_go_in_one_slice_and_their_space_by_steps() {
+fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     let mut replica = filled();
     let before = replica.engine.revision();
     replica.apply(&Command::Checkpoint);
@@ -105,11 +105,11 @@ fn thirty_thousand_keys_go_in_one_slice_and_their_space_by_steps() {
 /// Who deletes and compacts because the store is full wants the room at once, though the events of the
 /// deletion stay for watchers.
 #[test]
-fn a_compaction_to_a_deletion_gives_the_room_back() {
+fn compacting_to_a_deletion_frees_its_disk_space() {
     let value = [7; 900];
     let end = name(4_000);
     for keys_min in [1_000, 1_000_000] {
-        let mut replica = Replica::with_genesis(&genesis_that_buries(keys_min), 512);
+        let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(keys_min), 512);
         replica.verifies = false;
         replica.apply(&Command::LeaseGrant { id: 5, ttl_s: 60 });
         let large = vec![8; 30_000];
@@ -148,7 +148,7 @@ fn a_compaction_to_a_deletion_gives_the_room_back() {
 }
 
 #[test]
-fn who_catches_up_over_a_burial_reads_the_state_before_only_where_it_is_wanted() {
+fn catch_up_reads_prev_kv_only_for_watchers_that_want_it() {
     let mut replica = filled();
     replica.apply(&delete(b"key/", b"key0"));
     let revision = replica.engine.revision();
@@ -183,7 +183,7 @@ fn who_catches_up_over_a_burial_reads_the_state_before_only_where_it_is_wanted()
 }
 
 #[test]
-fn a_lease_holds_what_was_buried_no_longer() {
+fn a_lease_no_longer_holds_keys_under_a_range_tombstone() {
     let mut replica = filled();
     for id in [7, 8] {
         replica.apply(&Command::LeaseGrant { id, ttl_s: 60 });
@@ -217,15 +217,15 @@ fn a_lease_holds_what_was_buried_no_longer() {
 }
 
 #[test]
-fn where_no_more_trees_can_be_buried_a_deletion_goes_leaf_by_leaf() {
-    let mut replica = Replica::with_genesis(&genesis_that_buries(2), 100_000);
-    for round in 0..BURIED_TREES_MAX + 2 {
+fn at_the_range_tombstone_limit_a_deletion_goes_leaf_by_leaf() {
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(2), 100_000);
+    for round in 0..RANGE_TOMBSTONES_MAX + 2 {
         for key in [b"a", b"b", b"c"] {
             replica.apply(&put(key, 0));
         }
         let outcome = replica.apply(&delete(b"a", b"z"));
         let is_buried = outcome.events == EventsState::TooMany;
-        assert_eq!(is_buried, round < BURIED_TREES_MAX);
+        assert_eq!(is_buried, round < RANGE_TOMBSTONES_MAX);
         assert!(matches!(outcome.response, Response::DeleteRange(told) if told.deleted == 3));
     }
     replica.engine.verify().unwrap();
@@ -242,8 +242,8 @@ fn where_no_more_trees_can_be_buried_a_deletion_goes_leaf_by_leaf() {
 
 /// What is left of a buried tree while compaction takes it away may be keys that were deleted before.
 #[test]
-fn a_member_starts_from_any_moment_of_a_removal() {
-    let mut replica = Replica::with_genesis(&genesis_that_buries(1_000), 512);
+fn a_member_restarts_after_any_compaction_step() {
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(1_000), 512);
     replica.verifies = false;
     (0..7_000).for_each(|number| {
         replica.apply(&put(&name(number), 0));

@@ -3,7 +3,7 @@
 
 mod common;
 
-use api::{ClusterVersion, Command, Founder};
+use api::{BootstrapMember, ClusterVersion, Command};
 use common::{GENESIS, Replica};
 
 const UPGRADE: Command<'static> = Command::ClusterUpgrade(ClusterVersion::V2);
@@ -23,7 +23,10 @@ fn the_version_only_rises_and_its_entries_do_nothing_before() {
     let mut replica = Replica::with_genesis(&GENESIS, 100);
     replica.apply(&Command::LeaseGrant { id: 1, ttl_s: 60 });
     tick(&mut replica, 3, 1_000);
-    replica.apply(&Command::MembersReset(Founder { member_id: 7, ..Founder::default() }));
+    replica.apply(&Command::MembersReset(BootstrapMember {
+        member_id: 7,
+        ..BootstrapMember::default()
+    }));
     assert_eq!(replica.engine.cluster_version(), ClusterVersion::V1);
     assert_eq!((ages_ms(&replica), replica.engine.members().unwrap()), (vec![0], Vec::new()));
     replica.apply(&UPGRADE);
@@ -32,7 +35,7 @@ fn the_version_only_rises_and_its_entries_do_nothing_before() {
 }
 
 #[test]
-fn the_age_of_a_lease_never_includes_the_tick_that_its_renewal_fell_into() {
+fn lease_age_excludes_the_tick_of_its_renewal() {
     let mut replica = Replica::with_genesis(&GENESIS, 100);
     replica.apply(&Command::LeaseGrant { id: 1, ttl_s: 60 });
     replica.apply(&UPGRADE);
@@ -48,10 +51,12 @@ fn the_age_of_a_lease_never_includes_the_tick_that_its_renewal_fell_into() {
 
 #[test]
 fn a_reset_brings_a_removed_member_back_as_the_only_one() {
-    let founder = |member_id, url| Founder { member_id, name: "m", peer_urls: vec![url] };
+    let founder = |member_id, url| BootstrapMember { member_id, name: "m", peer_urls: vec![url] };
     let mut replica = Replica::with_genesis(&GENESIS, 100);
     replica.apply(&UPGRADE);
-    replica.apply(&Command::MembersFound { founders: vec![founder(1, "a"), founder(2, "b")] });
+    replica.apply(&Command::MembersBootstrap {
+        initial_members: vec![founder(1, "a"), founder(2, "b")],
+    });
     replica.apply(&Command::MemberRemove { member_id: 1 });
     // Its replacement has taken its address.
     replica.apply(&Command::MemberAdd { member_id: 3, peer_urls: vec!["a"], is_learner: true });

@@ -7,7 +7,7 @@
 
 mod device;
 
-use device::{BLOCK_SIZE_BYTES, FramePlace, LOG_ID, Model, Random, SIZES, World};
+use device::{BLOCK_SIZE_BYTES, FrameLocation, LOG_ID, Model, Random, SIZES, World};
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
 use engine::wal::position::{GroupId, RunNumber, SegmentId, WalPosition};
 use engine::wal::record::{EntryId, EntryRecord, HardState};
@@ -21,7 +21,7 @@ fn busy_world(seed: u64, steps: usize) -> World {
     let mut world = World::new(seed);
     for _ in 0..steps {
         world.step();
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
     }
     world
@@ -31,13 +31,13 @@ fn busy_world(seed: u64, steps: usize) -> World {
 fn run_until_crash(world: &mut World) {
     for _ in 0..world.random.below(60) {
         world.step();
-        world.seal_all();
+        world.submit_all();
         while world.random.below(3) < world.device.pending.len() as u64 {
             world.sync_one();
         }
         if world.random.one_in(6) {
             world.sync_all();
-            world.seal_cover();
+            world.submit_sync_marker();
         }
     }
 }
@@ -56,7 +56,7 @@ fn nothing_synced_is_lost_and_nothing_is_invented() {
             let recovered = world.recover_and_check();
             torn += u64::from(recovered.has_torn_tail);
             world.restart(&recovered);
-            world.seal_all();
+            world.submit_all();
             if world.random.one_in(2) {
                 world.sync_all();
             }
@@ -77,7 +77,7 @@ fn every_prefix_of_a_write_is_a_torn_tail() {
     for _ in 0..4 {
         world.step();
     }
-    world.seal_all();
+    world.submit_all();
     let synced = world.writer.synced_position();
     let (segment, offset, bytes) = world.device.pending.back().cloned().unwrap();
     for kept in 0..=bytes.len() / 512 {
@@ -87,12 +87,12 @@ fn every_prefix_of_a_write_is_a_torn_tail() {
         file[offset..offset + kept * 512].copy_from_slice(&bytes[..kept * 512]);
         let recovered = recover(&device).unwrap();
         assert_eq!(recovered.gaps, []);
-        assert!(recovered.end == synced || recovered.end == world.writer.sealed_position());
+        assert!(recovered.end == synced || recovered.end == world.writer.finished_position());
     }
 }
 
 #[test]
-fn rule_1_no_synced_block_is_written_again() {
+fn no_synced_block_is_written_again() {
     // The device asserts it of every write; a world that recycles and restarts often makes many.
     let mut world = World::new(1);
     for _ in 0..20 {
@@ -100,15 +100,15 @@ fn rule_1_no_synced_block_is_written_again() {
         world.device.cut_power(&mut world.random);
         let recovered = world.recover_and_check();
         world.restart(&recovered);
-        world.seal_all();
+        world.submit_all();
     }
     assert!(10 < world.recycled);
 }
 
 #[test]
-fn rule_2_a_frame_proves_where_and_when_it_belongs() {
+fn a_frame_is_valid_only_at_its_own_position() {
     let world = busy_world(2, 30);
-    let end = world.writer.sealed_position();
+    let end = world.writer.finished_position();
     let expected = Model::of(&recover(&world.device).unwrap());
     // Every frame, copied behind the end of the log, is no continuation of it.
     for frame in world.frames.clone() {
@@ -131,17 +131,17 @@ fn rule_2_a_frame_proves_where_and_when_it_belongs() {
 }
 
 #[test]
-fn rule_2_a_tail_that_was_cut_never_comes_back() {
+fn a_discarded_tail_never_comes_back() {
     let mut world = busy_world(3, 10);
     world.append(GROUP);
-    world.seal_all();
+    world.submit_all();
     // The write is lost at the power cut, found after a second start, and must not count then.
     let mut late = world.device.clone();
     world.device.pending.clear();
     let recovered = world.recover_and_check();
     world.restart(&recovered);
     world.vote(GROUP);
-    world.seal_all();
+    world.submit_all();
     world.sync_all();
     let (segment, offset, bytes) = late.pending.pop_back().unwrap();
     let file = world.device.files.get_mut(&segment).unwrap();
@@ -152,7 +152,7 @@ fn rule_2_a_tail_that_was_cut_never_comes_back() {
 }
 
 #[test]
-fn rule_2_a_frame_of_another_history_does_not_follow() {
+fn a_frame_of_another_history_does_not_continue_the_chain() {
     // An image of the disk was restored and went on differently: same log, run and position.
     let mut one = busy_world(16, 2);
     let mut other = busy_world(16, 2);
@@ -160,14 +160,14 @@ fn rule_2_a_frame_of_another_history_does_not_follow() {
         let vote = HardState { term, vote: 1, commit: 0 };
         world.writer.append_hard_state(GroupId(8), vote);
         world.model.groups.entry(GroupId(8)).or_default().hard_state = vote;
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
     }
-    let end = one.writer.sealed_position();
+    let end = one.writer.finished_position();
     let expected = one.model.clone();
     for world in [&mut one, &mut other] {
         world.vote(GROUP);
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
     }
     let next = *other.frames.last().unwrap();
@@ -182,9 +182,9 @@ fn rule_2_a_frame_of_another_history_does_not_follow() {
 }
 
 #[test]
-fn a_lost_first_sector_is_healed_from_the_frame_s_other_end() {
+fn a_lost_first_sector_is_recovered_from_the_frame_trailer() {
     let mut world = busy_world(17, 25);
-    world.seal_cover();
+    world.submit_sync_marker();
     world.sync_all();
     let mut healed = 0;
     for frame in world.frames.clone() {
@@ -200,7 +200,7 @@ fn a_lost_first_sector_is_healed_from_the_frame_s_other_end() {
 }
 
 #[test]
-fn rule_3_what_a_later_frame_knew_to_be_synced_is_no_torn_tail() {
+fn a_frame_that_a_later_one_records_as_synced_is_no_torn_tail() {
     let mut world = busy_world(4, 12);
     let last = *world.frames.last().unwrap();
     // Without a frame behind it, damage in the last frame cannot be told from a torn tail.
@@ -208,27 +208,27 @@ fn rule_3_what_a_later_frame_knew_to_be_synced_is_no_torn_tail() {
     wipe(&mut device.files.get_mut(&last.segment).unwrap()[..], last);
     assert_eq!(recover(&device).unwrap().gaps, []);
     // An empty frame is enough to tell them apart.
-    assert!(world.writer.needs_cover());
-    world.seal_cover();
-    assert!(!world.writer.needs_cover());
+    assert!(world.writer.needs_sync_marker());
+    world.submit_sync_marker();
+    assert!(!world.writer.needs_sync_marker());
     world.sync_all();
-    assert!(!world.writer.needs_cover(), "an empty frame needs no cover of its own");
+    assert!(!world.writer.needs_sync_marker(), "an empty frame needs no cover of its own");
     let mut device = world.device.clone();
     wipe(&mut device.files.get_mut(&last.segment).unwrap()[..], last);
     let recovered = recover(&device).unwrap();
     assert_eq!(recovered.gaps.len(), 1);
     assert!(!recovered.gaps[0].has_directory);
-    assert_eq!(recovered.end, world.writer.sealed_position());
+    assert_eq!(recovered.end, world.writer.finished_position());
 }
 
 #[test]
-fn rule_3_a_valid_frame_behind_a_torn_one_proves_nothing() {
+fn a_valid_frame_after_a_torn_one_is_discarded() {
     let mut world = busy_world(5, 12);
     let synced = world.writer.synced_position();
     let expected = world.model.clone();
     for _ in 0..2 {
         world.append(GROUP);
-        world.seal_all();
+        world.submit_all();
     }
     // The first of two writes in flight is lost, the second survives.
     world.device.pending.pop_front();
@@ -240,22 +240,22 @@ fn rule_3_a_valid_frame_behind_a_torn_one_proves_nothing() {
 }
 
 #[test]
-fn rule_4_what_was_read_is_synced_before_the_next_run_says_so() {
+fn recovered_frames_are_synced_before_the_next_run_records_it() {
     let mut world = busy_world(6, 20);
     for _ in 0..3 {
         world.step();
-        world.seal_all();
+        world.submit_all();
     }
     // The process dies: everything written is readable, nothing of it durable yet.
     let mut cache = world.device.cached();
     std::mem::swap(&mut cache, &mut world.device);
     let recovered = world.recover_and_check();
-    assert_eq!(recovered.end, world.writer.sealed_position());
+    assert_eq!(recovered.end, world.writer.finished_position());
     // The caller syncs what it read, so the claim in the next head is true; a power cut then
     // costs nothing.
     world.restart(&recovered);
     assert_eq!(world.writer.synced_position(), recovered.end);
-    world.seal_all();
+    world.submit_all();
     world.device.cut_power(&mut world.random);
     let again = recover(&world.device).unwrap();
     assert_eq!(again.gaps, []);
@@ -269,25 +269,25 @@ fn rule_4_what_was_read_is_synced_before_the_next_run_says_so() {
     assert_eq!(file.id, head);
     unsynced.create(file, Vec::new());
     writer.segment_ready(head);
-    unsynced.write(&writer.seal().unwrap());
+    unsynced.write(&writer.finish_frame().unwrap());
     unsynced.sync_one();
     assert_ne!(recover(&unsynced).unwrap().gaps, []);
 }
 
 #[test]
-fn rule_5_segments_carry_their_groups() {
+fn segment_heads_carry_the_state_of_idle_groups() {
     let mut world = World::new(7);
     let idle = GroupId(9);
     let vote = HardState { term: 7, vote: 3, commit: 0 };
     world.writer.append_hard_state(idle, vote);
     world.model.groups.entry(idle).or_default().hard_state = vote;
-    world.seal_all();
+    world.submit_all();
     world.sync_all();
     for _ in 0..600 {
         world.step();
         world.vote(GROUP);
         world.checkpoint(GROUP);
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
     }
     assert!(!world.device.files.contains_key(&SegmentId(1)), "the vote's segment was recycled");
@@ -296,13 +296,13 @@ fn rule_5_segments_carry_their_groups() {
 }
 
 #[test]
-fn rule_6_nobody_pins_the_log() {
+fn an_idle_group_does_not_pin_old_segments() {
     let mut world = World::new(8);
     let idle = GroupId(9);
     let mut writer = Writer::new(Start { sizes: SIZES, ..Start::fresh(LOG_ID, RunNumber(1)) });
     std::mem::swap(&mut world.writer, &mut writer);
     world.device = device::Device::default();
-    world.seal_all();
+    world.submit_all();
     world.append(idle);
     world.append(idle);
     let entries = world.model.groups[&idle].entries.clone();
@@ -313,7 +313,7 @@ fn rule_6_nobody_pins_the_log() {
         }
         world.vote(GROUP);
         world.checkpoint(GROUP);
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
         let bound = 8 * SIZES.other_bytes;
         assert!(world.writer.retained_bytes() <= bound, "step {step}");
@@ -327,7 +327,7 @@ fn rule_6_nobody_pins_the_log() {
 }
 
 #[test]
-fn rule_7_a_group_that_moved_is_where_its_run_is_highest() {
+fn a_group_that_moved_is_where_its_run_is_highest() {
     let mut old = busy_world(9, 30);
     let group = old.model.groups.keys().next().copied().unwrap();
     let mut recovered = old.recover_and_check();
@@ -345,26 +345,26 @@ fn rule_7_a_group_that_moved_is_where_its_run_is_highest() {
     }
     new.model.groups.insert(group, old.model.groups.remove(&group).unwrap());
     new.model.groups.get_mut(&group).unwrap().install = None;
-    new.seal_all();
+    new.submit_all();
     new.sync_all();
     let here = new.recover_and_check();
     let there = recover(&old.device).unwrap();
     assert!(there.groups[&group].run < here.groups[&group].run);
     old.restart(&recovered);
-    old.seal_all();
+    old.submit_all();
     old.sync_all();
     assert!(!recover(&old.device).unwrap().groups.contains_key(&group));
 }
 
 #[test]
-fn rule_8_the_first_segment_is_small() {
+fn the_first_segment_is_small() {
     let mut writer = Writer::new(Start::fresh(LOG_ID, RunNumber(1)));
     let first = writer.wants_segment().unwrap();
     assert_eq!((first.id, first.size_bytes), (SegmentId(1), SEGMENT_FIRST_SIZE_BYTES));
-    assert!(writer.seal().is_none(), "nothing is written to a file that is not there");
+    assert!(writer.finish_frame().is_none(), "nothing is written to a file that is not there");
     writer.segment_ready(first.id);
     assert!(writer.wants_segment().is_none());
-    assert!(writer.seal().is_some());
+    assert!(writer.finish_frame().is_some());
     // The next one is asked for as soon as this one is begun.
     let second = writer.wants_segment().unwrap();
     assert_eq!((second.id, second.size_bytes), (SegmentId(2), SEGMENT_SIZE_BYTES));
@@ -376,31 +376,31 @@ fn a_frame_waits_for_its_segment() {
     world.prepare_segments();
     let mut writer = Writer::new(Start { sizes: SIZES, ..Start::fresh(LOG_ID, RunNumber(1)) });
     writer.segment_ready(SegmentId(1));
-    let head = writer.seal().unwrap();
+    let head = writer.finish_frame().unwrap();
     writer.synced(head.end);
     let data = [5; 20000];
     for index in 1..=3 {
         writer.append_entry(EntryRecord { group: GROUP, index, term: 1, kind: 0, data: &data });
     }
-    assert!(writer.seal().is_none(), "60 kB do not fit, and the next file is not ready");
+    assert!(writer.finish_frame().is_none(), "60 kB do not fit, and the next file is not ready");
     assert!(!writer.is_empty());
     writer.segment_ready(SegmentId(2));
-    let head = writer.seal().unwrap();
+    let head = writer.finish_frame().unwrap();
     assert_eq!((head.segment, head.offset_bytes), (SegmentId(2), 0));
-    let frame = writer.seal().unwrap();
+    let frame = writer.finish_frame().unwrap();
     assert_eq!(frame.segment, SegmentId(2));
     assert_eq!(frame.offset_bytes, head.buffer.size_bytes() as u64);
     assert!(writer.is_empty());
 }
 
-fn wipe(file: &mut [u8], frame: FramePlace) {
+fn wipe(file: &mut [u8], frame: FrameLocation) {
     file[frame.offset..frame.offset + frame.size].fill(0);
 }
 
 /// Damages a synced frame that is covered; says what was done.
-fn damage(world: &mut World, random: &mut Random) -> &'static str {
-    let is_there = |frame: &&FramePlace| world.device.files.contains_key(&frame.segment);
-    let frames: Vec<FramePlace> = world.frames.iter().filter(is_there).copied().collect();
+fn corrupt_frame(world: &mut World, random: &mut Random) -> &'static str {
+    let is_there = |frame: &&FrameLocation| world.device.files.contains_key(&frame.segment);
+    let frames: Vec<FrameLocation> = world.frames.iter().filter(is_there).copied().collect();
     // The last one is the cover.
     let frame = frames[random.below(frames.len() as u64 - 1) as usize];
     let other = frames[random.below(frames.len() as u64) as usize];
@@ -443,14 +443,14 @@ fn damage(world: &mut World, random: &mut Random) -> &'static str {
 }
 
 /// A group with damage: what is known is true, and what is not known is said.
-fn check_damaged(model: &Model, recovered: &Recovered, what: &str) {
+fn check_corrupt(model: &Model, recovered: &Recovered, what: &str) {
     let all_named = recovered.gaps.iter().all(|gap| gap.has_directory);
     for (id, truth) in &model.groups {
         let Some(found) = recovered.groups.get(id) else {
             assert!(!all_named, "{what}: group {} is lost in silence", id.0);
             continue;
         };
-        let is_certain = !found.state.is_damaged;
+        let is_certain = !found.state.is_corrupt;
         assert!(is_certain || !all_named, "{what}: a directory is enough to vote by");
         if is_certain {
             assert_eq!(found.state.hard_state, truth.hard_state, "{what}");
@@ -461,8 +461,8 @@ fn check_damaged(model: &Model, recovered: &Recovered, what: &str) {
     if all_named {
         assert!(recovered.groups.keys().eq(model.groups.keys()), "{what}: groups that left");
     }
-    if !recovered.has_lost_notes {
-        assert_eq!(recovered.notes, model.notes, "{what}");
+    if !recovered.has_lost_metadata {
+        assert_eq!(recovered.metadata, model.metadata, "{what}");
     }
 }
 
@@ -482,7 +482,7 @@ fn check_entries(truth: &device::ModelGroup, found: &RecoveredGroup, is_certain:
 }
 
 #[test]
-fn a_corrupt_middle_is_told_and_nothing_is_lost_in_silence() {
+fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
     let (mut named, mut unknown, mut healed) = (0, 0, 0);
     for seed in 0..1500 {
         let mut world = World::new(seed);
@@ -491,28 +491,28 @@ fn a_corrupt_middle_is_told_and_nothing_is_lost_in_silence() {
             world.device.cut_power(&mut world.random);
             let recovered = world.recover_and_check();
             world.restart(&recovered);
-            world.seal_all();
+            world.submit_all();
         }
         run_until_crash(&mut world);
         world.append(GROUP);
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
-        world.seal_cover();
+        world.submit_sync_marker();
         world.sync_all();
         let mut random = Random(seed ^ 0xdada);
-        let what = damage(&mut world, &mut random);
+        let what = corrupt_frame(&mut world, &mut random);
         let what = format!("seed {seed}, {what}");
         let recovered = match recover(&world.device) {
             Ok(recovered) => recovered,
             Err(RecoverError::NoFrames) => continue,
             Err(error) => panic!("{what}: {error}"),
         };
-        assert_eq!(recovered.end, world.writer.sealed_position(), "{what}");
+        assert_eq!(recovered.end, world.writer.finished_position(), "{what}");
         if recovered.gaps.is_empty() {
             assert_eq!(Model::of(&recovered), world.model, "{what}");
             healed += 1;
         } else {
-            check_damaged(&world.model, &recovered, &what);
+            check_corrupt(&world.model, &recovered, &what);
             named += u64::from(recovered.gaps.iter().all(|gap| gap.has_directory));
             unknown += u64::from(recovered.gaps.iter().any(|gap| !gap.has_directory));
         }
@@ -524,30 +524,30 @@ fn a_corrupt_middle_is_told_and_nothing_is_lost_in_silence() {
 }
 
 #[test]
-fn damage_is_remembered_until_it_is_mended() {
+fn corruption_is_remembered_until_it_is_repaired() {
     let mut world = busy_world(14, 30);
     world.append(GROUP);
-    world.seal_all();
+    world.submit_all();
     let lost = *world.frames.last().unwrap();
     world.sync_all();
-    world.seal_cover();
+    world.submit_sync_marker();
     world.sync_all();
     wipe(&mut world.device.files.get_mut(&lost.segment).unwrap()[..], lost);
     let recovered = recover(&world.device).unwrap();
-    assert!(recovered.groups[&GROUP].state.is_damaged);
+    assert!(recovered.groups[&GROUP].state.is_corrupt);
     world.restart(&recovered);
-    world.seal_all();
+    world.submit_all();
     world.sync_all();
     let again = recover(&world.device).unwrap();
-    assert!(again.groups[&GROUP].state.is_damaged, "the new head does not hide it");
+    assert!(again.groups[&GROUP].state.is_corrupt, "the new head does not hide it");
     let last = EntryId { index: world.model.groups[&GROUP].last.index + 50, term: 9 };
     world.restart(&again);
     world.writer.append_checkpoint(GROUP, last);
-    world.writer.append_mended(GROUP);
-    world.seal_all();
+    world.writer.append_repaired(GROUP);
+    world.submit_all();
     world.sync_all();
     let mended = recover(&world.device).unwrap();
-    assert!(!mended.groups[&GROUP].state.is_damaged);
+    assert!(!mended.groups[&GROUP].state.is_corrupt);
     assert_eq!(mended.groups[&GROUP].last(), last);
     assert!(mended.groups[&GROUP].missing.is_empty());
 }
@@ -568,7 +568,7 @@ fn hostile_bytes_never_panic() {
             let start = recovered.start(RunNumber(99));
             let mut writer = Writer::new(Start { sizes: SIZES, ..start });
             writer.segment_ready(writer.wants_segment().unwrap().id);
-            assert!(writer.seal().is_some());
+            assert!(writer.finish_frame().is_some());
         }
     }
 }
@@ -594,7 +594,7 @@ fn files_that_are_no_log_are_refused() {
     let file = writer.wants_segment().unwrap();
     writer.segment_ready(id);
     world.device.create(file, Vec::new());
-    world.device.write(&writer.seal().unwrap());
+    world.device.write(&writer.finish_frame().unwrap());
     assert!(world.device.sync_one());
     assert!(matches!(recover(&world.device).err(), Some(RecoverError::MixedLogs(..))));
 }
@@ -613,7 +613,7 @@ fn large_appends_make_several_frames() {
             device.create(file, Vec::new());
             writer.segment_ready(file.id);
         }
-        let Some(write) = writer.seal() else { break };
+        let Some(write) = writer.finish_frame() else { break };
         assert!(write.buffer.size_bytes() < 2 << 20);
         device.write(&write);
         assert!(device.sync_one());

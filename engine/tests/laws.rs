@@ -24,7 +24,7 @@ fn compacting() -> Replica {
 }
 
 #[test]
-fn replication_proposals_4_a_step_from_another_cursor_changes_nothing() {
+fn a_step_with_a_stale_mark_changes_nothing() {
     let mut replica = compacting();
     let first = replica.engine.compact_pending().unwrap();
     let step = Command::CompactStep { mark_main: first.main, mark_sub: first.sub };

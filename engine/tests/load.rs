@@ -90,7 +90,7 @@ fn a_history_with_deletions_is_loaded_as_it_was() {
 }
 
 #[test]
-fn no_version_is_passed_by_whatever_the_sizes_of_the_keys() {
+fn no_version_is_skipped_whatever_the_key_sizes() {
     let mut replica = Replica::new(100);
     for slot in 0..200_u32 {
         let mut key = slot.wrapping_mul(0x9e37_79b1).to_be_bytes().to_vec();

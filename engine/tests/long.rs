@@ -33,7 +33,7 @@ fn all() -> RangeRequest<'static> {
 }
 
 #[test]
-fn fifty_thousand_keys_go_in_slices_while_others_read() {
+fn fifty_thousand_keys_are_deleted_in_slices_while_others_read() {
     const KEYS: u32 = 50_000;
     let mut replica = large();
     let value = [9; 60];
@@ -338,7 +338,7 @@ fn compaction_costs_what_was_written_not_what_is_stored() {
 }
 
 #[test]
-fn a_sorted_answer_holds_little_more_than_its_limit() {
+fn a_sorted_response_holds_little_more_than_its_limit() {
     let mut replica = large();
     for key in 0..6000_u32 {
         let key = key.wrapping_mul(0x9e37_79b1).to_be_bytes();
@@ -367,7 +367,7 @@ fn a_sorted_answer_holds_little_more_than_its_limit() {
 }
 
 #[test]
-fn a_broken_page_is_an_error_and_never_an_answer() {
+fn a_corrupt_page_is_an_error_and_never_a_wrong_response() {
     let mut replica = large();
     for key in 0..3000_u32 {
         replica.apply(&put(format!("{key:05}").as_bytes(), &[6; 300]));
@@ -392,7 +392,7 @@ fn a_broken_page_is_an_error_and_never_an_answer() {
         let Command::Put(change) = put(b"01500", b"") else { panic!("a put") };
         let mut entry = Vec::new();
         command::encode_put(&change, ProposalId::default(), &mut entry);
-        let prefetched = engine.prefetch(&entry);
+        let prefetched = engine.preflight(&entry);
         broken += u32::from(whole.is_err() || hashed.is_err() || prefetched.is_err());
     }
     assert!(20 < broken);

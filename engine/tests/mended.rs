@@ -55,7 +55,7 @@ fn page_numbers(pages: &HeapPages) -> std::ops::Range<usize> {
 }
 
 /// Stores that open although a page is broken.
-fn broken_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
+fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
     let (pages, meta) = store();
     page_numbers(&pages).step_by(3).filter_map(move |page| {
         let mut altered = pages.clone();
@@ -102,12 +102,12 @@ fn ranges() -> Vec<RangeRequest<'static>> {
 }
 
 #[test]
-fn reads_go_on_where_a_page_was_broken() {
+fn reads_resume_after_a_repair() {
     let (pages, meta) = store();
     let whole = Engine::open(pages, &meta).unwrap();
     let expected: Vec<_> = ranges().iter().map(|range| whole.range(range).unwrap()).collect();
     let mut met = vec![0; expected.len()];
-    for (page, mut engine, _) in broken_stores() {
+    for (page, mut engine, _) in corrupt_stores() {
         for (slot, range) in ranges().iter().enumerate() {
             let mut read = engine.range_start(range).unwrap();
             let (answer, has_met) = run(&mut engine, page, |engine, budget| {
@@ -124,7 +124,7 @@ fn reads_go_on_where_a_page_was_broken() {
 }
 
 #[test]
-fn transactions_and_hashes_go_on_where_a_page_was_broken() {
+fn transactions_and_hashes_resume_after_a_repair() {
     let (pages, meta) = store();
     let whole = Engine::open(pages, &meta).unwrap();
     let txn = TxnRequest {
@@ -140,7 +140,7 @@ fn transactions_and_hashes_go_on_where_a_page_was_broken() {
     };
     let expected = (whole.txn_read(&txn).unwrap(), whole.hash_kv(700).unwrap());
     let mut met = [0; 2];
-    for (page, mut engine, _) in broken_stores() {
+    for (page, mut engine, _) in corrupt_stores() {
         let mut read = engine.txn_read_start();
         let (answer, has_met) = run(&mut engine, page, |engine, budget| {
             engine.txn_read_step(&txn, &mut read, budget).map(|step| step.unwrap())
@@ -161,7 +161,7 @@ fn transactions_and_hashes_go_on_where_a_page_was_broken() {
 }
 
 #[test]
-fn backups_go_on_where_a_page_was_broken() {
+fn backups_resume_after_a_repair() {
     let (pages, meta) = store();
     let mut whole = Engine::open(pages, &meta).unwrap();
     // All at once, and a few keys at a time.
@@ -169,7 +169,7 @@ fn backups_go_on_where_a_page_was_broken() {
         let (expected, _) = versions(&mut whole, 0, window_size_bytes_max);
         assert_eq!(expected.len(), 300);
         let mut met = 0;
-        for (page, mut engine, _) in broken_stores() {
+        for (page, mut engine, _) in corrupt_stores() {
             let (shown, has_met) = versions(&mut engine, page, window_size_bytes_max);
             assert!(shown == expected, "page {page}");
             met += usize::from(has_met);
@@ -226,22 +226,22 @@ fn apply(engine: &mut Engine<HeapPages>, entry: &[u8]) -> Result<(), ApplyError>
 }
 
 /// What the end of the interval would write.
-fn sealed(engine: &mut Engine<HeapPages>) -> Vec<(u64, Vec<u8>)> {
+fn checkpoint_pages(engine: &mut Engine<HeapPages>) -> Vec<(u64, Vec<u8>)> {
     let plan = engine.end_interval();
     let pages = plan.writes.iter().map(|write| (write.first.0, write.bytes.to_vec()));
     pages.chain([(plan.meta_slot.0, plan.meta.to_vec())]).collect()
 }
 
 #[test]
-fn entries_that_met_a_broken_page_leave_the_same_pages_when_they_are_applied_again() {
+fn entries_applied_again_after_a_repair_produce_the_same_pages() {
     let (pages, meta) = store();
     let mut whole = Engine::open(pages, &meta).unwrap();
     let entries = entries(&whole);
     entries.iter().for_each(|entry| apply(&mut whole, entry).unwrap());
     let revision = whole.revision();
-    let expected = sealed(&mut whole);
+    let expected = checkpoint_pages(&mut whole);
     let mut failed = vec![0; entries.len()];
-    for (page, mut engine, meta) in broken_stores() {
+    for (page, mut engine, meta) in corrupt_stores() {
         let met = entries.iter().position(|entry| match apply(&mut engine, entry) {
             Ok(()) => false,
             Err(ApplyError::Corruption(corruption)) => is_in(page, &corruption),
@@ -255,13 +255,13 @@ fn entries_that_met_a_broken_page_leave_the_same_pages_when_they_are_applied_aga
             entries.iter().for_each(|entry| apply(&mut engine, entry).unwrap());
         }
         assert_eq!(engine.revision(), revision);
-        assert!(sealed(&mut engine) == expected, "page {page} leaves other pages");
+        assert!(checkpoint_pages(&mut engine) == expected, "page {page} leaves other pages");
     }
     assert!(0 < failed[0] && 0 < failed[2] && 0 < failed[4], "{failed:?}");
 }
 
 #[test]
-fn a_rewind_that_meets_a_broken_page_can_be_tried_again() {
+fn a_rewind_that_hits_a_corrupt_page_can_be_retried() {
     let (pages, meta) = store();
     let mut refused = 0;
     for page in page_numbers(&pages) {

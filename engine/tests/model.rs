@@ -8,7 +8,7 @@ mod common;
 use api::*;
 use common::naive::{Naive, NaiveEvent, as_kv};
 use common::random::Pool;
-use common::{Random, Replica, genesis_that_buries, with_form};
+use common::{Random, Replica, genesis_with_range_tombstones, with_form};
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
@@ -174,8 +174,14 @@ fn run(seed: u64, commands: u64) -> Replica {
     let mut naive = Naive::new();
     let slices = [1, 3, 17, 1000];
     // Of some groups every deletion of a range buries it, of some those of a few keys, of some none.
-    let forms = [Form::FullEvents, Form::NEWEST, Form::ForgetsReplaced, Form::NEWEST];
-    let genesis = with_form(genesis_that_buries((seed % 4) as u32), forms[(seed / 4 % 4) as usize]);
+    let forms = [
+        VersionLayout::FullEvents,
+        VersionLayout::NEWEST,
+        VersionLayout::CompactsReplaced,
+        VersionLayout::NEWEST,
+    ];
+    let genesis =
+        with_form(genesis_with_range_tombstones((seed % 4) as u32), forms[(seed / 4 % 4) as usize]);
     let mut replica = Replica::with_genesis(&genesis, *random.pick(&slices));
     for step in 0..commands {
         let command = pool.command(&mut random, &naive);

@@ -11,7 +11,7 @@ use engine::page::limits::TREES;
 use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{Mark, Tree};
+use engine::tree::{EntryFlags, Tree};
 
 const GOLDEN: &str = include_str!("../testdata/page-1.hex");
 
@@ -23,14 +23,14 @@ fn written() -> Vec<u8> {
     for interval in 1..=4u8 {
         for number in 0..3 {
             let key = [b"prefix", &[b'a' + number, interval][..]].concat();
-            let mark = Mark { weighs: number == 1, visit: false };
+            let mark = EntryFlags { has_weight: number == 1, visit: false };
             trees[0].insert(&mut store, &key, &[interval; 12], mark).unwrap();
         }
         let long = [vec![b'l'; 600], vec![interval]].concat();
-        trees[1].insert(&mut store, &long, &[7; 1_950], Mark::default()).unwrap();
+        trees[1].insert(&mut store, &long, &[7; 1_950], EntryFlags::default()).unwrap();
         if interval % 2 == 1 {
             let run = store.write_run(&[interval; 20]);
-            let mark = Mark { weighs: false, visit: true };
+            let mark = EntryFlags { has_weight: false, visit: true };
             trees[2].insert(&mut store, &[interval], &run.encode(), mark).unwrap();
         }
         if interval == 3 {

@@ -8,13 +8,13 @@ use engine::page::checkpoint::{CheckpointPlan, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::layout::{PageRef, RunRef};
 use engine::page::limits::{
-    BURIED_TREES_MAX, META_INDEXES_MAX, META_STATE_BYTES_MAX, PUNCH_PAGES_MIN, TREES,
+    META_INDEXES_MAX, META_STATE_BYTES_MAX, PUNCH_PAGES_MIN, RANGE_TOMBSTONES_MAX, TREES,
 };
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
-use engine::page::meta::{Meta, MetaBroken, SlotState, choose_meta};
+use engine::page::meta::{Meta, MetaCorrupt, SlotState, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{Mark, Tree};
+use engine::tree::{EntryFlags, Tree};
 
 fn meta(interval: u64) -> Meta {
     Meta {
@@ -23,7 +23,10 @@ fn meta(interval: u64) -> Meta {
         applied_index: 10 * interval,
         page_count: 99,
         trees: [Tree { root: PageNumber(5), height: 2, visit: true, ..Tree::EMPTY }; TREES],
-        buried: vec![Tree { root: PageNumber(6), height: 1, ..Tree::EMPTY }; BURIED_TREES_MAX],
+        range_tombstones: vec![
+            Tree { root: PageNumber(6), height: 1, ..Tree::EMPTY };
+            RANGE_TOMBSTONES_MAX
+        ],
         state: vec![interval as u8; META_STATE_BYTES_MAX],
         pending: PageRef::new(PageNumber(7), Checksum(8)),
         indexes: [PageRef::new(PageNumber(9), Checksum(10)); META_INDEXES_MAX],
@@ -33,7 +36,7 @@ fn meta(interval: u64) -> Meta {
 const ZEROS: [u8; PAGE_SIZE_BYTES] = [0; PAGE_SIZE_BYTES];
 
 #[test]
-fn the_newest_whole_meta_page_is_chosen() {
+fn the_newest_valid_meta_page_is_chosen() {
     let (even, odd) = (meta(4).encode(), meta(5).encode());
     assert_eq!(choose_meta(&ZEROS, &ZEROS), Ok(None));
     assert_eq!(choose_meta(&even, &odd), Ok(Some(meta(5))));
@@ -41,7 +44,7 @@ fn the_newest_whole_meta_page_is_chosen() {
     assert_eq!(choose_meta(&ZEROS, &odd), Ok(Some(meta(5))));
     assert_eq!(choose_meta(&even, &ZEROS), Ok(Some(meta(4))));
     // In the other's slot it is not what was to be written there.
-    let broken = MetaBroken { slots: [SlotState::Broken, SlotState::NeverWritten] };
+    let broken = MetaCorrupt { slots: [SlotState::Corrupt, SlotState::NeverWritten] };
     assert_eq!(choose_meta(&odd, &ZEROS), Err(broken));
     assert_eq!(choose_meta(&odd[..100], &ZEROS), Err(broken));
 }
@@ -53,7 +56,7 @@ fn every_flipped_byte_of_a_meta_page_is_found() {
     for byte in 0..PAGE_SIZE_BYTES {
         odd[byte] ^= 1 << (byte % 8);
         assert_eq!(choose_meta(&even, &odd), Ok(Some(meta(4))), "byte {byte}");
-        let broken = MetaBroken { slots: [SlotState::NeverWritten, SlotState::Broken] };
+        let broken = MetaCorrupt { slots: [SlotState::NeverWritten, SlotState::Corrupt] };
         assert_eq!(choose_meta(&ZEROS, &odd), Err(broken), "byte {byte}");
         odd[byte] ^= 1 << (byte % 8);
     }
@@ -91,7 +94,7 @@ fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, rand
             model.remove(&key);
         } else {
             let value = vec![next(random) as u8; (next(random) % 300) as usize];
-            tree.insert(store, &key, &value, Mark::default()).unwrap();
+            tree.insert(store, &key, &value, EntryFlags::default()).unwrap();
             model.insert(key, value);
         }
     }
@@ -175,7 +178,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
 }
 
 #[test]
-fn the_older_checkpoint_stays_whole_until_its_meta_page_is_overwritten() {
+fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
     let mut random = 78;
     let mut store = Store::create(HeapPages::new(), 1);
     let mut trees = [Tree::EMPTY; TREES];
@@ -229,13 +232,13 @@ fn changes_go_on_while_a_plan_is_being_written() {
 }
 
 #[test]
-fn counters_and_free_runs_say_what_is_there() {
+fn counters_and_free_runs_are_accurate() {
     let mut store = Store::create(HeapPages::new(), 1);
     let mut trees = [Tree::EMPTY; TREES];
     assert_eq!((store.counters().pages, store.dirty_pages()), (2, 0));
     let run = store.write_run(&[9; 40 * PAGE_SIZE_BYTES]);
     let runs = [run.encode(), store.write_run(&[1]).encode()].concat();
-    trees[0].insert(&mut store, b"owner", &runs, Mark::default()).unwrap();
+    trees[0].insert(&mut store, b"owner", &runs, EntryFlags::default()).unwrap();
     assert_eq!(store.dirty_pages(), 40 + 1 + 1);
     assert_eq!(store.counters().arena_bytes, 42 * PAGE_SIZE_BYTES as u64);
     let finish = |store: &mut Store<HeapPages>, trees: &mut [Tree; TREES], interval| {

@@ -10,7 +10,7 @@ use common::{GENESIS, Random, Replica};
 use engine::command;
 use engine::engine::{Applied, ApplyError, CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::write::preflight::Prefetch;
+use engine::mvcc::write::preflight::Preflight;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::page::meta::{Meta, choose_meta};
@@ -83,14 +83,14 @@ fn all() -> RangeRequest<'static> {
 }
 
 /// Whether a look in small slices finds nothing broken.
-fn looks_whole(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
-    let mut run = Prefetch::default();
+fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
+    let mut run = Preflight::default();
     let mut slices = 0;
     loop {
         slices += 1;
         assert!(slices < 10_000, "a look ahead comes to an end");
         let mut budget = WorkBudget::new(7);
-        match engine.prefetch_step(entry, &mut run, &mut budget) {
+        match engine.preflight_step(entry, &mut run, &mut budget) {
             Ok(true) => return true,
             Ok(false) => assert!(budget.is_spent()),
             Err(_) => return false,
@@ -110,7 +110,7 @@ fn apply<M: PageMap>(engine: &mut Engine<M>, entry: &[u8]) -> Result<(), ApplyEr
 }
 
 #[test]
-fn what_was_looked_at_can_be_applied() {
+fn a_command_that_passed_preflight_can_be_applied() {
     let (pages, meta) = store();
     let mark = Engine::open(pages.clone(), &meta).unwrap().compact_pending();
     let commands = commands(mark.expect("something is to be removed"));
@@ -121,8 +121,8 @@ fn what_was_looked_at_can_be_applied() {
         altered.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
         for (slot, entry) in commands.iter().enumerate() {
             let Ok(mut engine) = Engine::open(altered.clone(), &meta) else { continue };
-            let is_whole = looks_whole(&engine, entry);
-            assert_eq!(is_whole, engine.prefetch(entry).is_ok());
+            let is_whole = passes_preflight(&engine, entry);
+            assert_eq!(is_whole, engine.preflight(entry).is_ok());
             if is_whole {
                 passed[slot] += 1;
                 apply(&mut engine, entry).unwrap_or_else(|error| {
@@ -142,12 +142,12 @@ fn what_was_looked_at_can_be_applied() {
 /// A store of these keys in pages that tell what is read.
 fn watched_store(keys: impl Iterator<Item = Vec<u8>>) -> Engine<WatchedPages> {
     let mut engine = Engine::create(WatchedPages::default(), 7);
-    apply_looked_at(&mut engine, &GENESIS);
-    apply_looked_at(&mut engine, &Command::LeaseGrant { id: LEASE, ttl_s: 100 });
+    apply_after_preflight(&mut engine, &GENESIS);
+    apply_after_preflight(&mut engine, &Command::LeaseGrant { id: LEASE, ttl_s: 100 });
     for (number, key) in keys.enumerate() {
         let lease = if number % 20 == 0 { LEASE } else { 0 };
         let put = PutRequest { key: &key, value: &[7; 300], lease, ..Default::default() };
-        apply_looked_at(&mut engine, &Command::Put(put));
+        apply_after_preflight(&mut engine, &Command::Put(put));
     }
     end_interval(&mut engine);
     engine
@@ -160,11 +160,11 @@ fn end_interval(engine: &mut Engine<WatchedPages>) {
 }
 
 /// Applies a command while nothing can be read but what looking ahead read.
-fn apply_looked_at(engine: &mut Engine<WatchedPages>, command: &Command<'_>) {
+fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_>) {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
     engine.store().map().forget_reads();
-    engine.prefetch(&entry).unwrap();
+    engine.preflight(&entry).unwrap();
     engine.store().map().refuses.set(true);
     apply(engine, &entry).unwrap();
     engine.store().map().refuses.set(false);
@@ -184,15 +184,15 @@ fn a_deletion_of_one_key_looks_for_no_other() {
     let mut engine = watched_store((0..800).map(|number| name(400, number)));
     for number in 0..800 {
         let absent = [name(400, number), vec![b'a']].concat();
-        apply_looked_at(&mut engine, &Command::DeleteRange(delete(&absent, b"")));
+        apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&absent, b"")));
         assert_eq!(engine.keys_count(), 800 - number);
-        apply_looked_at(&mut engine, &Command::DeleteRange(delete(&name(400, number), b"")));
+        apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&name(400, number), b"")));
         assert_eq!(engine.keys_count(), 799 - number);
     }
 }
 
 #[test]
-fn long_separators_are_looked_at_whichever_a_search_meets() {
+fn preflight_reads_every_long_separator_that_a_search_may_need() {
     const KEYS: u64 = 1_500;
     let mut engine = watched_store((0..KEYS).map(|number| name(600, number * 7_919 % KEYS)));
     let mut random = Random::new(5);
@@ -203,26 +203,29 @@ fn long_separators_are_looked_at_whichever_a_search_meets() {
         let (key, range_end) = (name(600, start), name(600, start + 70));
         let range = RangeRequest { key: &key, range_end: &range_end, ..all() };
         let success = deletions.chain([RequestOp::Range(range)]).collect();
-        apply_looked_at(&mut engine, &Command::Txn(TxnRequest { success, ..Default::default() }));
+        apply_after_preflight(
+            &mut engine,
+            &Command::Txn(TxnRequest { success, ..Default::default() }),
+        );
         end_interval(&mut engine);
-        apply_looked_at(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
+        apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
         end_interval(&mut engine);
     }
     let revoke = Command::LeaseRevoke { id: LEASE, cause: RevokeCause::Client };
-    apply_looked_at(&mut engine, &revoke);
+    apply_after_preflight(&mut engine, &revoke);
     end_interval(&mut engine);
     // Over branches that lie on the way to neither end.
     let (key, range_end) = (name(600, 20), name(600, KEYS - 20));
-    apply_looked_at(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
+    apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
 }
 
 #[test]
-fn long_keys_are_looked_at_in_a_store_of_one_leaf() {
+fn preflight_reads_long_keys_in_a_store_of_one_leaf() {
     let mut engine = watched_store(std::iter::empty());
     for number in 0..60 {
         let key = name(600, number * 37 % 60);
         let put = PutRequest { key: &key, value: b"v", ..Default::default() };
-        apply_looked_at(&mut engine, &Command::Put(put));
+        apply_after_preflight(&mut engine, &Command::Put(put));
         end_interval(&mut engine);
     }
 }

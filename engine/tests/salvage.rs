@@ -167,7 +167,7 @@ fn only_entries_that_depend_on_lost_data_are_affected() {
     let otherwise = |op| Command::Txn(TxnRequest { failure: vec![op], ..TxnRequest::default() });
     let revoke = |id| Command::LeaseRevoke { id, cause: RevokeCause::Client };
     let caller = Caller { name: "ann", revision: 1 };
-    let by_user = |put| Command::Of { caller, command: Box::new(Command::Put(put)) };
+    let by_user = |put| Command::AsUser { caller, command: Box::new(Command::Put(put)) };
     let cases = [
         (Command::Put(put(b"lost", b"", 2)), false),
         (Command::Put(PutRequest { ignore_value: true, ..put(b"lost", b"", 0) }), true),

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use api::*;
-use common::{Random, Replica, genesis_that_buries};
+use common::{Random, Replica, genesis_with_range_tombstones};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
@@ -59,7 +59,7 @@ fn put(random: &mut Random) -> (Vec<u8>, Vec<u8>, i64) {
 
 /// Short and long keys, small and large values, deletions that buried what they took.
 fn store() -> (HeapPages, Meta) {
-    let mut replica = Replica::with_genesis(&genesis_that_buries(30), 512);
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(30), 512);
     replica.verifies = false;
     replica.apply(&Command::LeaseGrant { id: LEASE, ttl_s: 100 });
     let mut random = Random::new(5);
@@ -90,7 +90,7 @@ fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), Corrup
 }
 
 #[test]
-fn a_scrub_finds_every_broken_page_that_is_in_use() {
+fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
     let (pages, meta) = store();
     let (mut broken, mut free) = (0, 0);
     for page in (2..pages.bytes().len() / PAGE_SIZE_BYTES).step_by(17) {

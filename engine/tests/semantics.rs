@@ -77,7 +77,7 @@ fn a_fresh_store_is_at_revision_one_and_takes_a_compaction_to_zero() {
 }
 
 #[test]
-fn lives_versions_and_revisions() {
+fn versions_and_revisions_across_deletion_and_recreation() {
     let mut replica = Replica::new(100);
     replica.put(b"k", b"v");
     replica.put(b"k", b"v");
@@ -213,7 +213,7 @@ fn headers_inside_of_a_transaction() {
 }
 
 #[test]
-fn a_transaction_is_checked_whole_before_its_first_change() {
+fn a_transaction_is_fully_checked_before_its_first_change() {
     let mut replica = Replica::new(1);
     (0..5).for_each(|_| drop(replica.put(b"k", b"v")));
     replica.apply(&compact(4));
@@ -336,7 +336,7 @@ fn count_ignores_limit_and_filters_and_more_comes_from_the_limit() {
 }
 
 #[test]
-fn a_sort_without_an_order_is_one_of_the_first_keys() {
+fn a_sort_without_an_order_sorts_only_the_first_keys() {
     let mut replica = Replica::new(100);
     for (key, value) in [(b"a", b"4"), (b"b", b"3"), (b"c", b"2"), (b"d", b"1")] {
         replica.put(key, value);
@@ -455,7 +455,7 @@ fn reads_and_watches_at_the_compact_revision() {
 }
 
 #[test]
-fn a_negative_revision_is_the_newest_but_in_a_transaction() {
+fn a_negative_revision_is_the_newest_except_in_a_transaction() {
     let mut replica = Replica::new(100);
     replica.put(b"k", b"1");
     let read = |replica: &Replica, revision: i64| {
@@ -590,10 +590,10 @@ fn a_read_under_way_keeps_its_revision_while_keys_change() {
 }
 
 #[test]
-fn a_proposal_of_another_life_gets_no_key_values_and_the_same_pages() {
+fn a_proposal_of_another_incarnation_gets_no_key_values_and_the_same_pages() {
     let run = |incarnation| {
         let mut replica = Replica::new(3);
-        replica.engine.answer_only(1, incarnation);
+        replica.engine.respond_only_to(1, incarnation);
         replica.put(b"k", b"v");
         let put = PutRequest { prev_kv: true, ..put(b"k", b"w") };
         let own = RequestOp::Range(RangeRequest { key: b"k", ..Default::default() });
@@ -612,14 +612,18 @@ fn a_proposal_of_another_life_gets_no_key_values_and_the_same_pages() {
 }
 
 #[test]
-fn members_tell_of_themselves_however_long() {
+fn long_member_attributes_are_stored() {
     let mut replica = Replica::new(100);
     let long = "http://".to_string() + &"x".repeat(3000);
     let founders = [(5, vec!["http://a:1"]), (4, vec![long.as_str(), "http://b:1"])];
-    let found = Command::MembersFound {
-        founders: founders
+    let found = Command::MembersBootstrap {
+        initial_members: founders
             .iter()
-            .map(|(id, urls)| Founder { member_id: *id, name: "f", peer_urls: urls.clone() })
+            .map(|(id, urls)| BootstrapMember {
+                member_id: *id,
+                name: "f",
+                peer_urls: urls.clone(),
+            })
             .collect(),
     };
     replica.apply(&found);
@@ -654,9 +658,9 @@ fn members_tell_of_themselves_however_long() {
 #[test]
 fn changes_of_members_are_checked_against_what_is_replicated() {
     let mut replica = Replica::new(100);
-    let founder = |member_id, url| Founder { member_id, name: "f", peer_urls: vec![url] };
+    let founder = |member_id, url| BootstrapMember { member_id, name: "f", peer_urls: vec![url] };
     let founders = vec![founder(1, "http://a:1"), founder(2, "http://b:1")];
-    replica.apply(&Command::MembersFound { founders });
+    replica.apply(&Command::MembersBootstrap { initial_members: founders });
     let add = |member_id, url, is_learner| Command::MemberAdd {
         member_id,
         peer_urls: vec![url],
@@ -745,8 +749,8 @@ fn the_first_genesis_counts() {
         value_inline_bytes_max,
         interval_pages_max: first.interval_pages_max + 1,
         interval_bytes_max: first.interval_bytes_max + 1,
-        buried_keys_min: 0,
-        form: Form::NEWEST,
+        range_tombstone_keys_min: 0,
+        version_layout: VersionLayout::NEWEST,
     };
     let applied = replica.engine.apply(2, 1, &encoded(&other), &mut WorkBudget::unlimited(), None);
     assert!(matches!(applied, Ok(Applied::Done(_))), "{applied:?}");
@@ -770,14 +774,16 @@ fn entries_that_cannot_be_applied_are_errors() {
     let cut = &entry[..entry.len() - 1];
     assert_eq!(replica.engine.apply(2, 1, cut, &mut budget, None), truncated);
     // Longer values than a leaf has room for, where an event holds one and where it holds two.
-    for (value_inline_bytes_max, form) in [(1025, Form::BareEvents), (641, Form::FullEvents)] {
+    for (value_inline_bytes_max, form) in
+        [(1025, VersionLayout::BareEvents), (641, VersionLayout::FullEvents)]
+    {
         let huge = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max,
             interval_pages_max: 9,
             interval_bytes_max: 9,
-            buried_keys_min: 0,
-            form,
+            range_tombstone_keys_min: 0,
+            version_layout: form,
         };
         let mut replica = Replica::empty(100);
         let refused = replica.engine.apply(1, 1, &encoded(&huge), &mut budget, None);

@@ -13,18 +13,18 @@ use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
 use engine::page::meta::{Meta, choose_meta};
-use engine::snapshot::directory::Directory;
-use engine::snapshot::sink::{Sink, TransferError};
-use engine::snapshot::{Wanted, source};
+use engine::snapshot::directory::Manifest;
+use engine::snapshot::sink::{Sink, SinkError};
+use engine::snapshot::{RunRequest, source};
 use engine::wal::record::EntryId;
 
 const GROUP: u64 = 7;
 
 /// A side file.
 #[derive(Clone, Default)]
-struct Side(HeapPages);
+struct StagingFile(HeapPages);
 
-impl Side {
+impl StagingFile {
     fn write(&mut self, first: u64, bytes: &[u8]) {
         self.0.write(&PageWrite {
             first: PageNumber(first),
@@ -50,7 +50,7 @@ fn meta_page(map: &HeapPages) -> Vec<u8> {
 }
 
 /// Copies what a directory names, as a driver does.
-fn install(directory: &Directory, side: &Side, map: &mut HeapPages) {
+fn install(directory: &Manifest, side: &StagingFile, map: &mut HeapPages) {
     for (first, count) in &directory.runs {
         let mut bytes = vec![0; *count as usize * PAGE_SIZE_BYTES];
         assert!(side.read(*first, &mut bytes));
@@ -62,9 +62,9 @@ fn install(directory: &Directory, side: &Side, map: &mut HeapPages) {
 
 /// Asks for everything that the sink lacks; pages that are gone send it to the newest checkpoint.
 /// Returns how many pages were sent.
-fn transfer(
+fn send_snapshot(
     sink: &mut Sink,
-    side: &mut Side,
+    side: &mut StagingFile,
     sender: &mut Replica,
     own: &Replica,
     random: &mut Random,
@@ -73,21 +73,21 @@ fn transfer(
     let own_interval = own.engine.store().durable_interval();
     let own_map = own.engine.store().map();
     let aim = |sink: &mut Sink, sender: &Replica| {
-        sink.aim(&meta_page(sender.engine.store().map()), GROUP, own_interval).unwrap();
+        sink.set_target(&meta_page(sender.engine.store().map()), GROUP, own_interval).unwrap();
     };
     aim(sink, sender);
     let mut sent = 0;
     while !sink.is_complete() {
         while sink.walk(own_map, 1 + random.below(40) as usize).unwrap() {}
         let mut wanted = Vec::new();
-        sink.take_wanted(1 + random.below(30) as u32, 8, &mut wanted);
+        sink.take_requests(1 + random.below(30) as u32, 8, &mut wanted);
         between(sender, random);
         let mut is_gone = false;
         for run in &wanted {
             match source::read(sender.engine.store().map(), run, &[]) {
                 Some(bytes) => {
-                    assert!(sink.is_asked(run.first));
-                    try_broken(sink, run, &bytes, random);
+                    assert!(sink.is_requested(run.first));
+                    try_corrupt(sink, run, &bytes, random);
                     sink.receive(run.first, &bytes).unwrap();
                     side.write(run.first.0, &bytes);
                     sent += bytes.len() / PAGE_SIZE_BYTES;
@@ -103,28 +103,28 @@ fn transfer(
 }
 
 /// What is damaged on the way changes nothing.
-fn try_broken(sink: &mut Sink, run: &Wanted, bytes: &[u8], random: &mut Random) {
+fn try_corrupt(sink: &mut Sink, run: &RunRequest, bytes: &[u8], random: &mut Random) {
     if random.chance(10) {
         let mut broken = bytes.to_vec();
         let at = random.below(broken.len() as u64) as usize;
         broken[at] ^= 1 << random.below(8);
-        assert_eq!(sink.receive(run.first, &broken), Err(TransferError::Broken(run.first)));
+        assert_eq!(sink.receive(run.first, &broken), Err(SinkError::ChecksumMismatch(run.first)));
         assert_eq!(
             sink.receive(run.first, &bytes[PAGE_SIZE_BYTES..]),
-            Err(TransferError::Broken(run.first))
+            Err(SinkError::ChecksumMismatch(run.first))
         );
-        assert!(sink.is_asked(run.first));
+        assert!(sink.is_requested(run.first));
     }
 }
 
-fn directory_of(sink: &mut Sink) -> Directory {
+fn manifest_of(sink: &mut Sink) -> Manifest {
     let meta_page = sink.meta_page().unwrap().to_vec();
     let last = EntryId { index: sink.meta().unwrap().applied_index, term: 1 };
-    Directory { last, meta_page, runs: sink.runs().unwrap() }
+    Manifest { last, meta_page, runs: sink.runs().unwrap() }
 }
 
 /// Puts the received pages under a replica and replays the rest of the sender's log.
-fn take_over(own: &mut Replica, directory: &Directory, side: &Side, log: &[Vec<u8>]) {
+fn take_over(own: &mut Replica, directory: &Manifest, side: &StagingFile, log: &[Vec<u8>]) {
     install(directory, side, own.engine.store_mut().map_mut());
     own.engine.reopen(&directory.meta()).unwrap();
     own.engine.verify().unwrap();
@@ -143,7 +143,7 @@ fn run_some(replica: &mut Replica, naive: &mut Naive, pool: &Pool, random: &mut 
 }
 
 #[test]
-fn a_store_is_transferred_while_it_changes() {
+fn a_snapshot_is_sent_while_the_store_changes() {
     let pool = Pool::new();
     for seed in 0..40 {
         let random = &mut Random::new(seed);
@@ -160,7 +160,7 @@ fn a_store_is_transferred_while_it_changes() {
         let missed = 50 + random.below(300);
         run_some(&mut sender, &mut naive, &pool, random, missed);
         sender.apply(&Command::Checkpoint);
-        let (mut sink, mut side) = (Sink::default(), Side::default());
+        let (mut sink, mut side) = (Sink::default(), StagingFile::default());
         let mut steps_left = random.below(60);
         let mut between = |sender: &mut Replica, random: &mut Random| {
             if 0 < steps_left {
@@ -169,8 +169,8 @@ fn a_store_is_transferred_while_it_changes() {
                 run_some(sender, &mut naive, &pool, random, count);
             }
         };
-        transfer(&mut sink, &mut side, &mut sender, &own, random, &mut between);
-        let directory = directory_of(&mut sink);
+        send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut between);
+        let directory = manifest_of(&mut sink);
         let log = sender.log.clone();
         take_over(&mut own, &directory, &side, &log);
         assert_eq!(own.engine.applied_index(), sender.engine.applied_index(), "seed {seed}");
@@ -200,8 +200,8 @@ fn a_member_that_lags_is_sent_what_differs() {
     }
     sender.apply(&Command::Checkpoint);
     let lag = |own: &Replica, sender: &mut Replica, random: &mut Random| {
-        let (mut sink, mut side) = (Sink::default(), Side::default());
-        transfer(&mut sink, &mut side, sender, own, random, &mut |_, _| {})
+        let (mut sink, mut side) = (Sink::default(), StagingFile::default());
+        send_snapshot(&mut sink, &mut side, sender, own, random, &mut |_, _| {})
     };
     let differ = lag(&own, &mut sender, random);
     let all = lag(&Replica::empty(10_000), &mut sender, random);
@@ -210,7 +210,7 @@ fn a_member_that_lags_is_sent_what_differs() {
 }
 
 #[test]
-fn what_was_received_is_not_asked_for_again_by_the_next_attempt() {
+fn received_pages_are_not_requested_again_by_the_next_attempt() {
     let random = &mut Random::new(9);
     let mut sender = Replica::new(10_000);
     sender.verifies = false;
@@ -219,18 +219,18 @@ fn what_was_received_is_not_asked_for_again_by_the_next_attempt() {
     }
     sender.apply(&Command::Checkpoint);
     let own = Replica::empty(10_000);
-    let (mut sink, mut side) = (Sink::default(), Side::default());
-    let all = transfer(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
+    let (mut sink, mut side) = (Sink::default(), StagingFile::default());
+    let all = send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
     // Another attempt in the same process, for the same checkpoint and for a newer one.
-    assert_eq!(transfer(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {}), 0);
+    assert_eq!(send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {}), 0);
     for n in 0..20u64 {
         put(&mut sender, &n.to_be_bytes(), &[4; 100]);
     }
     sender.apply(&Command::Checkpoint);
-    let more = transfer(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
+    let more = send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
     assert!(0 < more && more < all / 5, "{more} of {all} pages");
     // What is installed is the newer one, and nothing that only the older one reached.
-    let directory = directory_of(&mut sink);
+    let directory = manifest_of(&mut sink);
     let mut own = own;
     let log = sender.log.clone();
     take_over(&mut own, &directory, &side, &log);
@@ -238,24 +238,24 @@ fn what_was_received_is_not_asked_for_again_by_the_next_attempt() {
 }
 
 #[test]
-fn a_side_file_tells_what_is_in_it_and_only_whole() {
+fn only_an_intact_manifest_is_decoded() {
     let random = &mut Random::new(3);
     let mut sender = Replica::new(10_000);
     for n in 0..600u64 {
         put(&mut sender, &n.to_be_bytes(), &[5; 300]);
     }
     sender.apply(&Command::Checkpoint);
-    let (mut sink, mut side) = (Sink::default(), Side::default());
+    let (mut sink, mut side) = (Sink::default(), StagingFile::default());
     let own = Replica::empty(10_000);
-    transfer(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
-    let directory = directory_of(&mut sink);
+    send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
+    let directory = manifest_of(&mut sink);
     let named = directory.install();
-    assert_eq!(Directory::decode(named, &mut |first, bytes| side.read(first, bytes)), None);
+    assert_eq!(Manifest::decode(named, &mut |first, bytes| side.read(first, bytes)), None);
     for (first, bytes) in directory.encode() {
         side.write(first, &bytes);
     }
-    let decode = |side: &Side, named| {
-        Directory::decode(named, &mut |first, bytes: &mut [u8]| side.read(first, bytes))
+    let decode = |side: &StagingFile, named| {
+        Manifest::decode(named, &mut |first, bytes: &mut [u8]| side.read(first, bytes))
     };
     assert_eq!(decode(&side, named), Some(directory.clone()));
     let mut other = named;
@@ -284,34 +284,34 @@ fn a_side_file_tells_what_is_in_it_and_only_whole() {
 }
 
 #[test]
-fn what_is_no_checkpoint_of_the_group_is_refused() {
+fn an_invalid_checkpoint_is_refused() {
     let mut sender = Replica::new(10_000);
     put(&mut sender, b"a", b"b");
     sender.apply(&Command::Checkpoint);
     let map = sender.engine.store().map();
     let mut sink = Sink::default();
     let page = meta_page(map);
-    assert_eq!(sink.aim(&page, GROUP + 1, 0), Err(TransferError::Meta));
-    assert_eq!(sink.aim(&page[1..], GROUP, 0), Err(TransferError::Meta));
+    assert_eq!(sink.set_target(&page, GROUP + 1, 0), Err(SinkError::Meta));
+    assert_eq!(sink.set_target(&page[1..], GROUP, 0), Err(SinkError::Meta));
     let mut torn = page.clone();
     torn[2000] ^= 1;
-    assert_eq!(sink.aim(&torn, GROUP, 0), Err(TransferError::Meta));
+    assert_eq!(sink.set_target(&torn, GROUP, 0), Err(SinkError::Meta));
     // A meta page that is whole, but names another page as a root.
     let mut meta = newest_meta(map).unwrap();
     let [keys, history, _] = meta.trees;
     meta.trees[0].root = history.root;
     meta.trees[0].checksum = history.checksum;
     meta.trees[0].height = keys.height + 1;
-    sink.aim(&meta.encode(), GROUP, 0).unwrap();
+    sink.set_target(&meta.encode(), GROUP, 0).unwrap();
     while sink.walk(map, 1).unwrap() {}
     let mut wanted = Vec::new();
-    sink.take_wanted(1000, 1000, &mut wanted);
+    sink.take_requests(1000, 1000, &mut wanted);
     let root = wanted.iter().find(|run| run.first == history.root).unwrap();
     let bytes = source::read(map, root, &[]).unwrap();
-    assert_eq!(sink.receive(root.first, &bytes), Err(TransferError::Misplaced(root.first)));
+    assert_eq!(sink.receive(root.first, &bytes), Err(SinkError::InvalidPage(root.first)));
     // Beyond the file.
     meta.trees[0].root = PageNumber(meta.page_count);
-    assert_eq!(sink.aim(&meta.encode(), GROUP, 0), Err(TransferError::Meta));
+    assert_eq!(sink.set_target(&meta.encode(), GROUP, 0), Err(SinkError::Meta));
 }
 
 #[test]
@@ -321,7 +321,7 @@ fn pages_that_are_being_written_are_not_read() {
     sender.apply(&Command::Checkpoint);
     let map = sender.engine.store().map();
     let root = newest_meta(map).unwrap().trees[0];
-    let wanted = Wanted { first: root.root, count: 1, checksum: root.checksum };
+    let wanted = RunRequest { first: root.root, count: 1, checksum: root.checksum };
     let flight = |first: u64, pages: usize| {
         let bytes = vec![0; pages * PAGE_SIZE_BYTES].into();
         PageWrite { first: PageNumber(first), bytes }
@@ -336,14 +336,14 @@ fn pages_that_are_being_written_are_not_read() {
     let held = source::read(map, &wanted, &[]).unwrap();
     let on_its_way = PageWrite { first: root.root, bytes: held.clone().into() };
     assert_eq!(source::read(map, &wanted, std::slice::from_ref(&on_its_way)), Some(held));
-    let elsewhere = Wanted { first: PageNumber(page + 1), ..wanted };
+    let elsewhere = RunRequest { first: PageNumber(page + 1), ..wanted };
     assert!(source::read(map, &elsewhere, &[on_its_way]).is_none());
     // Nonsense is not held either.
     let whole = map.bytes().len() / PAGE_SIZE_BYTES;
     for (first, count) in [(0, 1), (1, 1), (2, 0), (whole as u64, 1), (2, u32::MAX), (u64::MAX, 2)]
     {
         let checksum = checksum(&[]);
-        let wanted = Wanted { first: PageNumber(first), count, checksum };
+        let wanted = RunRequest { first: PageNumber(first), count, checksum };
         assert!(source::read(map, &wanted, &[]).is_none());
     }
 }

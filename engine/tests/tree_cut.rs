@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use common::Random;
 use engine::page::heap::HeapPages;
-use engine::page::limits::{BURIED_TREES_MAX, TREES};
+use engine::page::limits::{RANGE_TOMBSTONES_MAX, TREES};
 use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{Mark, Tree};
+use engine::tree::{EntryFlags, Tree};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -32,13 +32,13 @@ impl World {
     }
 
     fn insert(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        let mark = mark_of(&value);
+        let mark = flags_of(&value);
         self.trees[0].insert(&mut self.store, &key, &value, mark).unwrap();
         self.models[0].insert(key, value);
     }
 
     fn cut(&mut self, start: &[u8], end: Option<&[u8]>) {
-        self.trees[0].warm_cut(&self.store, start, end).unwrap();
+        self.trees[0].preflight_cut(&self.store, start, end).unwrap();
         let taken = self.trees[0].cut_range(&mut self.store, start, end).unwrap();
         let mut model = self.models[0].split_off(start);
         if let Some(end) = end {
@@ -74,7 +74,7 @@ impl World {
                 on_entry = cursor.next().unwrap();
             }
             assert!(!on_entry);
-            let weighing = model.iter().filter(|(_, value)| mark_of(value).weighs);
+            let weighing = model.iter().filter(|(_, value)| flags_of(value).has_weight);
             for (before, (key, _)) in weighing.enumerate().step_by(7) {
                 assert!(cursor.seek_weight(before as u64).unwrap());
                 assert_eq!(cursor.key().unwrap(), key);
@@ -90,8 +90,10 @@ impl World {
         while 0 < tree.height {
             let leaves_max = 1 + random.below(9) as usize;
             let mut warmed = Vec::new();
-            tree.warm_take_leaves(&self.store, leaves_max, &mut |key, _| warmed.push(key.to_vec()))
-                .unwrap();
+            tree.preflight_take_leaves(&self.store, leaves_max, &mut |key, _| {
+                warmed.push(key.to_vec())
+            })
+            .unwrap();
             let before = shown.len();
             let mut on_entry = |key: &[u8], _: &[u8]| shown.push(key.to_vec());
             let taken = tree.take_leaves(&mut self.store, leaves_max, &mut on_entry).unwrap();
@@ -102,8 +104,8 @@ impl World {
     }
 }
 
-fn mark_of(value: &[u8]) -> Mark {
-    Mark { weighs: !value.len().is_multiple_of(3), visit: value.len().is_multiple_of(11) }
+fn flags_of(value: &[u8]) -> EntryFlags {
+    EntryFlags { has_weight: !value.len().is_multiple_of(3), visit: value.len().is_multiple_of(11) }
 }
 
 /// Keys of many lengths: separators are long at times, and so trees high.
@@ -115,7 +117,7 @@ fn key(random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
-fn cuts_leave_whole_trees() {
+fn cuts_leave_valid_trees() {
     for seed in 0..20 {
         let mut random = Random::new(seed);
         let mut world = World::new();
@@ -146,7 +148,7 @@ fn cuts_leave_whole_trees() {
                 world.check();
                 world.reopen();
             }
-            while TREES + BURIED_TREES_MAX < world.trees.len() + 1
+            while TREES + RANGE_TOMBSTONES_MAX < world.trees.len() + 1
                 || (TREES < world.trees.len() && random.chance(30))
             {
                 world.drop_oldest(&mut random);

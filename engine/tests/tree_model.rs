@@ -14,7 +14,7 @@ use engine::page::map::PageMap;
 use engine::page::meta::{Meta, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::{VerifiedEntry, verify};
-use engine::tree::{Mark, Tree, Trimmed};
+use engine::tree::{EntryFlags, Tree, Trimmed};
 
 /// A replica: its store, its trees, and the checkpoint it would come back to.
 struct Replica {
@@ -22,13 +22,13 @@ struct Replica {
     trees: [Tree; TREES],
     plan: Option<CheckpointPlan>,
     /// Seals an interval's pages a few at a time; what comes of it is the same.
-    seals_in_slices: bool,
+    checksums_in_slices: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct Entry {
     value: Vec<u8>,
-    mark: Mark,
+    flags: EntryFlags,
 }
 
 type Model = BTreeMap<Vec<u8>, Entry>;
@@ -39,15 +39,15 @@ impl Replica {
             store: Store::create(HeapPages::new(), 7),
             trees: [Tree::EMPTY; TREES],
             plan: None,
-            seals_in_slices: false,
+            checksums_in_slices: false,
         }
     }
 
     /// Ends an interval; the plan stays on its way until `finish`.
     fn end_interval(&mut self, applied_index: u64) {
         self.finish();
-        if self.seals_in_slices {
-            while !self.store.seal_some(&self.trees, 7) {}
+        if self.checksums_in_slices {
+            while !self.store.checksum_some(&self.trees, 7) {}
         }
         let state = applied_index.to_le_bytes();
         self.plan = Some(self.store.end_interval(&mut self.trees, applied_index, &state));
@@ -161,7 +161,7 @@ struct Pair {
 impl Pair {
     fn new(seed: u64, shape: Shape) -> Pair {
         Pair {
-            replicas: [Replica::new(), Replica { seals_in_slices: true, ..Replica::new() }],
+            replicas: [Replica::new(), Replica { checksums_in_slices: true, ..Replica::new() }],
             models: Default::default(),
             random: Random(seed),
             shape,
@@ -178,8 +178,8 @@ impl Pair {
             _ => self.random.below(self.shape.value_size_bytes_max) as usize,
         };
         let fill = self.random.next() as u8 | 0x80;
-        let mark = Mark {
-            weighs: self.random.below(2) == 0,
+        let mark = EntryFlags {
+            has_weight: self.random.below(2) == 0,
             visit: self.random.below(100) < self.shape.flagged_percent,
         };
         let run_size = (self.random.below(20) == 0).then(|| self.random.below(70_000) as usize);
@@ -196,19 +196,19 @@ impl Pair {
                 replica.store.free_run(&run);
             }
             let tree = &mut replica.trees[slot];
-            tree.warm(&replica.store, &key).unwrap();
+            tree.preflight(&replica.store, &key).unwrap();
             let found = tree.insert(&mut replica.store, &key, &value, mark).unwrap();
             assert_eq!(found, before.is_some());
             values.push(value);
         }
         assert_eq!(values[0], values[1], "replicas allocate the same runs");
-        let mark = if run_size.is_some() { Mark { visit: true, ..mark } } else { mark };
+        let mark = if run_size.is_some() { EntryFlags { visit: true, ..mark } } else { mark };
         if run_size.is_some() {
             for replica in &mut self.replicas {
                 replica.trees[slot].insert(&mut replica.store, &key, &values[0], mark).unwrap();
             }
         }
-        self.models[slot].insert(key, Entry { value: values.swap_remove(0), mark });
+        self.models[slot].insert(key, Entry { value: values.swap_remove(0), flags: mark });
     }
 
     fn remove(&mut self) {
@@ -249,7 +249,7 @@ impl Pair {
             }
             let expected: Vec<_> = gone
                 .iter()
-                .filter(|(_, entry)| entry.mark.visit)
+                .filter(|(_, entry)| entry.flags.visit)
                 .map(|(key, entry)| (key.clone(), entry.value.clone()))
                 .collect();
             assert_eq!(flagged, expected);
@@ -272,7 +272,7 @@ impl Pair {
         if start < end {
             for (_, entry) in model.range(start.clone()..end.clone()) {
                 entries += 1;
-                weight += entry.mark.weighs as u64;
+                weight += entry.flags.has_weight as u64;
             }
         }
         assert_eq!(tree.count_range(store, &start, Some(&end)).unwrap(), entries);
@@ -290,7 +290,7 @@ impl Pair {
         for (key, entry) in model.range(key.to_vec()..).take(30) {
             assert!(stands);
             assert_eq!(cursor.key().unwrap(), key);
-            assert_eq!((cursor.value(), cursor.mark()), (&entry.value[..], entry.mark));
+            assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
             assert_eq!(cursor.key_run().is_some(), 512 < key.len());
             stands = cursor.next().unwrap();
         }
@@ -298,7 +298,7 @@ impl Pair {
         for (key, entry) in model.range(..=key.to_vec()).rev().take(30) {
             assert!(stands);
             assert_eq!(cursor.key().unwrap(), key);
-            assert_eq!((cursor.value(), cursor.mark()), (&entry.value[..], entry.mark));
+            assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
             stands = cursor.prev().unwrap();
         }
         assert_eq!(cursor.seek_first().unwrap(), !model.is_empty());
@@ -340,7 +340,7 @@ impl Pair {
             for (key, entry) in model {
                 assert!(stands);
                 assert_eq!(cursor.key().unwrap(), key);
-                assert_eq!((cursor.value(), cursor.mark()), (&entry.value[..], entry.mark));
+                assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
                 stands = cursor.next().unwrap();
             }
             assert!(!stands);
@@ -452,7 +452,9 @@ fn keys_of_two_mebibytes() {
     for last in [3, 1, 2, 9, 7] {
         let tree = &mut replica.trees[0];
         assert!(
-            !tree.insert(&mut replica.store, &key(last), &[last; 1_900], Mark::default()).unwrap()
+            !tree
+                .insert(&mut replica.store, &key(last), &[last; 1_900], EntryFlags::default())
+                .unwrap()
         );
     }
     replica.end_interval(1);
@@ -480,7 +482,7 @@ fn a_long_keys_run_stays_when_its_value_is_replaced() {
     let mut runs = Vec::new();
     for size in [0, 1_900, 10, 10] {
         let tree = &mut replica.trees[0];
-        tree.insert(&mut replica.store, &key, &vec![1; size], Mark::default()).unwrap();
+        tree.insert(&mut replica.store, &key, &vec![1; size], EntryFlags::default()).unwrap();
         replica.end_interval(runs.len() as u64 + 1);
         let mut cursor = replica.trees[0].cursor(&replica.store);
         assert!(cursor.seek_first().unwrap());
@@ -494,7 +496,8 @@ fn appended_entries_leave_full_pages() {
     let mut replica = Replica::new();
     for number in 0..20_000u64 {
         let tree = &mut replica.trees[1];
-        tree.insert(&mut replica.store, &number.to_be_bytes(), &[5; 100], Mark::default()).unwrap();
+        tree.insert(&mut replica.store, &number.to_be_bytes(), &[5; 100], EntryFlags::default())
+            .unwrap();
     }
     // 117 bytes an entry with its slot: 34 a leaf.
     let leaves = 20_000u64.div_ceil(34);
@@ -510,7 +513,7 @@ fn appending_makes_the_tree_that_inserting_makes() {
     for main in 0..60_000_u64 {
         let value =
             vec![(main % 64) as u8; random.below(if main < 30_000 { 40 } else { 1_900 }) as usize];
-        let mark = Mark { weighs: random.below(3) == 0, visit: random.below(50) == 0 };
+        let mark = EntryFlags { has_weight: random.below(3) == 0, visit: random.below(50) == 0 };
         let ends = random.below(4_000) == 0;
         let trims = random.below(3_000) == 0;
         for (appends, replica) in replicas.iter_mut().enumerate() {
@@ -554,7 +557,8 @@ fn every_flipped_byte_of_a_page_is_found() {
     let mut replica = Replica::new();
     for number in 0..200u64 {
         let tree = &mut replica.trees[0];
-        tree.insert(&mut replica.store, &number.to_be_bytes(), &[6; 300], Mark::default()).unwrap();
+        tree.insert(&mut replica.store, &number.to_be_bytes(), &[6; 300], EntryFlags::default())
+            .unwrap();
     }
     replica.end_interval(1);
     replica.finish();
@@ -579,14 +583,14 @@ fn every_flipped_byte_of_a_page_is_found() {
 }
 
 #[test]
-fn a_lost_write_is_found_although_the_old_page_is_whole() {
+fn a_lost_write_is_found_although_the_old_page_is_intact() {
     let mut replica = Replica::new();
-    replica.trees[0].insert(&mut replica.store, b"a", b"1", Mark::default()).unwrap();
+    replica.trees[0].insert(&mut replica.store, b"a", b"1", EntryFlags::default()).unwrap();
     replica.end_interval(1);
     replica.finish();
     // The place of a page of interval 4 holds a whole page of interval 1.
     for interval in 2..=4 {
-        replica.trees[0].insert(&mut replica.store, b"a", b"2", Mark::default()).unwrap();
+        replica.trees[0].insert(&mut replica.store, b"a", b"2", EntryFlags::default()).unwrap();
         replica.end_interval(interval);
         if interval < 4 {
             replica.finish();
@@ -612,7 +616,7 @@ fn a_random_order_keeps_pages_well_filled() {
     for _ in 0..entries {
         let key = [random.next().to_be_bytes(), random.next().to_be_bytes()].concat();
         let tree = &mut replica.trees[0];
-        tree.insert(&mut replica.store, &key, &[7; 304], Mark::default()).unwrap();
+        tree.insert(&mut replica.store, &key, &[7; 304], EntryFlags::default()).unwrap();
     }
     let bytes = replica.store.counters().pages_dirty * 4_096;
     let factor = bytes as f64 / (entries as f64 * 320.0);

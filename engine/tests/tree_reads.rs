@@ -8,7 +8,7 @@ use common::watched::WatchedPages;
 use engine::page::limits::TREES;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{Mark, Tree, Trimmed};
+use engine::tree::{EntryFlags, Tree, Trimmed};
 
 type Watched = (Store<WatchedPages>, [Tree; TREES]);
 
@@ -39,13 +39,13 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_change_reads_only_what_was_warmed() {
+fn a_change_reads_only_what_its_preflight_read() {
     let mut watched = start();
     let mut random = 4;
     for _ in 0..3_000 {
         let (store, trees) = &mut watched;
         let number = next(&mut random) % 4_000;
-        trees[0].insert(store, &key(number), &[1; 300], Mark::default()).unwrap();
+        trees[0].insert(store, &key(number), &[1; 300], EntryFlags::default()).unwrap();
     }
     assert!(4 <= watched.1[0].height);
     end_interval(&mut watched);
@@ -55,11 +55,11 @@ fn a_change_reads_only_what_was_warmed() {
         let number = next(&mut random) % 4_000;
         let size = (next(&mut random) % 1_900) as usize;
         store.map().forget_reads();
-        trees[0].warm(store, &key(number)).unwrap();
+        trees[0].preflight(store, &key(number)).unwrap();
         store.map().refuses.set(true);
         // First it grows, then it shrinks: splits and joins.
         if next(&mut random) % 4 < if round < 3_000 { 3 } else { 1 } {
-            trees[0].insert(store, &key(number), &vec![2; size], Mark::default()).unwrap();
+            trees[0].insert(store, &key(number), &vec![2; size], EntryFlags::default()).unwrap();
             inserted += 1;
         } else {
             removed += trees[0].remove(store, &key(number)).unwrap() as u64;
@@ -81,7 +81,7 @@ fn a_trim_reads_no_leaf_without_a_flag() {
     let flagged = 20_000u64;
     for number in 0..entries {
         let (store, trees) = &mut watched;
-        let mark = Mark { weighs: true, visit: number == flagged };
+        let mark = EntryFlags { has_weight: true, visit: number == flagged };
         trees[0].insert(store, &number.to_be_bytes(), &[3; 200], mark).unwrap();
     }
     assert!(3 <= watched.1[0].height);
@@ -121,7 +121,7 @@ fn a_trim_removes_all_that_lies_below_whatever_the_branches_are() {
         let (store, trees) = &mut watched;
         let entries = 500 + next(&mut random) % 1_500;
         for number in 0..entries {
-            trees[0].insert(store, &key(number * 2), &[3; 900], Mark::default()).unwrap();
+            trees[0].insert(store, &key(number * 2), &[3; 900], EntryFlags::default()).unwrap();
         }
         // Removals in the middle leave branches with few children.
         let start = next(&mut random) % entries;

@@ -44,7 +44,7 @@ fn written() -> Vec<u8> {
                 writer.append_entry(EntryRecord { index: 2, data: b"", ..entry });
                 let hard_state = HardState { term: 2, vote: 5, commit: 1 };
                 writer.append_hard_state(group, hard_state);
-                writer.append_note(7, b"note");
+                writer.append_metadata(7, b"note");
             }
             2 => {
                 let entry = EntryRecord { group, index: 2, term: 3, kind: 0, data: b"second" };
@@ -54,7 +54,7 @@ fn written() -> Vec<u8> {
                 let last = EntryId { index: 40, term: 3 };
                 writer.append_install(GroupId(2), Install { last, checksum: 99 });
                 writer.append_installed(GroupId(2));
-                writer.append_mended(GroupId(2));
+                writer.append_repaired(GroupId(2));
             }
             3 => {
                 writer.append_hard_state(GroupId(3), HardState::default());
@@ -62,7 +62,7 @@ fn written() -> Vec<u8> {
             }
             _ => {}
         }
-        let write = writer.seal().unwrap();
+        let write = writer.finish_frame().unwrap();
         let bytes = write.buffer.as_bytes();
         file[write.offset_bytes as usize..][..bytes.len()].copy_from_slice(bytes);
         writer.synced(write.end);
@@ -107,7 +107,7 @@ fn version_1_is_read() {
     let recovered = recover(&Segment(parse(GOLDEN))).unwrap();
     assert_eq!(recovered.gaps, []);
     assert_eq!(recovered.end.offset_bytes(), SIZE_BYTES as u64);
-    assert_eq!(recovered.notes[&7], b"note");
+    assert_eq!(recovered.metadata[&7], b"note");
     assert_eq!(recovered.groups.len(), 2);
     let one = &recovered.groups[&GroupId(1)];
     assert_eq!(one.state.hard_state, HardState { term: 2, vote: 5, commit: 1 });

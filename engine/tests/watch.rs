@@ -329,7 +329,7 @@ fn take(
 }
 
 #[test]
-fn every_watcher_hears_in_order_once_and_of_everything() {
+fn every_watcher_receives_every_event_once_and_in_order() {
     let (mut compacted, mut refused, mut complete) = (0, 0, 0);
     for seed in 0..400 {
         let mut world = World::new(seed);
@@ -496,7 +496,7 @@ fn bad_watchers_are_refused() {
 }
 
 #[test]
-fn one_answer_holds_a_thousand_revisions() {
+fn one_response_holds_a_thousand_revisions() {
     let mut registry = Registry::new(5000, 0);
     registry.add(&WatcherSpec { start_revision: 1, ..prefix_spec() }).unwrap();
     let mut catch_up = CatchUp::new();
@@ -523,7 +523,7 @@ fn one_answer_holds_a_thousand_revisions() {
 }
 
 #[test]
-fn periodic_progress_skips_who_had_events_or_is_behind() {
+fn periodic_progress_skips_busy_and_unsynced_watchers() {
     let mut registry = Registry::new(10, 0);
     let spec = WatcherSpec { progress_notify: ProgressNotify::Periodic, ..prefix_spec() };
     let busy = registry.add(&spec).unwrap();
@@ -564,7 +564,11 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
 }
 
 /// Looks for somebody to serve until there is nobody; says how often credit was asked for.
-fn looks(catch_up: &mut CatchUp, registry: &mut Registry, rich: Option<u64>) -> (usize, bool) {
+fn search_queue(
+    catch_up: &mut CatchUp,
+    registry: &mut Registry,
+    rich: Option<u64>,
+) -> (usize, bool) {
     let mut asked = 0;
     while catch_up.may_find(registry) {
         let mut has_credit = |owner: WatchOwner| {
@@ -580,7 +584,7 @@ fn looks(catch_up: &mut CatchUp, registry: &mut Registry, rich: Option<u64>) -> 
 }
 
 #[test]
-fn watchers_without_credit_are_looked_at_once_and_not_in_every_step() {
+fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
     const COUNT: usize = 10_000;
     let (mut registry, mut catch_up) = (Registry::new(1, 0), CatchUp::new());
     let add = |registry: &mut Registry, number: u64| {
@@ -588,22 +592,22 @@ fn watchers_without_credit_are_looked_at_once_and_not_in_every_step() {
         registry.add(&WatcherSpec { owner, start_revision: 1, ..prefix_spec() }).unwrap()
     };
     let poor: Vec<_> = (0..COUNT as u64).map(|number| add(&mut registry, number)).collect();
-    assert_eq!(looks(&mut catch_up, &mut registry, None), (COUNT, false));
+    assert_eq!(search_queue(&mut catch_up, &mut registry, None), (COUNT, false));
     for revision in 2..100 {
         registry.publish(revision, &list(revision, &["a"]), &mut |_| panic!("all are behind"));
-        assert_eq!(looks(&mut catch_up, &mut registry, None), (0, false));
+        assert_eq!(search_queue(&mut catch_up, &mut registry, None), (0, false));
     }
     // The last of them has credit now: it is found, behind all the others.
     catch_up.on_credit();
-    assert!(looks(&mut catch_up, &mut registry, Some(COUNT as u64 - 1)).1);
-    assert_eq!(looks(&mut catch_up, &mut registry, None), (COUNT, false));
+    assert!(search_queue(&mut catch_up, &mut registry, Some(COUNT as u64 - 1)).1);
+    assert_eq!(search_queue(&mut catch_up, &mut registry, None), (COUNT, false));
     // So is one that comes anew, and one behind those that left.
     add(&mut registry, 77_777);
-    assert!(looks(&mut catch_up, &mut registry, Some(77_777)).1);
+    assert!(search_queue(&mut catch_up, &mut registry, Some(77_777)).1);
     for id in &poor[..9_000] {
         assert!(registry.remove(*id));
     }
-    assert!(looks(&mut catch_up, &mut registry, Some(9_500)).1);
+    assert!(search_queue(&mut catch_up, &mut registry, Some(9_500)).1);
 }
 
 #[test]

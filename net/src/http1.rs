@@ -14,7 +14,7 @@ mod websocket;
 
 use std::fmt::Write as _;
 
-use websocket::{BETWEEN_MESSAGES, Offer, Payload};
+use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
 use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
 
@@ -63,7 +63,7 @@ pub struct Request<'a> {
     /// Whether the connection goes on after the answer.
     pub keep_alive: bool,
     /// Whether it asks for [`Http1::upgrade`]; it may be answered as any other all the same.
-    pub asks_for_websocket: bool,
+    pub wants_websocket: bool,
 }
 
 /// A server connection.
@@ -73,7 +73,7 @@ pub struct Http1 {
     /// Bytes at the front of `input` that were read.
     read_bytes: usize,
     /// Bytes behind them in which a large head has no end.
-    endless_bytes: usize,
+    scanned_bytes: usize,
     output: Vec<u8>,
     stage: Stage,
     head: Head,
@@ -85,14 +85,14 @@ pub struct Http1 {
     extra_headers: Vec<(&'static str, String)>,
     /// Of every answer.
     fields: HttpFields,
-    body_bound: Option<BodyBound>,
+    body_limit: Option<BodyLimit>,
     /// It speaks WebSocket.
     is_upgraded: bool,
 }
 
 /// Another bound of bodies than [`BODY_SIZE_BYTES_MAX`].
 #[derive(Debug)]
-pub struct BodyBound {
+pub struct BodyLimit {
     /// The largest body.
     pub size_bytes_max: usize,
     /// Status and JSON that answer a larger one.
@@ -117,11 +117,11 @@ enum Stage {
     /// Fields behind the last chunk, up to an empty line; so many bytes of them came.
     ChunkTrailers { size_bytes: usize },
     /// The request is whole and waits to be taken.
-    Whole,
+    Complete,
     /// It was taken and waits for its answer.
     Taken,
     /// Its answer is being sent in chunks.
-    Answering,
+    Responding,
     /// Of WebSocket: a frame is awaited, maybe one that goes on with a message.
     Frame { is_continued: bool },
     /// The rest of one is.
@@ -129,7 +129,7 @@ enum Stage {
     /// A message is whole and waits to be taken.
     Message,
     /// Nothing more is read; what is left in the output is to be written.
-    Over,
+    Closed,
 }
 
 /// What is kept of a request's head.
@@ -142,7 +142,7 @@ struct Head {
     timeout: String,
     keep_alive: bool,
     is_http_1_0: bool,
-    offer: Option<Offer>,
+    offer: Option<UpgradeRequest>,
 }
 
 /// How a request's body ends.
@@ -185,17 +185,17 @@ impl Http1 {
     }
 
     /// Sets another bound of bodies.
-    pub fn bound_bodies(&mut self, bound: BodyBound) {
-        self.body_bound = Some(bound);
+    pub fn set_body_limit(&mut self, bound: BodyLimit) {
+        self.body_limit = Some(bound);
     }
 
     fn body_size_bytes_max(&self) -> usize {
-        self.body_bound.as_ref().map_or(BODY_SIZE_BYTES_MAX, |bound| bound.size_bytes_max)
+        self.body_limit.as_ref().map_or(BODY_SIZE_BYTES_MAX, |bound| bound.size_bytes_max)
     }
 
     /// Takes bytes as they came from the transport, cut anywhere.
     pub fn feed(&mut self, bytes: &[u8]) {
-        if self.stage != Stage::Over {
+        if self.stage != Stage::Closed {
             self.input.extend_from_slice(bytes);
             self.advance();
         }
@@ -204,8 +204,10 @@ impl Http1 {
     /// Hands in the time (monotonic, any origin), at least each second.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        let is_coming =
-            !matches!(self.stage, Stage::Whole | Stage::Taken | Stage::Answering | Stage::Message);
+        let is_coming = !matches!(
+            self.stage,
+            Stage::Complete | Stage::Taken | Stage::Responding | Stage::Message
+        );
         let is_begun =
             !matches!(self.stage, Stage::Head | BETWEEN_MESSAGES) || !self.unread().is_empty();
         if !is_coming || !is_begun {
@@ -213,14 +215,14 @@ impl Http1 {
             return;
         }
         let begun_ms = *self.begun_ms.get_or_insert(now_ms);
-        if self.stage != Stage::Over && REQUEST_MS_MAX <= now_ms.saturating_sub(begun_ms) {
+        if self.stage != Stage::Closed && REQUEST_MS_MAX <= now_ms.saturating_sub(begun_ms) {
             self.refuse(408);
         }
     }
 
     /// The next request, when it is whole and the one before it is answered.
     pub fn next_request(&mut self) -> Option<Request<'_>> {
-        if self.stage != Stage::Whole {
+        if self.stage != Stage::Complete {
             return None;
         }
         self.stage = Stage::Taken;
@@ -232,7 +234,7 @@ impl Http1 {
             timeout: &self.head.timeout,
             body: &self.body,
             keep_alive: self.head.keep_alive,
-            asks_for_websocket: self.head.offer.is_some(),
+            wants_websocket: self.head.offer.is_some(),
         })
     }
 
@@ -243,14 +245,14 @@ impl Http1 {
             return self.end_chunks();
         }
         if self.stage != Stage::Taken {
-            assert!(self.stage == Stage::Over, "a request was taken");
+            assert!(self.stage == Stage::Closed, "a request was taken");
             return;
         }
         self.write_head(status, content_type, Framing::Size(body.len()));
         if self.head.verb != "HEAD" {
             self.output.extend_from_slice(body);
         }
-        self.next();
+        self.finish_request();
     }
 
     /// Begins an answer whose size is not known; [`Http1::send_chunk`] goes on with it.
@@ -259,13 +261,13 @@ impl Http1 {
             return;
         }
         if self.stage != Stage::Taken {
-            assert!(self.stage == Stage::Over, "a request was taken");
+            assert!(self.stage == Stage::Closed, "a request was taken");
             return;
         }
         // HTTP/1.0 has no chunks: there the end of the connection ends the body.
         self.head.keep_alive &= !self.head.is_http_1_0;
         self.write_head(status, content_type, Framing::Chunked);
-        self.stage = Stage::Answering;
+        self.stage = Stage::Responding;
     }
 
     /// A piece of the body; an empty one is nothing.
@@ -273,7 +275,7 @@ impl Http1 {
         if self.is_upgraded {
             return self.send_text(bytes);
         }
-        if self.stage != Stage::Answering || bytes.is_empty() || self.head.verb == "HEAD" {
+        if self.stage != Stage::Responding || bytes.is_empty() || self.head.verb == "HEAD" {
             return;
         }
         if self.head.is_http_1_0 {
@@ -289,13 +291,13 @@ impl Http1 {
         if self.is_upgraded {
             return self.close_socket(200);
         }
-        if self.stage != Stage::Answering {
+        if self.stage != Stage::Responding {
             return;
         }
         if !self.head.is_http_1_0 && self.head.verb != "HEAD" {
             self.output.extend_from_slice(b"0\r\n\r\n");
         }
-        self.next();
+        self.finish_request();
     }
 
     /// Bytes to send; the caller takes them.
@@ -315,38 +317,38 @@ impl Http1 {
 
     /// Whether to read from the transport.
     pub fn wants_input(&self) -> bool {
-        self.stage != Stage::Over
+        self.stage != Stage::Closed
             && !self.is_congested()
             && self.unread().len() < AHEAD_SIZE_BYTES_MAX
     }
 
     /// Write what is left, then close.
     pub fn is_finished(&self) -> bool {
-        self.stage == Stage::Over
+        self.stage == Stage::Closed
     }
 
     /// No further requests than the one that is open.
     pub fn drain(&mut self) {
         match self.stage {
-            Stage::Taken | Stage::Whole | Stage::Answering => self.head.keep_alive = false,
+            Stage::Taken | Stage::Complete | Stage::Responding => self.head.keep_alive = false,
             _ if self.is_upgraded => {}
-            _ => self.stage = Stage::Over,
+            _ => self.stage = Stage::Closed,
         }
     }
 
     /// The open request is answered: on with the next, or the end.
-    fn next(&mut self) {
+    fn finish_request(&mut self) {
         self.body.clear();
         if AHEAD_SIZE_BYTES_MAX < self.body.capacity() {
             self.body = Vec::new();
         }
-        self.stage = if self.head.keep_alive { Stage::Head } else { Stage::Over };
+        self.stage = if self.head.keep_alive { Stage::Head } else { Stage::Closed };
         self.advance();
     }
 
     /// Reads on until the request is whole or more input is needed.
     fn advance(&mut self) {
-        self.read_on();
+        self.parse_input();
         // What was read is cut off only when it outweighs the rest: each byte moves once at most,
         // however many small pieces the input has.
         if self.input.len() <= 2 * self.read_bytes {
@@ -360,7 +362,7 @@ impl Http1 {
         &self.input[self.read_bytes..]
     }
 
-    fn read_on(&mut self) {
+    fn parse_input(&mut self) {
         loop {
             let before = (self.stage, self.read_bytes);
             let outcome = match self.stage {
@@ -371,7 +373,11 @@ impl Http1 {
                 Stage::ChunkTrailers { size_bytes } => self.read_trailers(size_bytes),
                 Stage::Frame { is_continued } => self.read_frame(is_continued),
                 Stage::Payload(payload) => self.read_payload(payload),
-                Stage::Whole | Stage::Taken | Stage::Answering | Stage::Message | Stage::Over => {
+                Stage::Complete
+                | Stage::Taken
+                | Stage::Responding
+                | Stage::Message
+                | Stage::Closed => {
                     return;
                 }
             };
@@ -395,8 +401,8 @@ impl Http1 {
             return self.close_socket(status);
         }
         self.head.keep_alive = false;
-        let (status, content_type, text) = match self.body_bound.take_if(|_| status == 413) {
-            Some(BodyBound { refusal: (status, json), .. }) => (status, "application/json", json),
+        let (status, content_type, text) = match self.body_limit.take_if(|_| status == 413) {
+            Some(BodyLimit { refusal: (status, json), .. }) => (status, "application/json", json),
             None => {
                 let text = format!("{status} {}\n", reason(status));
                 (status, "text/plain; charset=utf-8", text.into_bytes())
@@ -411,7 +417,7 @@ impl Http1 {
         self.input = Vec::new();
         self.read_bytes = 0;
         self.body = Vec::new();
-        self.stage = Stage::Over;
+        self.stage = Stage::Closed;
     }
 
     fn read_head(&mut self) -> Result<(), u16> {
@@ -436,17 +442,17 @@ impl Http1 {
             return if unread.len() < HEAD_SIZE_BYTES_MAX { Ok(()) } else { Err(431) };
         };
         let framing = self.head.fill(&request)?;
-        let expects_continue = lists(request.headers, "expect", "100-continue");
+        let expects_continue = field_contains(request.headers, "expect", "100-continue");
         let body_size_bytes_max = self.body_size_bytes_max();
         self.read_bytes += size_bytes;
         self.body.clear();
         self.stage = match framing {
             Framing::Size(size_bytes) if body_size_bytes_max < size_bytes => return Err(413),
-            Framing::Size(0) => Stage::Whole,
+            Framing::Size(0) => Stage::Complete,
             Framing::Size(left) => Stage::Body { left },
             Framing::Chunked => Stage::ChunkSize,
         };
-        if expects_continue && self.stage != Stage::Whole && self.unread().is_empty() {
+        if expects_continue && self.stage != Stage::Complete && self.unread().is_empty() {
             self.output.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
         }
         Ok(())
@@ -456,20 +462,20 @@ impl Http1 {
     fn may_have_head(&mut self) -> bool {
         let unread = &self.input[self.read_bytes..];
         if unread.len() <= HEAD_SIZE_BYTES_EAGER || HEAD_SIZE_BYTES_MAX <= unread.len() {
-            self.endless_bytes = 0;
+            self.scanned_bytes = 0;
             return true;
         }
         // The end may have begun before what is new.
-        let new = &unread[self.endless_bytes.saturating_sub(HEAD_END.len() - 1)..];
+        let new = &unread[self.scanned_bytes.saturating_sub(HEAD_END.len() - 1)..];
         let has_end =
             new.windows(HEAD_END.len()).any(|bytes| bytes == HEAD_END || bytes[1..] == *b"\n\n");
-        self.endless_bytes = if has_end { 0 } else { unread.len() };
+        self.scanned_bytes = if has_end { 0 } else { unread.len() };
         has_end
     }
 
     fn read_body(&mut self, left: usize) -> Result<(), u16> {
         let left = left - self.read_into_body(left);
-        self.stage = if left == 0 { Stage::Whole } else { Stage::Body { left } };
+        self.stage = if left == 0 { Stage::Complete } else { Stage::Body { left } };
         Ok(())
     }
 
@@ -526,7 +532,7 @@ impl Http1 {
         let line_size_bytes = end + 1;
         self.read_bytes += line_size_bytes;
         self.stage = match is_last {
-            true => Stage::Whole,
+            true => Stage::Complete,
             false => Stage::ChunkTrailers { size_bytes: size_bytes + line_size_bytes },
         };
         Ok(())
@@ -585,7 +591,7 @@ impl Head {
             authorization =
                 Some(named(name)?).filter(|value| !value.is_empty()).unwrap_or(authorization);
         }
-        self.offer = Offer::of(request);
+        self.offer = UpgradeRequest::of(request);
         let offered = self.offer.as_ref().and_then(|offer| offer.token.as_deref());
         for (text, value) in [
             (&mut self.verb, verb),
@@ -597,7 +603,7 @@ impl Head {
             text.clear();
             text.push_str(value);
         }
-        let says = |word| lists(request.headers, "connection", word);
+        let says = |word| field_contains(request.headers, "connection", word);
         self.keep_alive = if self.is_http_1_0 { says("keep-alive") } else { !says("close") };
         if !self.is_http_1_0 && field(request.headers, "host")?.is_none() {
             return Err(400);
@@ -624,7 +630,7 @@ fn field<'a>(fields: &[httparse::Header<'a>], name: &str) -> Result<Option<&'a s
 }
 
 /// Whether a field that is a list has `word` in it. Its lines are one list (RFC 9110 section 5.3).
-fn lists(fields: &[httparse::Header<'_>], name: &str, word: &str) -> bool {
+fn field_contains(fields: &[httparse::Header<'_>], name: &str, word: &str) -> bool {
     let lines = fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
     let mut options = lines.flat_map(|line| line.value.split(|byte| *byte == b','));
     options.any(|option| option.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))

@@ -43,7 +43,7 @@ fn check_refused(bytes: &str, status: u16) {
 }
 
 #[test]
-fn the_preface_and_request_lines_are_told_apart() {
+fn sniff_distinguishes_the_preface_from_request_lines() {
     assert_eq!(sniff(b""), Protocol::NeedMore);
     assert_eq!(sniff(b"PRI * HT"), Protocol::NeedMore);
     assert_eq!(sniff(PREFACE), Protocol::Http2);
@@ -57,7 +57,7 @@ fn the_preface_and_request_lines_are_told_apart() {
 }
 
 #[test]
-fn requests_are_answered_in_order_however_they_are_cut() {
+fn requests_are_served_in_order_however_the_input_is_split() {
     check("GET /version HTTP/1.1\r\nHost: x\r\n\r\n", &["GET /version   []"]);
     check(
         "\r\nGET /a?b=c&d HTTP/1.1\r\nhost: x\r\n\r\nPOST /p HTTP/1.1\r\nHost: x\r\n\
@@ -74,7 +74,7 @@ fn requests_are_answered_in_order_however_they_are_cut() {
 }
 
 #[test]
-fn answers_have_their_framing() {
+fn responses_have_a_content_length() {
     let (_, output, _) = serve(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", 100);
     let expected = "HTTP/1.1 200 OK\r\nContent-Length: 10\r\nContent-Type: text/plain\r\n\r\n\
                     GET /   []";
@@ -84,7 +84,7 @@ fn answers_have_their_framing() {
 }
 
 #[test]
-fn connections_end_when_asked_to() {
+fn connections_close_on_request() {
     let (_, output, is_finished) = serve(b"GET / HTTP/1.0\r\n\r\n", 100);
     assert!(is_finished && output.contains("Connection: close\r\n"));
     let (_, output, is_finished) = serve(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", 100);
@@ -115,11 +115,11 @@ fn a_list_may_have_several_lines() {
 }
 
 #[test]
-fn a_body_has_the_bound_that_was_set() {
+fn the_configured_body_limit_is_enforced() {
     let server = || {
         let mut server = Http1::new();
         let refusal = (400, b"{\"code\":3}".to_vec());
-        server.bound_bodies(BodyBound { size_bytes_max: 3 << 20, refusal });
+        server.set_body_limit(BodyLimit { size_bytes_max: 3 << 20, refusal });
         server
     };
     let post = "POST / HTTP/1.1\r\nHost: x\r\n";
@@ -137,7 +137,7 @@ fn a_body_has_the_bound_that_was_set() {
 }
 
 #[test]
-fn an_answer_that_comes_later_holds_up_the_next_request() {
+fn a_delayed_response_holds_up_the_next_request() {
     let mut server = Http1::new();
     server.feed(b"GET /1 HTTP/1.1\r\nHost: x\r\n\r\nGET /2 HTTP/1.1\r\nHost: x\r\n\r\n");
     assert_eq!(server.next_request().unwrap().path, "/1");
@@ -150,7 +150,7 @@ fn an_answer_that_comes_later_holds_up_the_next_request() {
 }
 
 #[test]
-fn chunked_answers() {
+fn chunked_responses() {
     let mut server = Http1::new();
     server.feed(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}");
     assert_eq!(server.next_request().unwrap().body, b"{}");
@@ -165,7 +165,7 @@ fn chunked_answers() {
 }
 
 #[test]
-fn a_client_that_waits_for_leave_gets_it_once() {
+fn expect_continue_gets_one_interim_response() {
     let mut server = Http1::new();
     server.feed(b"POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
     assert_eq!(std::mem::take(server.output()), b"HTTP/1.1 100 Continue\r\n\r\n");
@@ -175,7 +175,7 @@ fn a_client_that_waits_for_leave_gets_it_once() {
 }
 
 #[test]
-fn every_bound_and_every_fault_has_its_status() {
+fn every_limit_and_syntax_error_has_its_status() {
     let long = format!("GET /{} HTTP/1.1\r\n", "x".repeat(HEAD_SIZE_BYTES_MAX));
     check_refused(&long, 431);
     let fields = "a: b\r\n".repeat(HEAD_FIELDS_MAX + 1);
@@ -197,7 +197,7 @@ fn every_bound_and_every_fault_has_its_status() {
 }
 
 #[test]
-fn a_large_head_is_taken_when_it_is_whole() {
+fn a_large_head_is_parsed_once_it_is_complete() {
     let long = "x".repeat(HEAD_SIZE_BYTES_MAX / 2);
     let request =
         format!("GET / HTTP/1.1\r\nHost: x\r\nCookie: {long}\r\nAuthorization: t\r\n\r\n");
@@ -208,7 +208,7 @@ fn a_large_head_is_taken_when_it_is_whole() {
 }
 
 #[test]
-fn a_gateways_field_names_the_caller_too() {
+fn the_gateway_token_header_is_accepted() {
     let head = "GET / HTTP/1.1\r\nHost: x\r\n";
     check(&format!("{head}Grpc-Metadata-Token: t\r\n\r\n"), &["GET /  t []"]);
     let both = format!("{head}Authorization: a\r\ngrpc-metadata-token: t\r\n\r\n");
@@ -216,7 +216,7 @@ fn a_gateways_field_names_the_caller_too() {
 }
 
 #[test]
-fn trailers_have_a_size_however_short_their_lines_are() {
+fn total_trailer_size_is_limited() {
     let post = "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n";
     let lines = "a:\r\n".repeat(HEAD_SIZE_BYTES_MAX / 4 - 1);
     check(&format!("{post}{lines}\r\n"), &["POST /   []"]);
@@ -242,7 +242,7 @@ fn small_pieces_are_read_without_moving_what_follows() {
 }
 
 #[test]
-fn a_request_that_does_not_end_is_given_up() {
+fn an_incomplete_request_times_out() {
     let mut server = Http1::new();
     server.tick(1000);
     server.tick(1_000_000);
@@ -256,7 +256,7 @@ fn a_request_that_does_not_end_is_given_up() {
 }
 
 #[test]
-fn requests_ahead_of_their_turn_stop_the_reading() {
+fn pipelined_requests_cause_backpressure() {
     let mut server = Http1::new();
     let request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
     server.feed(request);
@@ -275,7 +275,7 @@ fn requests_ahead_of_their_turn_stop_the_reading() {
 
 /// Pseudo-random bytes with the words of the grammar among them: nothing may panic.
 #[test]
-fn rubbish_never_panics() {
+fn garbage_never_panics() {
     let words: [&[u8]; 12] = [
         b"GET / HTTP/1.1\r\n",
         b"Host: x\r\n",

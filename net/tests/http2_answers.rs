@@ -35,7 +35,7 @@ fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
                     server.feed_only(bytes);
                 }
                 Answer(stream, size_bytes) if is_in_one_go => {
-                    transmit.answer(StreamId(*stream), |out| out.extend(blob(*size_bytes)));
+                    transmit.send_unary(StreamId(*stream), |out| out.extend(blob(*size_bytes)));
                 }
                 Answer(stream, size_bytes) => {
                     transmit.send(StreamId(*stream), |out| out.extend(blob(*size_bytes)));

@@ -481,9 +481,9 @@ fn a_stalled_write_breaks_the_connection() {
     let (connection, app) = (&mut server.connection, &mut server.app);
     connection.tick(1000, app);
     connection.tick(1000 + STALLED_WRITE_MS_MAX - 1, app);
-    assert!(!connection.is_broken());
+    assert!(!connection.is_aborted());
     connection.tick(1000 + STALLED_WRITE_MS_MAX, app);
-    assert!(connection.is_broken() && connection.is_finished());
+    assert!(connection.is_aborted() && connection.is_finished());
     assert!(connection.output().is_empty());
 }
 
@@ -499,7 +499,7 @@ fn a_silent_peer_is_pinged_and_then_given_up() {
     server.tick(2 * hours + 9_999);
     assert_eq!(server.count(kind::PING), 1);
     server.tick(2 * hours + 10_000).tick(2 * hours + 30_000);
-    assert!(server.connection.is_broken());
+    assert!(server.connection.is_aborted());
     assert_eq!(server.app.gone, 1);
 }
 

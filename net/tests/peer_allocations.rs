@@ -120,8 +120,8 @@ fn what_a_round_allocates() {
     let heartbeats = vec![message(LEADER, FOLLOWER, heartbeat); 3];
     let outcome = AppendOutcome::Accepted { matched: Index(3) };
     let answers = [
-        message(FOLLOWER, LEADER, Body::HeartbeatAnswer { round: 1, disk }),
-        message(FOLLOWER, LEADER, Body::AppendAnswer { outcome, disk }),
+        message(FOLLOWER, LEADER, Body::HeartbeatResponse { round: 1, disk }),
+        message(FOLLOWER, LEADER, Body::AppendResponse { outcome, disk }),
     ];
     for piece_size_bytes in [10, usize::MAX] {
         assert_eq!(round_allocations(&heartbeats, &answers, piece_size_bytes), (0, 5));

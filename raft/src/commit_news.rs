@@ -12,26 +12,26 @@ use crate::types::{Index, ReplicaId, Role};
 
 /// How soon a follower wants to hear that an entry is committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CommitNews {
+pub enum CommitNoticeMode {
     /// Each by itself, if there is nothing else to say.
     #[default]
-    AtOnce,
+    Immediate,
     /// With whatever is said next.
-    WithNext,
+    Piggybacked,
 }
 
 impl Progress {
     /// Whether the commit index is worth a message of its own.
-    pub(crate) fn wants_commit_alone(&self) -> bool {
-        self.commit_news == CommitNews::AtOnce
-            || self.is_owed
+    pub(crate) fn needs_commit_notice(&self) -> bool {
+        self.commit_notice_mode == CommitNoticeMode::Immediate
+            || self.is_send_due
             || self.commit_sent < self.commit_awaited
     }
 
     /// Whether it was not told what is committed, and nothing is about to tell it.
     fn lacks_commit(&self, last: Index, commit: Index) -> bool {
         self.state == ProgressState::Replicate
-            && (last < self.next || self.is_spare())
+            && (last < self.next || self.is_deferred())
             && self.commit_sent < commit
     }
 }
@@ -39,20 +39,20 @@ impl Progress {
 impl RaftNode {
     /// A follower of this leader's says how soon it wants to hear of commits. Counts until another
     /// member leads; to be taken back when the connection with it ends.
-    pub fn set_commit_news(&mut self, peer: ReplicaId, news: CommitNews) {
+    pub fn set_commit_notice_mode(&mut self, peer: ReplicaId, news: CommitNoticeMode) {
         if let Some(progress) = self.peers.get_mut(&peer) {
-            progress.commit_news = news;
+            progress.commit_notice_mode = news;
             self.is_flush_due |= self.role == Role::Leader;
         }
     }
 
     /// A follower waits for what was appended last: its commit is told at once.
-    pub fn hasten_commit(&mut self, peer: ReplicaId) {
+    pub fn expedite_commit(&mut self, peer: ReplicaId) {
         let last = self.log.last().index;
-        self.hasten_commit_of(peer, last);
+        self.expedite_commit_of(peer, last);
     }
 
-    pub(crate) fn hasten_commit_of(&mut self, peer: ReplicaId, index: Index) {
+    pub(crate) fn expedite_commit_of(&mut self, peer: ReplicaId, index: Index) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.commit_awaited = progress.commit_awaited.max(index);
             self.is_flush_due |= self.role == Role::Leader;
@@ -60,7 +60,7 @@ impl RaftNode {
     }
 
     /// Whether a follower was not told of a commit yet and nothing is about to tell it.
-    pub fn has_commit_news(&self) -> bool {
+    pub fn has_unsent_commit(&self) -> bool {
         let (last, commit) = (self.log.last().index, self.log.commit());
         let mut peers = self.peers.values();
         self.role == Role::Leader && peers.any(|progress| progress.lacks_commit(last, commit))
@@ -68,14 +68,14 @@ impl RaftNode {
 
     /// Tells the commit index to whoever was not told yet, whatever it asked for.
     #[inline(never)]
-    pub fn tell_commit(&mut self) {
+    pub fn broadcast_commit(&mut self) {
         if self.role != Role::Leader {
             return;
         }
         let (last, commit) = (self.log.last().index, self.log.commit());
         for progress in self.peers.values_mut() {
             if progress.lacks_commit(last, commit) {
-                progress.is_owed = true;
+                progress.is_send_due = true;
                 self.is_flush_due = true;
             }
         }

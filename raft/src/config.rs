@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_pass_and_each_broken_relation_is_named() {
+    fn defaults_are_valid_and_each_violated_constraint_is_reported() {
         let good = Config::new(ReplicaId(1));
         assert_eq!(good.check(), Ok(()));
         let broken = |change: fn(&mut Config)| {

@@ -7,7 +7,7 @@
 //! disks", "Damage".
 
 use crate::error::{CampaignError, StepError};
-use crate::leader_transfer::DiskWatch;
+use crate::leader_transfer::DiskMonitor;
 use crate::message::{Body, CampaignCause, LeaseReads, Message, Verdict};
 use crate::node::RaftNode;
 use crate::quorum::{VoteResult, joint_reached, joint_vote};
@@ -16,7 +16,7 @@ use crate::unstable::Ballot;
 
 /// A word from outside that the leader is gone, and the pre-votes it starts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hint {
+pub(crate) struct FailoverHint {
     /// Ticks until the next pre-vote.
     pub ticks_left: u32,
     pub attempts_left: u32,
@@ -30,8 +30,8 @@ impl RaftNode {
     /// [`CampaignError`]: this replica must not, or need not.
     pub fn campaign(&mut self) -> Result<(), CampaignError> {
         self.check_may_campaign()?;
-        if self.is_promised() && !self.is_sole_quorum() {
-            return Err(CampaignError::LeaderHeard);
+        if self.is_bound_by_lease() && !self.is_sole_quorum() {
+            return Err(CampaignError::LeaderLeaseActive);
         }
         if self.config.is_pre_vote {
             self.become_pre_candidate();
@@ -53,11 +53,11 @@ impl RaftNode {
             return Err(CampaignError::NotVoter);
         }
         let is_restoring = self.snapshot_received.is_some() || self.log.unstable.has_snapshot();
-        if is_restoring || self.health.is_tree_incomplete {
-            return Err(CampaignError::TreeIncomplete);
+        if is_restoring || self.health.is_state_incomplete {
+            return Err(CampaignError::StateIncomplete);
         }
         let is_recovering = !self.recovery.allows_campaign();
-        if self.health.disk.is_stuck || self.health.is_log_damaged || is_recovering {
+        if self.health.disk.is_stuck || self.health.is_log_corrupt || is_recovering {
             return Err(CampaignError::Unhealthy);
         }
         if self.first_unapplied_change().is_some() {
@@ -70,34 +70,34 @@ impl RaftNode {
         assert!(self.role != Role::Leader);
         self.role = Role::PreCandidate;
         self.set_leader(None);
-        self.start_round_of_votes();
+        self.start_voting();
         let last = self.log.last();
         let term = self.ballot.term.next();
         let committed = self.log.committed();
-        self.ask_voters(term, Body::PreVoteRequest { last, committed });
+        self.send_to_voters(term, Body::PreVoteRequest { last, committed });
         self.count_votes();
     }
 
     pub(crate) fn become_candidate(&mut self, cause: CampaignCause) {
         assert!(self.role != Role::Leader);
         self.role = Role::Candidate;
-        self.disk_watch = DiskWatch::new(cause, self.ticks);
+        self.disk_monitor = DiskMonitor::new(cause, self.ticks);
         self.set_leader(None);
         self.ballot = Ballot { term: self.ballot.term.next(), vote: Some(self.config.id) };
-        self.start_round_of_votes();
+        self.start_voting();
         let last = self.log.last();
         let committed = self.log.committed();
-        self.ask_voters(self.ballot.term, Body::VoteRequest { last, committed, cause });
+        self.send_to_voters(self.ballot.term, Body::VoteRequest { last, committed, cause });
         self.count_votes();
     }
 
-    fn start_round_of_votes(&mut self) {
+    fn start_voting(&mut self) {
         self.votes.clear();
         self.election_elapsed_ticks = 0;
         self.draw_election_timeout();
     }
 
-    fn ask_voters(&mut self, term: Term, body: Body) {
+    fn send_to_voters(&mut self, term: Term, body: Body) {
         let voters: Vec<ReplicaId> =
             self.peers.keys().copied().filter(|id| self.is_voter(*id)).collect();
         for voter in voters {
@@ -107,7 +107,7 @@ impl RaftNode {
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_pre_vote_answer(&mut self, from: ReplicaId, term: Term, verdict: Verdict) {
+    pub(crate) fn on_pre_vote_response(&mut self, from: ReplicaId, term: Term, verdict: Verdict) {
         let is_for_this_round = match verdict {
             Verdict::Granted => term == self.ballot.term.next(),
             Verdict::Refused => term <= self.ballot.term,
@@ -120,7 +120,7 @@ impl RaftNode {
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_vote_answer(&mut self, from: ReplicaId, verdict: Verdict) {
+    pub(crate) fn on_vote_response(&mut self, from: ReplicaId, verdict: Verdict) {
         if self.role == Role::Candidate {
             self.votes.entry(from).or_insert(verdict);
             self.count_votes();
@@ -182,20 +182,22 @@ impl RaftNode {
 // The voter.
 impl RaftNode {
     /// Compares the message's term with the own one. Answers false when the message is done with.
-    pub(crate) fn take_term_of(&mut self, message: &Message) -> bool {
-        message.term == self.ballot.term || self.take_other_term(message)
+    pub(crate) fn check_term(&mut self, message: &Message) -> bool {
+        message.term == self.ballot.term || self.on_other_term(message)
     }
 
     #[cold]
     #[inline(never)]
-    fn take_other_term(&mut self, message: &Message) -> bool {
+    fn on_other_term(&mut self, message: &Message) -> bool {
         let from = message.from;
         if self.ballot.term < message.term {
             match message.body {
                 Body::PreVoteRequest { .. } => {}
-                Body::PreVoteAnswer { verdict: Verdict::Granted, .. } => {}
+                Body::PreVoteResponse { verdict: Verdict::Granted, .. } => {}
                 // A live leader was heard: this request may not even raise the term.
-                Body::VoteRequest { cause: CampaignCause::Timeout, .. } if self.is_sticky() => {
+                Body::VoteRequest { cause: CampaignCause::Timeout, .. }
+                    if self.is_withholding_votes() =>
+                {
                     return false;
                 }
                 Body::Append { .. }
@@ -218,7 +220,7 @@ impl RaftNode {
                     self.send_after_persist(from, Body::StaleTerm);
                 }
                 Body::PreVoteRequest { .. } => self.refuse_pre_vote(from),
-                Body::PreVoteAnswer { verdict: Verdict::Refused, .. } => return true,
+                Body::PreVoteResponse { verdict: Verdict::Refused, .. } => return true,
                 _ => {}
             }
             return false;
@@ -227,16 +229,16 @@ impl RaftNode {
     }
 
     /// Whether votes are withheld because a leader lives, or may live (thesis section 4.2.3).
-    fn is_sticky(&self) -> bool {
+    fn is_withholding_votes(&self) -> bool {
         let is_leader_heard = self.config.is_check_quorum
             && self.leader.is_some()
             && self.election_elapsed_ticks < self.config.election_timeout_ticks;
-        is_leader_heard || self.is_promised()
+        is_leader_heard || self.is_bound_by_lease()
     }
 
     /// Whether a leader may still serve reads in the belief that this replica votes for nobody
     /// else, itself included. Outlasts a change of term: that alone ends no lease.
-    fn is_promised(&self) -> bool {
+    fn is_bound_by_lease(&self) -> bool {
         self.ticks < self.promised_until_tick
     }
 
@@ -244,15 +246,15 @@ impl RaftNode {
     #[inline(never)]
     pub(crate) fn on_pre_vote_request(&mut self, from: ReplicaId, term: Term, last: EntryId) {
         assert!(self.ballot.term <= term);
-        let is_free = self.ballot.term < term || self.has_vote_for(from);
+        let is_free = self.ballot.term < term || self.can_vote_for(from);
         let is_granted = is_free
-            && !self.is_sticky()
+            && !self.is_withholding_votes()
             && self.is_complete_enough(last)
             && last.is_up_to_date_with(self.log.last());
         if is_granted {
             self.postpone_hint();
             let (verdict, committed) = (Verdict::Granted, self.log.committed());
-            self.send_after_persist_in(from, term, Body::PreVoteAnswer { verdict, committed });
+            self.send_after_persist_in(from, term, Body::PreVoteResponse { verdict, committed });
         } else {
             self.refuse_pre_vote(from);
         }
@@ -260,7 +262,7 @@ impl RaftNode {
 
     fn refuse_pre_vote(&mut self, from: ReplicaId) {
         let (verdict, committed) = (Verdict::Refused, self.log.committed());
-        self.send_after_persist(from, Body::PreVoteAnswer { verdict, committed });
+        self.send_after_persist(from, Body::PreVoteResponse { verdict, committed });
     }
 
     /// The sender of a vote, or of a wish for one, told an entry that is committed. A replica that
@@ -269,17 +271,17 @@ impl RaftNode {
     pub(crate) fn learn_committed(&mut self, body: &Body) {
         let committed = match body {
             Body::PreVoteRequest { committed, .. }
-            | Body::PreVoteAnswer { committed, .. }
+            | Body::PreVoteResponse { committed, .. }
             | Body::VoteRequest { committed, .. }
-            | Body::VoteAnswer { committed, .. } => *committed,
+            | Body::VoteResponse { committed, .. } => *committed,
             _ => return,
         };
-        self.learn(committed);
+        self.advance_commit_to(committed);
     }
 
     #[cold]
     #[inline(never)]
-    fn learn(&mut self, committed: EntryId) {
+    fn advance_commit_to(&mut self, committed: EntryId) {
         if self.role == Role::Leader
             || self.recovery.is_collecting()
             || !self.log.matches(committed)
@@ -300,8 +302,8 @@ impl RaftNode {
     #[cold]
     #[inline(never)]
     pub(crate) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
-        let is_granted = self.has_vote_for(from)
-            && (cause == CampaignCause::Transfer || !self.is_promised())
+        let is_granted = self.can_vote_for(from)
+            && (cause == CampaignCause::Transfer || !self.is_bound_by_lease())
             && self.is_complete_enough(last)
             && last.is_up_to_date_with(self.log.last());
         let verdict = if is_granted { Verdict::Granted } else { Verdict::Refused };
@@ -312,11 +314,11 @@ impl RaftNode {
             self.postpone_hint();
         }
         let committed = self.log.committed();
-        self.send_after_persist(from, Body::VoteAnswer { verdict, committed });
+        self.send_after_persist(from, Body::VoteResponse { verdict, committed });
     }
 
     /// Whether the vote of the present term could go to `from`.
-    fn has_vote_for(&self, from: ReplicaId) -> bool {
+    fn can_vote_for(&self, from: ReplicaId) -> bool {
         match self.ballot.vote {
             Some(vote) => vote == from,
             None => self.leader.is_none(),
@@ -324,7 +326,11 @@ impl RaftNode {
     }
 
     /// A message that only the term's leader sends came from `from`.
-    pub(crate) fn follow(&mut self, from: ReplicaId, lease: LeaseReads) -> Result<(), StepError> {
+    pub(crate) fn on_leader_message(
+        &mut self,
+        from: ReplicaId,
+        lease: LeaseReads,
+    ) -> Result<(), StepError> {
         let is_other = self.leader.is_some_and(|leader| leader != from);
         if self.role == Role::Leader || is_other {
             return Err(StepError::TwoLeaders);
@@ -389,7 +395,7 @@ impl RaftNode {
         self.heartbeat_elapsed_ticks = self.heartbeat_elapsed_ticks.saturating_add(1);
         if self.config.heartbeat_interval_ticks <= self.heartbeat_elapsed_ticks {
             self.heartbeat_elapsed_ticks = 0;
-            self.reads.ask_again();
+            self.reads.retry_forwarded();
         }
         if self.election_timeout_ticks <= self.election_elapsed_ticks {
             // Who may not campaign goes on waiting, and its stickiness stays ended.
@@ -414,7 +420,7 @@ impl RaftNode {
             self.broadcast_heartbeat();
         }
         // Not only with the heartbeats: proposals are refused until somebody else leads.
-        self.maybe_hand_over();
+        self.maybe_transfer_for_disk();
     }
 
     /// Whether a quorum was heard of since the last call; starts the next period.
@@ -442,7 +448,7 @@ impl RaftNode {
         }
         self.set_leader(None);
         if 0 < self.config.hint_attempts_count_max {
-            self.hint = Some(Hint {
+            self.hint = Some(FailoverHint {
                 ticks_left: self.random.within(0, self.config.hint_delay_ticks_max),
                 attempts_left: self.config.hint_attempts_count_max,
             });
@@ -471,7 +477,7 @@ impl RaftNode {
         }
         self.postpone_hint();
         // A hint only ever asks: without pre-vote it would raise terms on a rumour.
-        let may_campaign = self.check_may_campaign().is_ok() && !self.is_promised();
+        let may_campaign = self.check_may_campaign().is_ok() && !self.is_bound_by_lease();
         if may_campaign {
             self.become_pre_candidate();
         }

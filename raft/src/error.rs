@@ -54,13 +54,13 @@ pub enum CampaignError {
     /// This replica leads already.
     AlreadyLeader,
     /// A leader that serves lease reads was heard, or may have been, less than T ago.
-    LeaderHeard,
+    LeaderLeaseActive,
     /// Not a voter of the present configuration.
     NotVoter,
     /// A committed change of the configuration is not applied yet.
     ConfigurationPending,
     /// A snapshot waits to be installed, or the tree is incomplete.
-    TreeIncomplete,
+    StateIncomplete,
     /// The disk is stuck, or a piece of the log is lost.
     Unhealthy,
 }

@@ -22,7 +22,7 @@ pub(crate) struct Transfer {
     /// Nobody asked for it: the own disk was stuck.
     is_for_disk: bool,
     /// The target was asked to campaign.
-    is_target_asked: bool,
+    is_timeout_now_sent: bool,
 }
 
 /// A disk is clearly faster than another when its writes wait this many times less.
@@ -41,21 +41,21 @@ const SLOW_PAUSE_TIMEOUTS: u64 = 30;
 
 /// What a leader remembers of its own disk, to compare it with the followers'.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct DiskWatch {
+pub(crate) struct DiskMonitor {
     /// The tick at which this replica took over by a transfer, if it did.
     transferred_tick: Option<u64>,
     period_ticks: u32,
     /// The sum of the own sync ages over these ticks.
     sync_age_sum_us: u64,
     /// A hand-over that the caller has not yet heard of.
-    begun: Option<ReplicaId>,
+    started_target: Option<ReplicaId>,
 }
 
-impl DiskWatch {
+impl DiskMonitor {
     /// For a campaign that begins at `tick`.
-    pub(crate) fn new(cause: CampaignCause, tick: u64) -> DiskWatch {
+    pub(crate) fn new(cause: CampaignCause, tick: u64) -> DiskMonitor {
         let transferred_tick = (cause == CampaignCause::Transfer).then_some(tick);
-        DiskWatch { transferred_tick, ..DiskWatch::default() }
+        DiskMonitor { transferred_tick, ..DiskMonitor::default() }
     }
 }
 
@@ -77,7 +77,7 @@ impl RaftNode {
         if target == self.config.id {
             return Err(TransferError::AlreadyLeader);
         }
-        if !self.may_lead_next(target) {
+        if !self.is_transfer_candidate(target) {
             return Err(TransferError::NotVoter);
         }
         if self.peers.get(&target).is_none_or(|progress| progress.disk.is_stuck) {
@@ -88,13 +88,18 @@ impl RaftNode {
         }
         let ticks_left = self.config.election_timeout_ticks;
         let (is_for_disk, is_target_asked) = (false, false);
-        self.transfer = Some(Transfer { target, ticks_left, is_for_disk, is_target_asked });
+        self.transfer = Some(Transfer {
+            target,
+            ticks_left,
+            is_for_disk,
+            is_timeout_now_sent: is_target_asked,
+        });
         self.is_flush_due = true;
         self.maybe_send_timeout_now(target);
         Ok(())
     }
 
-    pub(crate) fn may_lead_next(&self, id: ReplicaId) -> bool {
+    pub(crate) fn is_transfer_candidate(&self, id: ReplicaId) -> bool {
         self.configuration.voters.binary_search(&id).is_ok()
     }
 
@@ -120,7 +125,7 @@ impl RaftNode {
         let last = self.log.last().index;
         let is_caught_up = self.peers.get(&peer).is_some_and(|p| p.matched == last);
         if transfer.target == peer && is_caught_up {
-            transfer.is_target_asked = true;
+            transfer.is_timeout_now_sent = true;
             self.is_timeout_now_sent = true;
             self.send_now(peer, Body::TimeoutNow);
         }
@@ -145,7 +150,7 @@ impl RaftNode {
         };
         transfer.ticks_left -= 1;
         // The disk goes again before the target, slow as well, was as far as to be asked.
-        let is_needless = transfer.is_for_disk && !transfer.is_target_asked && !is_disk_stuck;
+        let is_needless = transfer.is_for_disk && !transfer.is_timeout_now_sent && !is_disk_stuck;
         if transfer.ticks_left == 0 || is_needless {
             self.transfer = None;
         }
@@ -154,13 +159,13 @@ impl RaftNode {
     /// Called at each tick of a leader. It hands over to the caught-up voter with the youngest unsynced
     /// write, if its own disk is stuck and that voter's is not, or if that voter's has been clearly
     /// faster for some time. A single slow sync moves nothing, and neither does a disk that all share.
-    pub(crate) fn maybe_hand_over(&mut self) {
+    pub(crate) fn maybe_transfer_for_disk(&mut self) {
         self.compare_disks();
         let own = self.health.disk;
         let timeouts = if own.is_stuck { STUCK_PAUSE_TIMEOUTS } else { SLOW_PAUSE_TIMEOUTS };
         let pause_ticks = timeouts * u64::from(self.config.election_timeout_ticks);
         let is_paused =
-            self.disk_watch.transferred_tick.is_some_and(|tick| self.ticks < tick + pause_ticks);
+            self.disk_monitor.transferred_tick.is_some_and(|tick| self.ticks < tick + pause_ticks);
         if is_paused || self.transfer.is_some() {
             return;
         }
@@ -176,7 +181,7 @@ impl RaftNode {
             .iter()
             .filter(|(id, progress)| {
                 is_better(progress)
-                    && self.may_lead_next(**id)
+                    && self.is_transfer_candidate(**id)
                     && progress.is_recently_active
                     && progress.state == ProgressState::Replicate
                     && commit <= progress.matched
@@ -189,14 +194,14 @@ impl RaftNode {
             assert!(started.is_ok(), "the filter above asks for more than a transfer does");
             let transfer = self.transfer.as_mut().expect("just started");
             transfer.is_for_disk = own.is_stuck;
-            self.disk_watch.begun = Some(target);
+            self.disk_monitor.started_target = Some(target);
             self.peers.values_mut().for_each(|progress| progress.faster_periods = 0);
         }
     }
 
     /// Adds this tick's sync ages up, and compares the sums at the end of each period.
     fn compare_disks(&mut self) {
-        let watch = &mut self.disk_watch;
+        let watch = &mut self.disk_monitor;
         watch.period_ticks += 1;
         watch.sync_age_sum_us += u64::from(self.health.disk.sync_age_us);
         for progress in self.peers.values_mut() {
@@ -216,7 +221,7 @@ impl RaftNode {
     }
 
     /// The target of a hand-over that this leader began because of its disk, once, for the caller's log.
-    pub fn take_disk_hand_over(&mut self) -> Option<ReplicaId> {
-        self.disk_watch.begun.take()
+    pub fn take_disk_transfer_target(&mut self) -> Option<ReplicaId> {
+        self.disk_monitor.started_target.take()
     }
 }

@@ -66,7 +66,7 @@ mod thrifty;
 mod types;
 mod unstable;
 
-pub use commit_news::CommitNews;
+pub use commit_news::CommitNoticeMode;
 pub use config::Config;
 pub use error::{
     CampaignError, ChangeError, LogError, ProposeError, ReadError, StartError, StepError,

@@ -285,16 +285,16 @@ impl RaftLog {
     }
 
     /// Entries not handed over to be made durable yet.
-    pub(crate) fn has_unhanded(&self) -> bool {
-        self.unstable.handed() < self.last().index
+    pub(crate) fn has_unsubmitted(&self) -> bool {
+        self.unstable.submitted() < self.last().index
     }
 
     /// Copies them (not their bytes) to `out` and answers the last one.
-    pub(crate) fn take_unhanded(&self, out: &mut Vec<Entry>) -> Option<EntryId> {
-        if !self.has_unhanded() {
+    pub(crate) fn take_unsubmitted(&self, out: &mut Vec<Entry>) -> Option<EntryId> {
+        if !self.has_unsubmitted() {
             return None;
         }
-        out.extend(self.iter_between(self.unstable.handed(), self.last().index).cloned());
+        out.extend(self.iter_between(self.unstable.submitted(), self.last().index).cloned());
         Some(self.last())
     }
 

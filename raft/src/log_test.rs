@@ -41,7 +41,7 @@ fn last_at_most_skips_later_terms_and_stops_where_memory_ends() {
 }
 
 #[test]
-fn last_at_most_agrees_with_a_search_of_everything() {
+fn last_at_most_agrees_with_a_linear_search() {
     for code in 0..3u64.pow(5) {
         let mut terms: Vec<u64> = (0..5).map(|slot| 1 + code / 3u64.pow(slot) % 3).collect();
         terms.sort_unstable();
@@ -90,7 +90,7 @@ fn committed_entries_are_paged_by_what_waits_to_be_applied() {
 }
 
 #[test]
-fn compaction_keeps_the_term_of_what_it_ends_with() {
+fn compaction_keeps_the_term_of_the_last_dropped_entry() {
     let mut log = log(id(0, 0), &[1, 1, 2, 2, 3], 5);
     log.take_committed(usize::MAX, &mut Vec::new());
     log.apply_to(Index(5));
@@ -115,11 +115,11 @@ fn a_snapshot_leaves_nothing_of_the_log() {
     assert_eq!((log.base(), log.last()), (id(9, 4), id(9, 4)));
     assert_eq!((log.commit(), log.applied()), (Index(9), Index(9)));
     assert_eq!(log.unstable.persisted(), Index(2));
-    assert!(!log.has_unhanded());
+    assert!(!log.has_unsubmitted());
     assert!(!log.has_committed(usize::MAX));
     let appended = log.append(Term(5), EntryKind::Empty, Bytes::new());
     assert_eq!(appended, id(10, 5));
-    assert!(log.has_unhanded());
+    assert!(log.has_unsubmitted());
 }
 
 #[test]

@@ -102,7 +102,7 @@ impl Configuration {
             return Err(ChangeError::AlreadyJoint);
         }
         let mut simple = self.clone();
-        simple.take_steps(steps)?;
+        simple.apply_steps(steps)?;
         let changed_count = difference_count(&self.voters, &simple.voters)
             + difference_count(&simple.voters, &self.voters);
         if transition == Transition::Auto && changed_count <= 1 {
@@ -111,11 +111,11 @@ impl Configuration {
         let mut joint = self.clone();
         joint.voters_outgoing.clone_from(&self.voters);
         joint.is_auto_leave = transition != Transition::JointExplicit;
-        joint.take_steps(steps)?;
+        joint.apply_steps(steps)?;
         Ok(joint)
     }
 
-    fn take_steps(&mut self, steps: &[ChangeStep]) -> Result<(), ChangeError> {
+    fn apply_steps(&mut self, steps: &[ChangeStep]) -> Result<(), ChangeError> {
         for step in steps {
             let (ChangeStep::AddVoter(id) | ChangeStep::AddLearner(id) | ChangeStep::Remove(id)) =
                 *step;
@@ -262,7 +262,7 @@ impl RaftNode {
             }
             Role::Leader => {
                 let target = self.transfer.map(|transfer| transfer.target);
-                if target.is_some_and(|target| !self.may_lead_next(target)) {
+                if target.is_some_and(|target| !self.is_transfer_candidate(target)) {
                     self.transfer = None;
                 }
                 self.confirm_reads();

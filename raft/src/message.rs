@@ -30,7 +30,7 @@ pub enum Body {
         committed: EntryId,
     },
     /// Answer to a pre-vote request.
-    PreVoteAnswer {
+    PreVoteResponse {
         /// Yes or no.
         verdict: Verdict,
         /// The last entry the voter knows to be committed.
@@ -46,7 +46,7 @@ pub enum Body {
         cause: CampaignCause,
     },
     /// Answer to a vote request.
-    VoteAnswer {
+    VoteResponse {
         /// Yes or no.
         verdict: Verdict,
         /// The last entry the voter knows to be committed.
@@ -74,7 +74,7 @@ pub enum Body {
         lease: LeaseReads,
     },
     /// Answer to an append or a snapshot.
-    AppendAnswer {
+    AppendResponse {
         /// What became of it.
         outcome: AppendOutcome,
         /// How the follower's disk is doing.
@@ -92,7 +92,7 @@ pub enum Body {
         disk: DiskHealth,
     },
     /// Answer to a heartbeat.
-    HeartbeatAnswer {
+    HeartbeatResponse {
         /// The heartbeat's round.
         round: u64,
         /// How the follower's disk is doing.
@@ -118,7 +118,7 @@ pub enum Body {
         round: u64,
     },
     /// Answer to a read-index request.
-    ReadIndexAnswer {
+    ReadIndexResponse {
         /// The asker's number.
         round: u64,
         /// Commit index to wait for.
@@ -171,5 +171,5 @@ pub enum AppendOutcome {
         hint: EntryId,
     },
     /// The follower is newborn and knows no configuration: it takes nothing but a snapshot.
-    Blank,
+    Uninitialized,
 }

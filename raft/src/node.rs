@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::config::{Config, Random};
-use crate::election::Hint;
+use crate::election::FailoverHint;
 use crate::error::{LogError, ProposeError, StartError, StepError};
-use crate::leader_transfer::{DiskWatch, Transfer};
+use crate::leader_transfer::{DiskMonitor, Transfer};
 use crate::log::RaftLog;
 use crate::message::{Body, LeaseReads, Message, Verdict};
 use crate::progress::Progress;
@@ -38,14 +38,14 @@ pub struct RaftNode {
     /// Term and vote that are durable.
     pub(crate) ballot_durable: Ballot,
     /// Term and vote that were handed over last.
-    pub(crate) ballot_handed: Ballot,
+    pub(crate) ballot_submitted: Ballot,
     pub(crate) recovery: Recovery,
     /// See [`RaftNode::set_committed_elsewhere`].
     pub(crate) committed_elsewhere: Index,
 
     pub(crate) role: Role,
     pub(crate) leader: Option<ReplicaId>,
-    pub(crate) soft_state_handed: SoftState,
+    pub(crate) soft_state_reported: SoftState,
     pub(crate) votes: BTreeMap<ReplicaId, Verdict>,
 
     pub(crate) ticks: u64,
@@ -55,7 +55,7 @@ pub struct RaftNode {
     /// No vote and no campaign before this tick, but at the leader's own wish: a leader that serves
     /// lease reads was heard, or may have been heard before a restart.
     pub(crate) promised_until_tick: u64,
-    pub(crate) hint: Option<Hint>,
+    pub(crate) hint: Option<FailoverHint>,
     /// Term whose leader told that it serves lease reads.
     pub(crate) lease_term: Option<Term>,
 
@@ -68,7 +68,7 @@ pub struct RaftNode {
     pub(crate) term_start: Index,
     pub(crate) uncommitted_size_bytes: usize,
     pub(crate) transfer: Option<Transfer>,
-    pub(crate) disk_watch: DiskWatch,
+    pub(crate) disk_monitor: DiskMonitor,
     /// A leader that sent TimeoutNow serves no lease read for the rest of its term.
     pub(crate) is_timeout_now_sent: bool,
     /// Something may have to be sent to the followers.
@@ -108,12 +108,12 @@ impl RaftNode {
             log,
             ballot,
             ballot_durable: ballot,
-            ballot_handed: ballot,
+            ballot_submitted: ballot,
             recovery: Recovery::NotBegun,
             committed_elsewhere: Index(0),
             role: Role::Follower,
             leader: None,
-            soft_state_handed: SoftState { term: ballot.term, ..SoftState::default() },
+            soft_state_reported: SoftState { term: ballot.term, ..SoftState::default() },
             votes: BTreeMap::new(),
             ticks: 0,
             election_elapsed_ticks: 0,
@@ -128,7 +128,7 @@ impl RaftNode {
             term_start: Index(0),
             uncommitted_size_bytes: 0,
             transfer: None,
-            disk_watch: DiskWatch::default(),
+            disk_monitor: DiskMonitor::default(),
             is_timeout_now_sent: false,
             is_flush_due: false,
             round: 0,
@@ -156,39 +156,43 @@ impl RaftNode {
     /// [`StepError`]; only [`StepError::CommittedConflict`] means that this replica must stop.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         self.check_message(&message)?;
-        if !self.take_term_of(&message) {
+        if !self.check_term(&message) {
             return Ok(());
         }
         self.learn_committed(&message.body);
         let Message { from, term, body, .. } = message;
         match body {
             Body::PreVoteRequest { last, .. } => self.on_pre_vote_request(from, term, last),
-            Body::PreVoteAnswer { verdict, .. } => self.on_pre_vote_answer(from, term, verdict),
+            Body::PreVoteResponse { verdict, .. } => self.on_pre_vote_response(from, term, verdict),
             Body::VoteRequest { last, cause, .. } => self.on_vote_request(from, last, cause),
-            Body::VoteAnswer { verdict, .. } => self.on_vote_answer(from, verdict),
+            Body::VoteResponse { verdict, .. } => self.on_vote_response(from, verdict),
             Body::TimeoutNow => self.on_timeout_now(from),
             Body::TransferRequest { target } => self.on_transfer_request(from, target),
             Body::Append { previous, commit, lease, entries } => {
-                self.follow(from, lease)?;
+                self.on_leader_message(from, lease)?;
                 return self.on_append(from, previous, commit, entries);
             }
             Body::Commit { previous, commit, lease } => {
-                self.follow(from, lease)?;
+                self.on_leader_message(from, lease)?;
                 return self.on_commit(from, previous, commit);
             }
-            Body::AppendAnswer { outcome, disk } => self.on_append_answer(from, outcome, disk)?,
+            Body::AppendResponse { outcome, disk } => {
+                self.on_append_response(from, outcome, disk)?
+            }
             Body::Heartbeat { commit, round, lease, disk: _ } => {
-                self.follow(from, lease)?;
+                self.on_leader_message(from, lease)?;
                 self.on_heartbeat(from, commit, round);
             }
-            Body::HeartbeatAnswer { round, disk } => self.on_heartbeat_answer(from, round, disk),
+            Body::HeartbeatResponse { round, disk } => {
+                self.on_heartbeat_response(from, round, disk)
+            }
             Body::Snapshot { snapshot } => {
-                self.follow(from, LeaseReads::NotServed)?;
+                self.on_leader_message(from, LeaseReads::NotServed)?;
                 self.on_snapshot(from, snapshot);
             }
             Body::ReadIndexRequest { round } => self.on_read_index_request(from, round),
-            Body::ReadIndexAnswer { round, index } => {
-                self.on_read_index_answer(from, round, index);
+            Body::ReadIndexResponse { round, index } => {
+                self.on_read_index_response(from, round, index);
             }
             Body::StaleTerm => {}
         }
@@ -252,35 +256,35 @@ impl RaftNode {
     pub fn has_ready(&self) -> bool {
         self.is_flush_due
             || self.reads.is_flush_due()
-            || self.ballot != self.ballot_handed
+            || self.ballot != self.ballot_submitted
             || self.snapshot_received.is_some()
-            || self.log.has_unhanded()
+            || self.log.has_unsubmitted()
             || !self.messages_now.is_empty()
             || !self.messages_after_persist.is_empty()
             || self.log.has_committed(self.config.applying_size_bytes_max)
-            || self.reads.has_answers()
-            || self.soft_state() != self.soft_state_handed
+            || self.reads.has_results()
+            || self.soft_state() != self.soft_state_reported
     }
 
     /// Fills `ready` with what is owed since the last call; see the contract in lib.rs.
     pub fn ready(&mut self, ready: &mut Ready) {
         ready.clear();
         self.flush();
-        self.reads.take_answers(&mut ready.read_states, &mut ready.reads_lost);
-        if self.ballot != self.ballot_handed {
+        self.reads.take_results(&mut ready.read_states, &mut ready.reads_lost);
+        if self.ballot != self.ballot_submitted {
             ready.hard_state = Some(HardState {
                 term: self.ballot.term,
                 vote: self.ballot.vote,
                 commit: self.log.commit(),
             });
-            self.ballot_handed = self.ballot;
+            self.ballot_submitted = self.ballot;
         }
         ready.snapshot = self.snapshot_received.take();
-        let last = self.log.take_unhanded(&mut ready.entries);
+        let last = self.log.take_unsubmitted(&mut ready.entries);
         if ready.must_persist() {
             let ballot = ready.hard_state.map(|_| self.ballot);
             let snapshot = ready.snapshot.as_ref().map(|snapshot| snapshot.last.index);
-            self.log.unstable.hand_over(ballot, last, snapshot);
+            self.log.unstable.submit(ballot, last, snapshot);
         }
         std::mem::swap(&mut ready.messages_now, &mut self.messages_now);
         std::mem::swap(&mut ready.messages_after_persist, &mut self.messages_after_persist);
@@ -289,9 +293,9 @@ impl RaftNode {
         }
         let size_bytes_max = self.config.applying_size_bytes_max;
         self.log.take_committed(size_bytes_max, &mut ready.committed);
-        if self.soft_state() != self.soft_state_handed {
-            self.soft_state_handed = self.soft_state();
-            ready.soft_state = Some(self.soft_state_handed);
+        if self.soft_state() != self.soft_state_reported {
+            self.soft_state_reported = self.soft_state();
+            ready.soft_state = Some(self.soft_state_reported);
         }
         ready.number = self.log.unstable.number();
         ready.commit = self.log.commit();
@@ -414,7 +418,7 @@ impl RaftNode {
             return Err(StepError::Malformed);
         }
         // Only the answer of a newborn replica may carry term 0.
-        let is_answer = matches!(message.body, Body::PreVoteAnswer { .. } | Body::StaleTerm);
+        let is_answer = matches!(message.body, Body::PreVoteResponse { .. } | Body::StaleTerm);
         if message.term == Term(0) && !is_answer {
             return Err(StepError::Malformed);
         }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::commit_news::CommitNews;
+use crate::commit_news::CommitNoticeMode;
 use crate::types::{DiskHealth, Index};
 
 /// How entries are sent to a follower.
@@ -42,19 +42,19 @@ pub(crate) struct Progress {
     /// In `Probe`: an append is on its way, or was lost.
     pub is_probe_sent: bool,
     /// A periodic heartbeat was sent: its answer may show that appends were lost.
-    pub is_nudge_due: bool,
+    pub is_resend_due: bool,
     /// Heard of since the last check of the quorum.
     pub is_recently_active: bool,
     /// Highest commit index that was sent along.
     pub commit_sent: Index,
     /// How soon it wants to hear more.
-    pub commit_news: CommitNews,
+    pub commit_notice_mode: CommitNoticeMode,
     /// Up to here it waits for commits itself.
     pub commit_awaited: Index,
     /// It waited long enough for what it was not told.
-    pub is_owed: bool,
+    pub is_send_due: bool,
     /// A quorum counts on it for now: it gets entries at once.
-    pub is_needed: bool,
+    pub is_in_quorum: bool,
     /// Newest round of heartbeats that it answered, and the leader's tick at which it was sent.
     pub round: u64,
     pub round_tick: u64,
@@ -114,13 +114,13 @@ impl Progress {
             next,
             state: ProgressState::Probe,
             is_probe_sent: false,
-            is_nudge_due: false,
+            is_resend_due: false,
             is_recently_active: false,
             commit_sent: Index(0),
-            commit_news: CommitNews::AtOnce,
+            commit_notice_mode: CommitNoticeMode::Immediate,
             commit_awaited: Index(0),
-            is_owed: false,
-            is_needed: true,
+            is_send_due: false,
+            is_in_quorum: true,
             round: 0,
             round_tick: 0,
             disk: DiskHealth::default(),
@@ -182,7 +182,7 @@ impl Progress {
     }
 
     /// The follower holds everything up to `matched`. Answers whether that is news.
-    pub(crate) fn maybe_match(&mut self, matched: Index) -> bool {
+    pub(crate) fn maybe_advance(&mut self, matched: Index) -> bool {
         let is_news = self.matched < matched;
         if is_news {
             self.matched = matched;

@@ -11,7 +11,7 @@ fn progress(matched: u64, next: u64, state: ProgressState) -> Progress {
 }
 
 #[test]
-fn the_window_is_full_by_count_or_by_bytes_and_frees_what_is_answered() {
+fn the_window_fills_by_count_or_bytes_and_frees_acknowledged_appends() {
     let mut window = Inflights::new(3, 100);
     for last in [1, 3, 5] {
         assert!(!window.is_full());
@@ -30,14 +30,14 @@ fn the_window_is_full_by_count_or_by_bytes_and_frees_what_is_answered() {
 }
 
 #[test]
-fn an_old_answer_never_moves_a_follower_back() {
+fn a_stale_response_never_moves_a_follower_back() {
     let mut progress = progress(5, 9, ProgressState::Replicate);
-    assert!(!progress.maybe_match(Index(4)));
-    assert!(!progress.maybe_match(Index(5)));
+    assert!(!progress.maybe_advance(Index(4)));
+    assert!(!progress.maybe_advance(Index(5)));
     assert_eq!((progress.matched, progress.next), (Index(5), Index(9)));
-    assert!(progress.maybe_match(Index(8)));
+    assert!(progress.maybe_advance(Index(8)));
     assert_eq!((progress.matched, progress.next), (Index(8), Index(9)));
-    assert!(progress.maybe_match(Index(12)));
+    assert!(progress.maybe_advance(Index(12)));
     assert_eq!(progress.next, Index(13));
 }
 
@@ -70,11 +70,11 @@ fn a_rejection_steps_back_once_and_not_below_what_matches() {
 }
 
 #[test]
-fn a_transfer_ends_in_probing_after_what_it_brought() {
+fn probing_resumes_after_the_snapshot_index() {
     let mut progress = progress(3, 4, ProgressState::Probe);
     progress.become_snapshot(Index(20));
     assert!(progress.is_paused());
-    assert!(progress.maybe_match(Index(5)));
+    assert!(progress.maybe_advance(Index(5)));
     progress.become_probe();
     assert_eq!(progress.next, Index(21));
     progress.become_replicate();

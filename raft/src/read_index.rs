@@ -40,24 +40,24 @@ pub(crate) struct ReadQueue {
     /// Rounds on their way.
     rounds: VecDeque<u64>,
     /// A follower's reads: (number of the question they went with, context), oldest first.
-    asked: VecDeque<(u64, u64)>,
+    forwarded: VecDeque<(u64, u64)>,
     /// Number of the newest question. Starts at the incarnation times 2^32: the leader may still
     /// answer, on today's connection, what an earlier life of this replica asked.
-    asked_round: u64,
-    is_ask_again: bool,
+    forwarded_round: u64,
+    is_retry_due: bool,
     is_flush_due: bool,
-    answers: Vec<ReadState>,
+    confirmed: Vec<ReadState>,
     lost: Vec<u64>,
 }
 
 impl ReadQueue {
     pub(crate) fn new(incarnation: u64) -> ReadQueue {
         // What is cut off at the top only recurs after 2^32 starts.
-        ReadQueue { asked_round: incarnation << 32, ..ReadQueue::default() }
+        ReadQueue { forwarded_round: incarnation << 32, ..ReadQueue::default() }
     }
 
     fn count(&self) -> usize {
-        self.arrived.len() + self.waiting.len() + self.asked.len()
+        self.arrived.len() + self.waiting.len() + self.forwarded.len()
     }
 
     fn arrive(&mut self, origin: Origin) {
@@ -66,7 +66,7 @@ impl ReadQueue {
     }
 
     pub(crate) fn is_flush_due(&self) -> bool {
-        self.is_flush_due || self.is_ask_again
+        self.is_flush_due || self.is_retry_due
     }
 
     /// Something changed that reads may have waited for.
@@ -75,16 +75,16 @@ impl ReadQueue {
     }
 
     /// A question or its answer may be lost.
-    pub(crate) fn ask_again(&mut self) {
-        self.is_ask_again |= !self.asked.is_empty();
+    pub(crate) fn retry_forwarded(&mut self) {
+        self.is_retry_due |= !self.forwarded.is_empty();
     }
 
-    pub(crate) fn has_answers(&self) -> bool {
-        !self.answers.is_empty() || !self.lost.is_empty()
+    pub(crate) fn has_results(&self) -> bool {
+        !self.confirmed.is_empty() || !self.lost.is_empty()
     }
 
-    pub(crate) fn take_answers(&mut self, states: &mut Vec<ReadState>, lost: &mut Vec<u64>) {
-        states.append(&mut self.answers);
+    pub(crate) fn take_results(&mut self, states: &mut Vec<ReadState>, lost: &mut Vec<u64>) {
+        states.append(&mut self.confirmed);
         lost.append(&mut self.lost);
     }
 
@@ -103,9 +103,9 @@ impl ReadQueue {
                 self.lost.push(context);
             }
         }
-        self.lost.extend(self.asked.drain(..).map(|(_, context)| context));
+        self.lost.extend(self.forwarded.drain(..).map(|(_, context)| context));
         self.rounds.clear();
-        self.is_ask_again = false;
+        self.is_retry_due = false;
         self.is_flush_due = false;
         assert!(self.count() == 0);
     }
@@ -141,22 +141,22 @@ impl RaftNode {
         }
     }
 
-    pub(crate) fn on_read_index_answer(&mut self, from: ReplicaId, round: u64, index: Index) {
+    pub(crate) fn on_read_index_response(&mut self, from: ReplicaId, round: u64, index: Index) {
         if self.leader != Some(from) || self.role != Role::Follower {
             return;
         }
-        while let Some((asked, context)) = self.reads.asked.front().copied() {
+        while let Some((asked, context)) = self.reads.forwarded.front().copied() {
             if round < asked {
                 break;
             }
-            self.reads.asked.pop_front();
-            self.reads.answers.push(ReadState { context, index });
+            self.reads.forwarded.pop_front();
+            self.reads.confirmed.push(ReadState { context, index });
         }
     }
 
     /// Starts what the reads that arrived need: a round, a question, or nothing.
     pub(crate) fn flush_reads(&mut self) {
-        let is_ask_again = std::mem::take(&mut self.reads.is_ask_again);
+        let is_ask_again = std::mem::take(&mut self.reads.is_retry_due);
         let is_flush_due = std::mem::take(&mut self.reads.is_flush_due);
         let has_arrived = is_flush_due && !self.reads.arrived.is_empty();
         match self.role {
@@ -176,7 +176,7 @@ impl RaftNode {
         if self.is_sole_quorum() || self.has_lease() {
             let mut arrived = std::mem::take(&mut self.reads.arrived);
             for origin in arrived.drain(..) {
-                self.answer_read(origin, index);
+                self.complete_read(origin, index);
             }
             self.reads.arrived = arrived;
             return;
@@ -203,9 +203,9 @@ impl RaftNode {
         let Some(leader) = self.leader else {
             return;
         };
-        self.reads.asked_round += 1;
-        let round = self.reads.asked_round;
-        let ReadQueue { arrived, asked, .. } = &mut self.reads;
+        self.reads.forwarded_round += 1;
+        let round = self.reads.forwarded_round;
+        let ReadQueue { arrived, forwarded: asked, .. } = &mut self.reads;
         asked.extend(arrived.drain(..).filter_map(|origin| match origin {
             Origin::Local(context) => Some((round, context)),
             Origin::Remote(..) => None,
@@ -219,12 +219,12 @@ impl RaftNode {
         Index(0) < self.term_start && self.term_start <= self.log.commit()
     }
 
-    fn answer_read(&mut self, origin: Origin, index: Index) {
+    fn complete_read(&mut self, origin: Origin, index: Index) {
         match origin {
-            Origin::Local(context) => self.reads.answers.push(ReadState { context, index }),
+            Origin::Local(context) => self.reads.confirmed.push(ReadState { context, index }),
             Origin::Remote(to, round) => {
-                self.send_now(to, Body::ReadIndexAnswer { round, index });
-                self.hasten_commit_of(to, index);
+                self.send_now(to, Body::ReadIndexResponse { round, index });
+                self.expedite_commit_of(to, index);
             }
         }
     }
@@ -267,7 +267,7 @@ impl RaftNode {
                 break;
             }
             self.reads.waiting.pop_front();
-            self.answer_read(waiting.origin, waiting.index);
+            self.complete_read(waiting.origin, waiting.index);
         }
         self.reads.flush_again();
     }
@@ -289,7 +289,7 @@ impl RaftNode {
 
     /// `now` jumped: the process, or the machine, was stopped. To be called before anything else of
     /// that step, because ticks did not count the time and a lease may be over.
-    pub fn paused(&mut self) {
+    pub fn clock_jumped(&mut self) {
         self.lease_from_tick = self.ticks + 1;
     }
 }

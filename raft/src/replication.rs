@@ -78,11 +78,11 @@ impl RaftNode {
             return false;
         }
         let is_commit_alone = self.log.last().index < progress.next;
-        if progress.is_spare() && !is_commit_alone {
+        if progress.is_deferred() && !is_commit_alone {
             return false;
         }
         if is_commit_alone && progress.state == ProgressState::Replicate {
-            if progress.wants_commit_alone() {
+            if progress.needs_commit_notice() {
                 self.send_commit(to, progress);
             }
             return false;
@@ -97,7 +97,7 @@ impl RaftNode {
         assert!(progress.next == previous.index.next());
         let commit = self.log.commit();
         progress.commit_sent = commit;
-        progress.is_owed = false;
+        progress.is_send_due = false;
         self.send_now(to, Body::Commit { previous, commit, lease: self.lease_served() });
     }
 
@@ -123,7 +123,7 @@ impl RaftNode {
         let sent = entries.last().map_or(previous, |entry| entry.index);
         let commit = self.log.commit();
         progress.commit_sent = progress.commit_sent.max(commit.min(sent));
-        progress.is_owed &= sent < self.log.last().index;
+        progress.is_send_due &= sent < self.log.last().index;
         let body = Body::Append {
             previous: EntryId { index: previous, term },
             commit,
@@ -142,7 +142,7 @@ impl RaftNode {
         }
     }
 
-    pub(crate) fn on_append_answer(
+    pub(crate) fn on_append_response(
         &mut self,
         from: ReplicaId,
         outcome: AppendOutcome,
@@ -159,12 +159,12 @@ impl RaftNode {
                 Ok(())
             }
             AppendOutcome::Rejected { previous, hint } => {
-                self.note_active(from, disk);
+                self.mark_active(from, disk);
                 self.on_rejected(from, previous, hint);
                 Ok(())
             }
-            AppendOutcome::Blank => {
-                self.note_active(from, disk);
+            AppendOutcome::Uninitialized => {
+                self.mark_active(from, disk);
                 if let Some(mut progress) = self.peers.remove(&from) {
                     self.maybe_send_snapshot(from, &mut progress);
                     self.peers.insert(from, progress);
@@ -174,7 +174,7 @@ impl RaftNode {
         }
     }
 
-    fn note_active(&mut self, from: ReplicaId, disk: DiskHealth) {
+    fn mark_active(&mut self, from: ReplicaId, disk: DiskHealth) {
         if let Some(progress) = self.peers.get_mut(&from) {
             progress.is_recently_active = true;
             progress.disk = disk;
@@ -187,7 +187,7 @@ impl RaftNode {
             return;
         };
         (progress.is_recently_active, progress.disk) = (true, disk);
-        let is_news = progress.maybe_match(matched);
+        let is_news = progress.maybe_advance(matched);
         match progress.state {
             ProgressState::Probe if progress.matched == matched => progress.become_replicate(),
             ProgressState::Probe => {}
@@ -245,7 +245,7 @@ impl RaftNode {
         self.is_flush_due |= !self.peers.is_empty();
         if self.log.applied() < self.pending_configuration {
             // Who comes or goes by it is to know.
-            self.tell_commit();
+            self.broadcast_commit();
         }
         self.reads.flush_again();
     }
@@ -275,7 +275,7 @@ impl RaftNode {
         self.start_read_round();
         let mut peers = std::mem::take(&mut self.peers);
         for (id, progress) in &mut peers {
-            progress.is_nudge_due = true;
+            progress.is_resend_due = true;
             self.send_heartbeat(*id, progress);
         }
         self.peers = peers;
@@ -290,12 +290,12 @@ impl RaftNode {
         self.send_now(to, Body::Heartbeat { commit, round, lease, disk });
     }
 
-    pub(crate) fn on_heartbeat_answer(&mut self, from: ReplicaId, round: u64, disk: DiskHealth) {
+    pub(crate) fn on_heartbeat_response(&mut self, from: ReplicaId, round: u64, disk: DiskHealth) {
         if self.role != Role::Leader || self.round < round {
             return;
         }
         let round_tick = self.tick_of_round(round);
-        self.note_active(from, disk);
+        self.mark_active(from, disk);
         let last = self.log.last().index;
         let Some(progress) = self.peers.get_mut(&from) else {
             return;
@@ -304,16 +304,16 @@ impl RaftNode {
         progress.round_tick = progress.round_tick.max(round_tick);
         let is_probe = progress.state == ProgressState::Probe;
         let is_transfer = matches!(progress.state, ProgressState::Snapshot { .. });
-        if progress.is_nudge_due && !is_transfer && (is_probe || progress.matched < last) {
+        if progress.is_resend_due && !is_transfer && (is_probe || progress.matched < last) {
             // Whatever was on its way may be lost: even an empty append finds that out.
-            progress.is_nudge_due = false;
+            progress.is_resend_due = false;
             progress.is_probe_sent = false;
-            self.nudge(from);
+            self.resend_append(from);
         }
         self.confirm_reads();
     }
 
-    fn nudge(&mut self, to: ReplicaId) {
+    fn resend_append(&mut self, to: ReplicaId) {
         if let Some(mut progress) = self.peers.remove(&to) {
             self.send_append(to, &mut progress);
             self.peers.insert(to, progress);
@@ -351,7 +351,7 @@ impl RaftNode {
         if self.configuration.members().next().is_none() {
             // The changes in the log mean nothing without what they started from: applied to
             // nothing, the one that adds this replica would make it a group of its own.
-            self.answer_append(from, AppendOutcome::Blank);
+            self.respond_to_append(from, AppendOutcome::Uninitialized);
             return Ok(());
         }
         if previous.index < self.log.base().index {
@@ -363,7 +363,7 @@ impl RaftNode {
             {
                 return Err(StepError::CommittedConflict { index: id.index });
             }
-            self.answer_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
+            self.respond_to_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
             return Ok(());
         }
         if !self.log.matches(previous) {
@@ -372,7 +372,7 @@ impl RaftNode {
             }
             let hint = self.log.last_at_most(previous.index, previous.term);
             let outcome = AppendOutcome::Rejected { previous: previous.index, hint };
-            self.answer_append(from, outcome);
+            self.respond_to_append(from, outcome);
             return Ok(());
         }
         if !entries.is_empty() && self.log.is_apply_behind(self.config.unapplied_size_bytes_max) {
@@ -383,7 +383,7 @@ impl RaftNode {
         let matched = self.log.append_after(previous, entries)?;
         self.log.commit_to(commit.min(matched));
         let matched = matched.max(self.log.commit());
-        self.answer_append(from, AppendOutcome::Accepted { matched });
+        self.respond_to_append(from, AppendOutcome::Accepted { matched });
         Ok(())
     }
 
@@ -406,9 +406,9 @@ impl RaftNode {
     }
 
     #[inline(never)]
-    pub(crate) fn answer_append(&mut self, to: ReplicaId, outcome: AppendOutcome) {
+    pub(crate) fn respond_to_append(&mut self, to: ReplicaId, outcome: AppendOutcome) {
         let disk = self.health.disk;
-        self.send_after_persist(to, Body::AppendAnswer { outcome, disk });
+        self.send_after_persist(to, Body::AppendResponse { outcome, disk });
     }
 
     pub(crate) fn on_heartbeat(&mut self, from: ReplicaId, commit: Index, round: u64) {
@@ -422,6 +422,6 @@ impl RaftNode {
         }
         self.log.commit_to(commit);
         let disk = self.health.disk;
-        self.send_now(from, Body::HeartbeatAnswer { round, disk });
+        self.send_now(from, Body::HeartbeatResponse { round, disk });
     }
 }

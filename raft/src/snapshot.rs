@@ -25,7 +25,7 @@ impl RaftNode {
     /// The caller's state was replaced by that of `snapshot`, which the log contains and which is
     /// ahead of what was applied: entries up to its last one are not handed out any more, and
     /// changes of the configuration among them are in effect.
-    pub fn adopted(&mut self, snapshot: &Snapshot) {
+    pub fn snapshot_adopted(&mut self, snapshot: &Snapshot) {
         let was_capped = self.log.applied() < self.pending_configuration;
         self.log.adopt(snapshot.last.index);
         if self.configuration != snapshot.configuration {
@@ -71,7 +71,7 @@ impl RaftNode {
 
     /// The first entry that a running transfer will need next: keep the log from there on, within
     /// the caller's bound.
-    pub fn transfer_needs_from(&self) -> Option<Index> {
+    pub fn first_index_needed_after_snapshot(&self) -> Option<Index> {
         let pending = self.peers.values().filter_map(|progress| match progress.state {
             ProgressState::Snapshot { pending } => Some(pending.next()),
             ProgressState::Probe | ProgressState::Replicate => None,
@@ -92,7 +92,7 @@ impl RaftNode {
         }
         let last = snapshot.last;
         if last.index <= self.log.commit() {
-            self.answer_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
+            self.respond_to_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
             return;
         }
         if self.log.matches(last) {
@@ -105,6 +105,6 @@ impl RaftNode {
             self.snapshot_received = Some(snapshot);
         }
         assert!(last.index <= self.log.commit());
-        self.answer_append(from, AppendOutcome::Accepted { matched: last.index });
+        self.respond_to_append(from, AppendOutcome::Accepted { matched: last.index });
     }
 }

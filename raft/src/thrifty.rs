@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::commit_news::CommitNews;
+use crate::commit_news::CommitNoticeMode;
 use crate::node::RaftNode;
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::{MEMBERS_COUNT_MAX, majority_count};
@@ -21,14 +21,14 @@ type Rank = (bool, bool, bool, ReplicaId);
 
 impl Progress {
     /// Whether entries may reach it later: no quorum needs it, and nobody there waits.
-    pub(crate) fn is_spare(&self) -> bool {
-        !self.is_needed && !self.is_owed && self.can_wait()
+    pub(crate) fn is_deferred(&self) -> bool {
+        !self.is_in_quorum && !self.is_send_due && self.can_wait()
     }
 
     /// Whether it was told of everything that somebody there waits for, and wants no more at once.
     fn can_wait(&self) -> bool {
         self.state == ProgressState::Replicate
-            && self.commit_news == CommitNews::WithNext
+            && self.commit_notice_mode == CommitNoticeMode::Piggybacked
             && self.commit_awaited <= self.commit_sent
     }
 
@@ -36,7 +36,7 @@ impl Progress {
         // Others were quicker with what it was sent as well.
         let is_behind = self.matched < commit.min(self.next.previous());
         let is_late = is_behind || self.state != ProgressState::Replicate || self.disk.is_stuck;
-        (is_late, self.can_wait(), !self.is_needed, id)
+        (is_late, self.can_wait(), !self.is_in_quorum, id)
     }
 }
 
@@ -51,7 +51,7 @@ impl RaftNode {
             && self.pending_configuration <= self.log.applied()
             && self.transfer.is_none();
         if !is_settled {
-            peers.values_mut().for_each(|progress| progress.is_needed = true);
+            peers.values_mut().for_each(|progress| progress.is_in_quorum = true);
             return;
         }
         let mut ranks = [(true, true, true, ReplicaId(u64::MAX)); MEMBERS_COUNT_MAX];
@@ -69,14 +69,14 @@ impl RaftNode {
         ranks[..count].sort_unstable();
         let last_needed = ranks[majority_count(count) - 1];
         for (id, progress) in peers {
-            progress.is_needed = self.is_voter(*id) && progress.rank(*id, commit) <= last_needed;
+            progress.is_in_quorum = self.is_voter(*id) && progress.rank(*id, commit) <= last_needed;
         }
     }
 
     /// Whether an entry waits for its quorum while a follower was not sent it.
     pub fn has_held_entries(&self) -> bool {
         let last = self.log.last().index;
-        let is_held = |progress: &Progress| progress.is_spare() && progress.next <= last;
+        let is_held = |progress: &Progress| progress.is_deferred() && progress.next <= last;
         self.role == Role::Leader && self.log.commit() < last && self.peers.values().any(is_held)
     }
 
@@ -89,7 +89,7 @@ impl RaftNode {
             return;
         }
         for progress in self.peers.values_mut() {
-            progress.is_owed |= progress.is_spare();
+            progress.is_send_due |= progress.is_deferred();
         }
         self.is_flush_due = true;
     }

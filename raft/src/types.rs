@@ -157,9 +157,9 @@ pub struct LocalHealth {
     /// Its syncs take longer than a quorum is given: as a leader it has the others make one.
     pub is_disk_slow: bool,
     /// A state transfer runs: the tree is not complete.
-    pub is_tree_incomplete: bool,
+    pub is_state_incomplete: bool,
     /// A piece of the log has to be repaired from a peer first.
-    pub is_log_damaged: bool,
+    pub is_log_corrupt: bool,
 }
 
 /// A read that may now be answered from any state that contains `index`.

@@ -13,13 +13,13 @@ use crate::types::{EntryId, Index, ReadyNumber, ReplicaId, Term};
 #[derive(Debug)]
 pub(crate) struct Unstable {
     /// Entries up to here were handed out to be made durable.
-    handed: Index,
+    submitted: Index,
     /// Entries up to here are durable.
     persisted: Index,
     /// Number of the newest hand-over.
     number: ReadyNumber,
     /// Hand-overs not confirmed yet, oldest first.
-    outstanding: VecDeque<HandOver>,
+    outstanding: VecDeque<PendingWrite>,
 }
 
 /// Term and vote, as one value.
@@ -31,7 +31,7 @@ pub(crate) struct Ballot {
 
 /// What one Ready asked to make durable.
 #[derive(Debug, Default)]
-pub(crate) struct HandOver {
+pub(crate) struct PendingWrite {
     pub number: ReadyNumber,
     pub ballot: Option<Ballot>,
     /// The last entry handed over.
@@ -42,15 +42,15 @@ pub(crate) struct HandOver {
 impl Unstable {
     pub(crate) fn new(last: Index) -> Unstable {
         Unstable {
-            handed: last,
+            submitted: last,
             persisted: last,
             number: ReadyNumber(0),
             outstanding: VecDeque::new(),
         }
     }
 
-    pub(crate) fn handed(&self) -> Index {
-        self.handed
+    pub(crate) fn submitted(&self) -> Index {
+        self.submitted
     }
 
     pub(crate) fn persisted(&self) -> Index {
@@ -72,38 +72,38 @@ impl Unstable {
     }
 
     /// Remembers a hand-over and gives it its number.
-    pub(crate) fn hand_over(
+    pub(crate) fn submit(
         &mut self,
         ballot: Option<Ballot>,
         last: Option<EntryId>,
         snapshot: Option<Index>,
     ) -> ReadyNumber {
         if let Some(last) = last {
-            assert!(self.handed < last.index);
-            self.handed = last.index;
+            assert!(self.submitted < last.index);
+            self.submitted = last.index;
         }
         self.number = self.number.next();
         let number = self.number;
-        self.outstanding.push_back(HandOver { number, ballot, last, snapshot });
+        self.outstanding.push_back(PendingWrite { number, ballot, last, snapshot });
         number
     }
 
     /// Takes back the oldest hand-over if it is at or below `number`.
-    pub(crate) fn confirm(&mut self, number: ReadyNumber) -> Option<HandOver> {
+    pub(crate) fn confirm(&mut self, number: ReadyNumber) -> Option<PendingWrite> {
         assert!(number <= self.number, "a Ready is confirmed that was never made");
         if self.outstanding.front()?.number <= number { self.outstanding.pop_front() } else { None }
     }
 
     /// Entries up to `index` are durable.
     pub(crate) fn persist_to(&mut self, index: Index) {
-        assert!(index <= self.handed);
+        assert!(index <= self.submitted);
         self.persisted = self.persisted.max(index);
     }
 
     /// The entries from `from` on are replaced: nothing outstanding speaks of them any more.
     pub(crate) fn truncate_from(&mut self, from: Index) {
         let kept = from.previous();
-        self.handed = self.handed.min(kept);
+        self.submitted = self.submitted.min(kept);
         self.persisted = self.persisted.min(kept);
         for hand_over in &mut self.outstanding {
             hand_over.last = hand_over.last.filter(|last| last.index <= kept);
@@ -114,7 +114,7 @@ impl Unstable {
     /// committed, up to `commit`, lives on inside it.
     pub(crate) fn restore(&mut self, index: Index, commit: Index) {
         assert!(commit < index);
-        self.handed = index;
+        self.submitted = index;
         self.persisted = self.persisted.min(commit);
         for hand_over in &mut self.outstanding {
             hand_over.last = None;
@@ -140,11 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn confirmations_come_late_twice_or_for_several_at_once() {
+    fn confirmations_may_be_late_repeated_or_cumulative() {
         let mut unstable = Unstable::new(Index(3));
-        let first = unstable.hand_over(None, Some(id(4, 1)), None);
-        let second = unstable.hand_over(None, Some(id(6, 1)), None);
-        let third = unstable.hand_over(None, Some(id(7, 1)), None);
+        let first = unstable.submit(None, Some(id(4, 1)), None);
+        let second = unstable.submit(None, Some(id(6, 1)), None);
+        let third = unstable.submit(None, Some(id(7, 1)), None);
         assert_eq!(unstable.persisted(), Index(3));
         confirm(&mut unstable, second);
         assert_eq!(unstable.persisted(), Index(6));
@@ -159,11 +159,11 @@ mod tests {
     #[test]
     fn a_write_of_replaced_entries_confirms_nothing_even_if_they_come_back() {
         let mut unstable = Unstable::new(Index(3));
-        let first = unstable.hand_over(None, Some(id(5, 2)), None);
+        let first = unstable.submit(None, Some(id(5, 2)), None);
         unstable.truncate_from(Index(5));
-        let second = unstable.hand_over(None, Some(id(5, 3)), None);
+        let second = unstable.submit(None, Some(id(5, 3)), None);
         unstable.truncate_from(Index(5));
-        let third = unstable.hand_over(None, Some(id(5, 2)), None);
+        let third = unstable.submit(None, Some(id(5, 2)), None);
         confirm(&mut unstable, first);
         assert_eq!(unstable.persisted(), Index(3), "the old (5, 2) is not the new one");
         confirm(&mut unstable, second);
@@ -176,19 +176,19 @@ mod tests {
     fn truncation_before_at_and_inside_what_is_persisted() {
         let mut unstable = Unstable::new(Index(8));
         unstable.truncate_from(Index(9));
-        assert_eq!((unstable.handed(), unstable.persisted()), (Index(8), Index(8)));
+        assert_eq!((unstable.submitted(), unstable.persisted()), (Index(8), Index(8)));
         unstable.truncate_from(Index(8));
-        assert_eq!((unstable.handed(), unstable.persisted()), (Index(7), Index(7)));
+        assert_eq!((unstable.submitted(), unstable.persisted()), (Index(7), Index(7)));
         unstable.truncate_from(Index(3));
-        assert_eq!((unstable.handed(), unstable.persisted()), (Index(2), Index(2)));
+        assert_eq!((unstable.submitted(), unstable.persisted()), (Index(2), Index(2)));
     }
 
     #[test]
     fn a_snapshot_replaces_what_was_outstanding() {
         let mut unstable = Unstable::new(Index(3));
-        let first = unstable.hand_over(None, Some(id(9, 2)), None);
+        let first = unstable.submit(None, Some(id(9, 2)), None);
         unstable.restore(Index(8), Index(2));
-        let second = unstable.hand_over(None, None, Some(Index(8)));
+        let second = unstable.submit(None, None, Some(Index(8)));
         assert!(unstable.has_snapshot());
         confirm(&mut unstable, first);
         assert_eq!(unstable.persisted(), Index(2));

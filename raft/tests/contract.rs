@@ -24,18 +24,18 @@ fn take(node: &mut RaftNode) -> Ready {
 fn shapes(messages: &[Message]) -> Vec<&'static str> {
     let shape = |message: &Message| match message.body {
         Body::PreVoteRequest { .. } => "pre-vote request",
-        Body::PreVoteAnswer { .. } => "pre-vote answer",
+        Body::PreVoteResponse { .. } => "pre-vote answer",
         Body::VoteRequest { .. } => "vote request",
-        Body::VoteAnswer { .. } => "vote answer",
+        Body::VoteResponse { .. } => "vote answer",
         Body::Append { .. } => "append",
-        Body::AppendAnswer { .. } => "append answer",
+        Body::AppendResponse { .. } => "append answer",
         Body::Heartbeat { .. } => "heartbeat",
-        Body::HeartbeatAnswer { .. } => "heartbeat answer",
+        Body::HeartbeatResponse { .. } => "heartbeat answer",
         Body::Snapshot { .. } => "snapshot",
         Body::TimeoutNow => "timeout now",
         Body::TransferRequest { .. } => "transfer request",
         Body::ReadIndexRequest { .. } => "read request",
-        Body::ReadIndexAnswer { .. } => "read answer",
+        Body::ReadIndexResponse { .. } => "read answer",
         Body::StaleTerm => "stale term",
         Body::Commit { .. } => "commit",
     };
@@ -43,7 +43,7 @@ fn shapes(messages: &[Message]) -> Vec<&'static str> {
 }
 
 #[test]
-fn s88_what_claims_durable_state_waits_for_it() {
+fn messages_that_claim_durable_state_wait_for_the_sync() {
     // Something is on its way to the disk: now it shows who waits for it.
     let busy = || {
         let mut node = solo(1, 3, &[], 1);
@@ -77,7 +77,7 @@ fn s88_what_claims_durable_state_waits_for_it() {
 }
 
 #[test]
-fn s88_a_leader_sends_in_parallel_with_its_own_write() {
+fn a_leader_sends_in_parallel_with_its_own_write() {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
     step(&mut node, 2, 1, accepted(1));
@@ -101,7 +101,7 @@ fn step_unsynced(node: &mut RaftNode, message: Message) {
 }
 
 #[test]
-fn s89_only_term_vote_and_entries_need_a_sync() {
+fn only_term_vote_and_entries_need_a_sync() {
     let mut node = solo(1, 3, &[1, 1], 1);
     node.step(message(2, 1, heartbeat(2, 1))).unwrap();
     let ready = take(&mut node);
@@ -116,7 +116,7 @@ fn s89_only_term_vote_and_entries_need_a_sync() {
 }
 
 #[test]
-fn s90_a_write_that_was_overtaken_confirms_nothing_even_when_its_entry_returns() {
+fn a_superseded_write_confirms_nothing_even_if_its_entry_returns() {
     let mut node = solo(1, 3, &[], 1);
     let previous = EntryId::default();
     node.step(message(2, 1, append(previous, &[1, 1], 0))).unwrap();
@@ -134,7 +134,7 @@ fn s90_a_write_that_was_overtaken_confirms_nothing_even_when_its_entry_returns()
 }
 
 #[test]
-fn s91_the_entries_of_a_ready_replace_what_was_written_from_their_first_on() {
+fn the_entries_of_a_ready_overwrite_the_log_from_their_first_index() {
     let mut node = solo(1, 3, &[1, 1, 1, 1], 1);
     let written = |ready: &Ready| {
         ready.entries.iter().map(|entry| (entry.index.0, entry.term.0)).collect::<Vec<_>>()
@@ -156,8 +156,8 @@ fn s91_the_entries_of_a_ready_replace_what_was_written_from_their_first_on() {
 }
 
 #[test]
-fn s92_a_restart_replays_after_the_checkpoint_and_applies_once() {
-    let mut cluster = Cluster::led(3);
+fn a_restart_replays_after_the_checkpoint_and_applies_once() {
+    let mut cluster = Cluster::with_leader(3);
     for data in ["a", "b", "c"] {
         cluster.propose(1, data);
     }
@@ -175,8 +175,8 @@ fn s92_a_restart_replays_after_the_checkpoint_and_applies_once() {
 }
 
 #[test]
-fn s93_delayed_ticks_start_one_election_not_many() {
-    let mut cluster = Cluster::led(3);
+fn delayed_ticks_start_one_election_not_many() {
+    let mut cluster = Cluster::with_leader(3);
     // A member stood still for an hour: its caller counts that as one tick.
     cluster.tick_one(3, 1);
     cluster.settle();
@@ -191,8 +191,8 @@ fn s93_delayed_ticks_start_one_election_not_many() {
 }
 
 #[test]
-fn s94_an_entry_lost_with_its_term_never_answers_for_another() {
-    let mut cluster = Cluster::led(3);
+fn an_overwritten_proposal_differs_from_its_replacement_by_term() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(1);
     let lost = cluster.node(1).propose(EntryKind::Command, "lost".into()).unwrap();
     cluster.settle();
@@ -225,7 +225,7 @@ fn hinted(seed: u64) -> RaftNode {
 }
 
 #[test]
-fn rule_hint_ends_the_wait_and_asks_five_times_at_most() {
+fn a_failover_hint_starts_at_most_five_pre_votes() {
     for seed in 0..50 {
         let mut node = hinted(seed);
         assert_eq!(node.soft_state().leader, None, "votes are free at once");
@@ -251,7 +251,7 @@ fn rule_hint_ends_the_wait_and_asks_five_times_at_most() {
 }
 
 #[test]
-fn rule_hint_who_grants_a_pre_vote_meanwhile_waits() {
+fn a_failover_hint_is_postponed_by_granting_a_pre_vote() {
     let mut node = hinted(1);
     for _ in 0..40 {
         let body = Body::PreVoteRequest { last: entry_id(9, 1), committed: EntryId::default() };
@@ -264,7 +264,7 @@ fn rule_hint_who_grants_a_pre_vote_meanwhile_waits() {
 }
 
 #[test]
-fn rule_hint_a_leader_that_is_heard_ends_it_and_a_follower_is_no_leader() {
+fn a_failover_hint_ends_with_a_heartbeat_and_is_ignored_for_a_follower() {
     let mut node = hinted(1);
     step(&mut node, 2, 1, heartbeat(0, 2));
     for _ in 0..50 {
@@ -276,7 +276,7 @@ fn rule_hint_a_leader_that_is_heard_ends_it_and_a_follower_is_no_leader() {
 }
 
 #[test]
-fn rule_hint_fails_over_long_before_t() {
+fn a_failover_hint_elects_a_leader_long_before_the_timeout() {
     let configs = (1..=3).map(|number| Config { election_timeout_ticks: 100, ..config(number) });
     let mut cluster = Cluster::with(configs.collect(), 1..=3);
     cluster.elect(1);
@@ -289,7 +289,7 @@ fn rule_hint_fails_over_long_before_t() {
 
 /// Each has its own vote, and the third voter is the one that is gone: neither wins or loses.
 #[test]
-fn rule_hint_a_split_vote_is_followed_by_the_next_long_before_t() {
+fn a_failover_hint_retries_a_split_vote_long_before_the_timeout() {
     for seed in 0..50 {
         let config = |number| Config {
             election_timeout_ticks: 100,
@@ -313,7 +313,7 @@ fn rule_hint_a_split_vote_is_followed_by_the_next_long_before_t() {
 
 /// Its votes may wait for slow disks.
 #[test]
-fn rule_hint_an_election_that_nobody_refused_goes_on() {
+fn a_failover_hint_does_not_interrupt_an_election_without_refusals() {
     let mut node = hinted(1);
     while node.soft_state().role != Role::PreCandidate {
         node.tick();
@@ -336,9 +336,9 @@ fn rule_hint_an_election_that_nobody_refused_goes_on() {
 // Replication.md: "Damage", rule 3.
 
 #[test]
-fn rule_damage_3_a_replica_without_a_complete_tree_does_not_campaign() {
+fn a_replica_with_incomplete_state_does_not_campaign() {
     let mut node = solo(1, 3, &[1], 1);
-    let incomplete = raft::LocalHealth { is_tree_incomplete: true, ..Default::default() };
+    let incomplete = raft::LocalHealth { is_state_incomplete: true, ..Default::default() };
     node.set_health(incomplete);
     assert!(node.campaign().is_err());
     let asks = |node: &mut RaftNode| {
@@ -360,7 +360,7 @@ fn rule_damage_3_a_replica_without_a_complete_tree_does_not_campaign() {
 // Replication.md: "Membership", rule 2.
 
 #[test]
-fn rule_membership_a_stranger_gets_votes_and_answers_and_counts_in_no_quorum() {
+fn an_unknown_replica_gets_votes_but_counts_in_no_quorum() {
     let mut node = solo(1, 3, &[], 1);
     let body = Body::VoteRequest {
         last: entry_id(1, 1),
@@ -369,7 +369,7 @@ fn rule_membership_a_stranger_gets_votes_and_answers_and_counts_in_no_quorum() {
     };
     let sent = step(&mut node, 9, 2, body);
     let granted = |message: &Message| {
-        matches!(message.body, Body::VoteAnswer { verdict: Verdict::Granted, .. })
+        matches!(message.body, Body::VoteResponse { verdict: Verdict::Granted, .. })
     };
     assert!(sent.iter().any(granted));
     let mut leader = solo(1, 3, &[], 0);
@@ -381,9 +381,9 @@ fn rule_membership_a_stranger_gets_votes_and_answers_and_counts_in_no_quorum() {
 }
 
 #[test]
-fn rule_membership_a_lagging_voter_elects_whom_it_does_not_know_yet() {
+fn a_lagging_voter_can_elect_a_member_it_does_not_know_yet() {
     // 4 joins while 3 is away; then 1 and 2 need each other and the newcomer needs 3.
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     cluster.change(1, &change([ChangeStep::AddVoter(id(4))]));
     cluster.add_replica(config(4));
@@ -400,8 +400,8 @@ fn rule_membership_a_lagging_voter_elects_whom_it_does_not_know_yet() {
 }
 
 #[test]
-fn rule_membership_a_newborn_takes_a_snapshot_before_it_takes_entries() {
-    let mut cluster = Cluster::led(3);
+fn a_new_member_needs_a_snapshot_before_it_accepts_entries() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.change(1, &change([ChangeStep::AddVoter(id(4))]));
     cluster.add_replica(config(4));
     cluster.tick(5);
@@ -417,8 +417,8 @@ fn rule_membership_a_newborn_takes_a_snapshot_before_it_takes_entries() {
 // Replication.md: "What leaves when", rule 3.
 
 #[test]
-fn rule_leaves_a_replica_acknowledges_only_after_its_sync() {
-    let mut cluster = Cluster::led(3);
+fn a_replica_acknowledges_only_after_its_sync() {
+    let mut cluster = Cluster::with_leader(3);
     for number in [2, 3] {
         cluster.replicas.get_mut(&number).unwrap().is_sync_held = true;
     }
@@ -464,7 +464,7 @@ fn a_ready_with_nothing_to_persist_holds_no_message_back() {
     let ready = take(&mut node);
     assert!(!ready.must_persist());
     assert_eq!(shapes(&ready.messages_now), ["append answer"]);
-    let Body::AppendAnswer { outcome, .. } = ready.messages_now[0].body else { panic!() };
+    let Body::AppendResponse { outcome, .. } = ready.messages_now[0].body else { panic!() };
     assert_eq!(outcome, AppendOutcome::Accepted { matched: Index(1) });
     assert_eq!(node.soft_state().role, Role::Follower);
 }

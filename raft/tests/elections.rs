@@ -29,7 +29,7 @@ fn pre_vote_request(last: EntryId) -> Body {
 
 fn verdicts(messages: &[Message]) -> Vec<Verdict> {
     let verdict = |message: &Message| match message.body {
-        Body::VoteAnswer { verdict, .. } | Body::PreVoteAnswer { verdict, .. } => Some(verdict),
+        Body::VoteResponse { verdict, .. } | Body::PreVoteResponse { verdict, .. } => Some(verdict),
         _ => None,
     };
     messages.iter().filter_map(verdict).collect()
@@ -59,14 +59,14 @@ fn ticks_to_campaign(node: &mut RaftNode) -> u32 {
 }
 
 #[test]
-fn s01_starts_as_follower_without_leader() {
+fn starts_as_follower_without_leader() {
     let node = solo(1, 3, &[1, 1], 1);
     let state = node.soft_state();
     assert_eq!((state.role, state.leader, state.term), (Role::Follower, None, Term(1)));
 }
 
 #[test]
-fn s02_a_higher_term_makes_a_follower_of_that_term() {
+fn a_higher_term_makes_a_follower_of_that_term() {
     let leader = {
         let mut node = solo(1, 3, &[], 0);
         make_leader(&mut node);
@@ -82,7 +82,7 @@ fn s02_a_higher_term_makes_a_follower_of_that_term() {
 }
 
 #[test]
-fn s03_a_lower_term_changes_nothing_and_only_a_stale_leader_or_candidate_is_told() {
+fn a_lower_term_changes_nothing_and_only_a_stale_leader_or_pre_candidate_is_notified() {
     let mut node = solo(1, 3, &[1], 5);
     let before = node.status();
     for body in [heartbeat(1, 1), append(entry_id(1, 1), &[2], 2)] {
@@ -99,7 +99,7 @@ fn s03_a_lower_term_changes_nothing_and_only_a_stale_leader_or_candidate_is_told
 }
 
 #[test]
-fn s03_a_leader_told_that_its_term_is_stale_steps_down() {
+fn a_leader_steps_down_on_stale_term() {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
     step(&mut node, 2, 9, Body::StaleTerm);
@@ -108,7 +108,7 @@ fn s03_a_leader_told_that_its_term_is_stale_steps_down() {
 }
 
 #[test]
-fn s04_timeouts_are_drawn_anew_from_t_to_1_3_t_and_seldom_meet() {
+fn election_timeouts_are_random_within_bounds_and_rarely_collide() {
     let mut drawn = BTreeSet::new();
     let mut meeting_count = 0;
     for seed in 0..100 {
@@ -135,7 +135,7 @@ fn s04_timeouts_are_drawn_anew_from_t_to_1_3_t_and_seldom_meet() {
 }
 
 #[test]
-fn s05_a_candidate_that_times_out_starts_again_in_a_higher_term() {
+fn a_candidate_that_times_out_starts_again_in_a_higher_term() {
     let mut node = candidate(3);
     for _ in 0..13 {
         node.tick();
@@ -148,7 +148,7 @@ fn s05_a_candidate_that_times_out_starts_again_in_a_higher_term() {
 }
 
 #[test]
-fn s06_a_majority_of_grants_leads_and_a_majority_of_refusals_follows() {
+fn a_majority_of_grants_wins_and_a_majority_of_refusals_loses() {
     let cases = [
         (3, 1, 0, Role::Leader),
         (3, 0, 1, Role::Candidate),
@@ -174,7 +174,7 @@ fn s06_a_majority_of_grants_leads_and_a_majority_of_refusals_follows() {
 }
 
 #[test]
-fn s07_one_vote_a_term_and_durable_before_the_answer() {
+fn one_vote_per_term_is_durable_before_the_response() {
     let mut node = solo(1, 3, &[], 0);
     let request = |from, term| Message {
         from: id(from),
@@ -198,7 +198,7 @@ fn s07_one_vote_a_term_and_durable_before_the_answer() {
 }
 
 #[test]
-fn s07_a_vote_outlives_a_crash() {
+fn a_vote_outlives_a_crash() {
     let mut cluster = Cluster::new(3);
     let last = EntryId::default();
     let body = transfer_request(last);
@@ -212,7 +212,7 @@ fn s07_a_vote_outlives_a_crash() {
 }
 
 #[test]
-fn s08_no_vote_for_a_log_that_is_less_complete() {
+fn no_vote_for_a_log_that_is_less_up_to_date() {
     // (own terms, candidate's last, expected)
     let cases: [(&[u64], (u64, u64), Verdict); 8] = [
         (&[1], (1, 1), Verdict::Granted),
@@ -234,7 +234,7 @@ fn s08_no_vote_for_a_log_that_is_less_complete() {
 }
 
 #[test]
-fn s09_a_vote_is_given_from_any_state() {
+fn a_vote_is_granted_in_any_role() {
     let mut leader = solo(1, 3, &[], 0);
     make_leader(&mut leader);
     let mut pre_candidate = solo(1, 3, &[], 0);
@@ -249,7 +249,7 @@ fn s09_a_vote_is_given_from_any_state() {
 }
 
 #[test]
-fn s10_a_candidate_steps_back_for_the_leader_of_its_term() {
+fn a_candidate_follows_the_leader_of_its_term() {
     for body in [heartbeat(0, 1), append(EntryId::default(), &[1], 0)] {
         let mut node = candidate(3);
         step(&mut node, 2, 1, body.clone());
@@ -264,7 +264,7 @@ fn s10_a_candidate_steps_back_for_the_leader_of_its_term() {
 }
 
 #[test]
-fn s11_a_leader_does_not_campaign() {
+fn a_leader_does_not_campaign() {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
     let before = node.soft_state();
@@ -274,7 +274,7 @@ fn s11_a_leader_does_not_campaign() {
 }
 
 #[test]
-fn s13_duelling_candidates_converge() {
+fn duelling_candidates_converge() {
     for is_pre_vote in [true, false] {
         let configs = (1..=3).map(|number| Config { is_pre_vote, ..config(number) });
         let mut cluster = Cluster::with(configs.collect(), 1..=3);
@@ -294,8 +294,8 @@ fn s13_duelling_candidates_converge() {
 }
 
 #[test]
-fn s14_leadership_rotates_through_all_members() {
-    let mut cluster = Cluster::led(3);
+fn leadership_rotates_through_all_members() {
+    let mut cluster = Cluster::with_leader(3);
     for next in [2, 3, 1, 3, 2, 1] {
         let leader = cluster.leader().unwrap();
         cluster.node(leader).transfer_leader(id(next)).unwrap();
@@ -308,8 +308,8 @@ fn s14_leadership_rotates_through_all_members() {
 }
 
 #[test]
-fn s15_a_newer_leader_overwrites_longer_logs_that_never_committed() {
-    let mut cluster = Cluster::led(3);
+fn a_newer_leader_overwrites_longer_logs_that_never_committed() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(1);
     for _ in 0..5 {
         cluster.propose(1, "lost");
@@ -328,8 +328,8 @@ fn s15_a_newer_leader_overwrites_longer_logs_that_never_committed() {
 }
 
 #[test]
-fn s16_delayed_messages_of_an_old_leader_revive_nothing() {
-    let mut cluster = Cluster::led(3);
+fn delayed_messages_of_an_old_leader_are_ignored() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.is_lost = |message| matches!(message.body, Body::Append { .. });
     cluster.node(1).propose(raft::EntryKind::Command, "old".into()).unwrap();
     cluster.pump(1);
@@ -350,7 +350,7 @@ fn s16_delayed_messages_of_an_old_leader_revive_nothing() {
 }
 
 #[test]
-fn s17_the_own_vote_counts_only_while_its_election_runs() {
+fn a_candidates_own_vote_counts_only_during_its_election() {
     let mut node = solo_with(without_pre_vote(1), 5, &[], 0);
     node.campaign().unwrap();
     let mut ready = Ready::default();
@@ -369,7 +369,7 @@ fn s17_the_own_vote_counts_only_while_its_election_runs() {
 }
 
 #[test]
-fn s17_nobody_leads_a_term_that_is_not_durable_here() {
+fn a_candidate_leads_only_once_its_term_is_durable() {
     let mut node = solo_with(without_pre_vote(1), 3, &[], 0);
     node.campaign().unwrap();
     let mut ready = Ready::default();
@@ -385,7 +385,7 @@ fn s17_nobody_leads_a_term_that_is_not_durable_here() {
 }
 
 #[test]
-fn s18_a_late_pre_vote_is_not_a_vote() {
+fn a_late_pre_vote_is_not_a_vote() {
     let mut node = solo(1, 5, &[], 0);
     node.campaign().unwrap();
     drain(&mut node);
@@ -401,7 +401,7 @@ fn s18_a_late_pre_vote_is_not_a_vote() {
 }
 
 #[test]
-fn s19_an_own_write_that_ends_after_the_term_commits_nothing() {
+fn a_local_write_that_completes_after_stepping_down_commits_nothing() {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
     node.propose(raft::EntryKind::Command, "x".into()).unwrap();
@@ -417,8 +417,8 @@ fn s19_an_own_write_that_ends_after_the_term_commits_nothing() {
 }
 
 #[test]
-fn s20_who_hears_a_leader_gives_no_votes_except_for_a_transfer() {
-    let mut cluster = Cluster::led(3);
+fn a_replica_with_a_live_leader_votes_only_for_a_transfer() {
+    let mut cluster = Cluster::with_leader(3);
     let last = cluster.status(3).last;
     let request = |body| Message { from: id(3), to: id(2), term: Term(9), body };
     cluster.node(2).step(request(vote_request(last))).unwrap();
@@ -444,7 +444,7 @@ fn s20_who_hears_a_leader_gives_no_votes_except_for_a_transfer() {
 }
 
 #[test]
-fn s21_learners_and_strangers_do_not_campaign() {
+fn learners_and_non_members_do_not_campaign() {
     let mut configuration = Configuration::of_voters([id(1), id(2)]);
     configuration.learners = vec![id(3)];
     let configs = (1..=4).map(config).collect();
@@ -462,7 +462,7 @@ fn s21_learners_and_strangers_do_not_campaign() {
 }
 
 #[test]
-fn s22_a_learner_that_is_asked_votes() {
+fn a_learner_votes_on_request() {
     let mut configuration = Configuration::of_voters([id(1), id(2)]);
     configuration.learners = vec![id(3)];
     let configs = (1..=3).map(config).collect();
@@ -474,8 +474,8 @@ fn s22_a_learner_that_is_asked_votes() {
 }
 
 #[test]
-fn s23_no_campaign_over_a_committed_change_that_is_not_applied() {
-    let mut cluster = Cluster::led(3);
+fn no_campaign_while_a_committed_change_is_unapplied() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.replicas.get_mut(&2).unwrap().is_apply_held = true;
     cluster.change(1, &change([ChangeStep::AddLearner(id(4))]));
     cluster.tick(1);
@@ -492,7 +492,7 @@ fn s23_no_campaign_over_a_committed_change_that_is_not_applied() {
 }
 
 #[test]
-fn s24_a_forgotten_leader_is_found_again_by_its_heartbeat() {
+fn a_forgotten_leader_is_found_again_by_its_heartbeat() {
     let mut node = solo(2, 3, &[], 1);
     step(&mut node, 1, 1, heartbeat(0, 1));
     for _ in 0..5 {
@@ -516,7 +516,7 @@ fn s24_a_forgotten_leader_is_found_again_by_its_heartbeat() {
 }
 
 #[test]
-fn s24_a_leader_that_serves_lease_reads_is_not_forgotten() {
+fn a_leader_that_serves_lease_reads_is_not_forgotten() {
     let mut node = solo(2, 3, &[], 1);
     let body = Body::Heartbeat {
         commit: Index(0),
@@ -530,8 +530,8 @@ fn s24_a_leader_that_serves_lease_reads_is_not_forgotten() {
 }
 
 #[test]
-fn s25_a_partitioned_member_cannot_raise_the_term() {
-    let mut cluster = Cluster::led(3);
+fn a_partitioned_member_cannot_raise_the_term() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     cluster.tick(100);
     assert_eq!(cluster.status(3).term, Term(1));
@@ -543,7 +543,7 @@ fn s25_a_partitioned_member_cannot_raise_the_term() {
 }
 
 #[test]
-fn s25_a_pre_vote_changes_nothing_for_who_gives_it() {
+fn granting_a_pre_vote_changes_no_state() {
     let mut node = solo(1, 3, &[], 2);
     let before = node.status();
     let answers = step(&mut node, 2, 9, pre_vote_request(EntryId::default()));
@@ -555,7 +555,7 @@ fn s25_a_pre_vote_changes_nothing_for_who_gives_it() {
 }
 
 #[test]
-fn s26_without_pre_vote_a_returning_member_disrupts_once() {
+fn without_pre_vote_a_returning_member_disrupts_once() {
     let mut cluster = Cluster::with((1..=3).map(without_pre_vote).collect(), 1..=3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -575,8 +575,8 @@ fn s26_without_pre_vote_a_returning_member_disrupts_once() {
 }
 
 #[test]
-fn s27_a_split_pre_vote_still_elects() {
-    let mut cluster = Cluster::led(3);
+fn a_split_pre_vote_still_elects() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.crash(1);
     cluster.tick_one(2, 10);
     cluster.tick_one(3, 10);
@@ -590,8 +590,8 @@ fn s27_a_split_pre_vote_still_elects() {
 }
 
 #[test]
-fn s27_a_member_of_a_smaller_term_completes_an_election() {
-    let mut cluster = Cluster::led(3);
+fn a_member_with_a_lower_term_completes_an_election() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     for next in [2, 1, 2] {
         let leader = cluster.leader().unwrap();
@@ -606,7 +606,7 @@ fn s27_a_member_of_a_smaller_term_completes_an_election() {
 }
 
 #[test]
-fn s28_pre_vote_can_be_switched_on_member_by_member() {
+fn pre_vote_can_be_switched_on_member_by_member() {
     let mixed = |number| Config { is_pre_vote: number != 3, ..config(number) };
     let mut cluster = Cluster::with((1..=3).map(mixed).collect(), 1..=3);
     cluster.elect(1);
@@ -632,15 +632,15 @@ fn s28_pre_vote_can_be_switched_on_member_by_member() {
 }
 
 #[test]
-fn s29_a_leader_out_of_contact_steps_down_within_two_periods() {
-    let mut cluster = Cluster::led(5);
+fn a_leader_without_a_quorum_steps_down_within_two_timeouts() {
+    let mut cluster = Cluster::with_leader(5);
     for number in [3, 4, 5] {
         cluster.isolate(number);
     }
     cluster.tick(20);
     assert_eq!(cluster.role(1), Role::Follower);
     assert_eq!(cluster.status(1).term, Term(1), "with pre-vote the term stays");
-    let mut cluster = Cluster::led(5);
+    let mut cluster = Cluster::with_leader(5);
     cluster.isolate(4);
     cluster.isolate(5);
     cluster.tick(100);
@@ -648,7 +648,7 @@ fn s29_a_leader_out_of_contact_steps_down_within_two_periods() {
 }
 
 #[test]
-fn s30_learners_do_not_keep_a_leader_in_office() {
+fn learners_do_not_count_for_check_quorum() {
     let mut configuration = Configuration::of_voters((1..=3).map(id));
     configuration.learners = vec![id(4), id(5)];
     let configs = (1..=5).map(config).collect();

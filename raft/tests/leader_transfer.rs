@@ -19,13 +19,13 @@ fn leader() -> RaftNode {
 }
 
 #[test]
-fn s75_to_a_follower_that_is_up_to_date_at_once() {
+fn a_transfer_to_an_up_to_date_follower_is_immediate() {
     let mut node = leader();
     node.transfer_leader(id(2)).unwrap();
     let sent = drain(&mut node);
     assert_eq!(sent.len(), 1);
     assert_eq!((sent[0].to, &sent[0].body), (id(2), &Body::TimeoutNow));
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     cluster.tick(3);
     cluster.node(1).transfer_leader(id(3)).unwrap();
     cluster.settle();
@@ -34,8 +34,8 @@ fn s75_to_a_follower_that_is_up_to_date_at_once() {
 }
 
 #[test]
-fn s75_a_follower_passes_the_wish_on() {
-    let mut cluster = Cluster::led(3);
+fn a_follower_forwards_a_transfer_request() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.node(2).transfer_leader(id(3)).unwrap();
     cluster.settle();
     assert_eq!(cluster.leader(), Some(3));
@@ -46,8 +46,8 @@ fn s75_a_follower_passes_the_wish_on() {
 }
 
 #[test]
-fn s76_a_slow_follower_is_caught_up_first() {
-    let mut cluster = Cluster::led(3);
+fn a_slow_follower_is_caught_up_first() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     for _ in 0..5 {
         cluster.propose(1, "x");
@@ -61,8 +61,8 @@ fn s76_a_slow_follower_is_caught_up_first() {
 }
 
 #[test]
-fn s76_also_through_a_snapshot() {
-    let mut cluster = Cluster::led(3);
+fn a_slow_follower_is_caught_up_by_snapshot_first() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     for _ in 0..5 {
         cluster.propose(1, "x");
@@ -76,7 +76,7 @@ fn s76_also_through_a_snapshot() {
 }
 
 #[test]
-fn s77_nobody_else_is_a_target() {
+fn only_another_voter_can_be_the_target() {
     let mut configuration = Configuration::of_voters((1..=3).map(id));
     configuration.learners = vec![id(4)];
     let configs = (1..=4).map(config).collect();
@@ -90,9 +90,9 @@ fn s77_nobody_else_is_a_target() {
 }
 
 #[test]
-fn s77_removing_or_demoting_the_target_ends_the_transfer() {
+fn removing_or_demoting_the_target_ends_the_transfer() {
     for step in [ChangeStep::Remove(id(3)), ChangeStep::AddLearner(id(3))] {
-        let mut cluster = Cluster::led(3);
+        let mut cluster = Cluster::with_leader(3);
         cluster.replicas.get_mut(&1).unwrap().is_apply_held = true;
         cluster.change(1, &change([step]));
         cluster.isolate(3);
@@ -107,8 +107,8 @@ fn s77_removing_or_demoting_the_target_ends_the_transfer() {
 }
 
 #[test]
-fn s78_proposals_are_refused_meanwhile_and_taken_again_after_t() {
-    let mut cluster = Cluster::led(3);
+fn proposals_are_refused_until_the_transfer_times_out() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     cluster.propose(1, "a");
     cluster.node(1).transfer_leader(id(3)).unwrap();
@@ -122,12 +122,12 @@ fn s78_proposals_are_refused_meanwhile_and_taken_again_after_t() {
 }
 
 #[test]
-fn s78_a_target_that_does_not_campaign_says_so_and_proposals_are_taken_at_once() {
+fn a_target_that_declines_ends_the_transfer_immediately() {
     let stuck = raft::LocalHealth {
         disk: DiskHealth { sync_age_us: 90_000, is_stuck: true },
         ..Default::default()
     };
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     cluster.tick(3);
     cluster.node(1).transfer_leader(id(3)).unwrap();
     // Since it told how its disk does, that became worse.
@@ -147,13 +147,13 @@ fn s78_a_target_that_does_not_campaign_says_so_and_proposals_are_taken_at_once()
 }
 
 #[test]
-fn s78_a_disk_that_goes_again_ends_what_nobody_asked_for() {
+fn a_recovered_disk_cancels_only_an_automatic_transfer() {
     let health = |sync_age_us, is_stuck| raft::LocalHealth {
         disk: DiskHealth { sync_age_us, is_stuck },
         ..Default::default()
     };
     for is_asked in [false, true] {
-        let mut cluster = Cluster::led(3);
+        let mut cluster = Cluster::with_leader(3);
         cluster.tick(3);
         // The followers hold what is committed, but not yet all of the log.
         for number in [2, 3] {
@@ -173,8 +173,8 @@ fn s78_a_disk_that_goes_again_ends_what_nobody_asked_for() {
 }
 
 #[test]
-fn s79_a_second_transfer_to_the_same_target_changes_nothing_and_another_replaces() {
-    let mut cluster = Cluster::led(3);
+fn a_second_transfer_replaces_the_first_unless_the_target_is_the_same() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     cluster.propose(1, "a");
     cluster.node(1).transfer_leader(id(3)).unwrap();
@@ -194,7 +194,7 @@ fn s79_a_second_transfer_to_the_same_target_changes_nothing_and_another_replaces
 }
 
 #[test]
-fn s79_a_higher_term_ends_a_transfer() {
+fn a_higher_term_ends_a_transfer() {
     let mut node = leader();
     node.transfer_leader(id(3)).unwrap();
     step(&mut node, 2, 5, Body::StaleTerm);
@@ -203,7 +203,7 @@ fn s79_a_higher_term_ends_a_transfer() {
 }
 
 #[test]
-fn s80_timeout_now_skips_the_pre_vote_and_everybodys_patience() {
+fn timeout_now_starts_an_election_without_a_pre_vote() {
     let mut node = solo(2, 3, &[], 1);
     step(&mut node, 1, 1, heartbeat(0, 1));
     let sent = step(&mut node, 1, 1, Body::TimeoutNow);
@@ -216,7 +216,7 @@ fn s80_timeout_now_skips_the_pre_vote_and_everybodys_patience() {
 }
 
 #[test]
-fn s80_the_candidacy_that_timeout_now_asks_for_is_durable_before_it_is_told() {
+fn vote_requests_after_timeout_now_wait_for_the_sync() {
     let mut node = solo(2, 3, &[], 1);
     let body = Body::TimeoutNow;
     node.step(raft::Message { from: id(1), to: id(2), term: Term(1), body }).unwrap();
@@ -228,12 +228,12 @@ fn s80_the_candidacy_that_timeout_now_asks_for_is_durable_before_it_is_told() {
 }
 
 #[test]
-fn a_stuck_leader_hands_over_to_the_best_voter_and_stays_when_there_is_none() {
+fn a_stuck_leader_transfers_to_the_best_voter_if_there_is_one() {
     let health = |sync_age_us, is_stuck| raft::LocalHealth {
         disk: DiskHealth { sync_age_us, is_stuck },
         ..Default::default()
     };
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     cluster.tick(2);
     cluster.node(2).set_health(health(40_000, false));
     cluster.node(3).set_health(health(900, false));
@@ -246,7 +246,7 @@ fn a_stuck_leader_hands_over_to_the_best_voter_and_stays_when_there_is_none() {
     cluster.tick(2);
     assert_eq!(cluster.leader(), Some(3));
     // With none better it stays.
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     for number in 1..=3 {
         cluster.node(number).set_health(health(80_000, true));
     }
@@ -257,9 +257,9 @@ fn a_stuck_leader_hands_over_to_the_best_voter_and_stays_when_there_is_none() {
 
 /// Its entries wait for a checkpoint, its log is idle: nobody's write is younger than none.
 #[test]
-fn a_leader_that_is_stuck_without_an_unsynced_write_hands_over_too() {
+fn a_stuck_leader_without_an_unsynced_write_transfers_too() {
     let disk = |sync_age_us, is_stuck| DiskHealth { sync_age_us, is_stuck };
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     for (number, disk) in [(2, disk(900, false)), (3, disk(0, true))] {
         cluster.node(number).set_health(raft::LocalHealth { disk, ..Default::default() });
     }
@@ -272,7 +272,7 @@ fn a_leader_that_is_stuck_without_an_unsynced_write_hands_over_too() {
 
 /// It refuses proposals from then on, so the hand-over waits for no heartbeat.
 #[test]
-fn a_stuck_leader_hands_over_with_the_next_tick() {
+fn a_stuck_leader_transfers_on_the_next_tick() {
     const HEARTBEAT_TICKS: u32 = 10;
     let disk = DiskHealth { sync_age_us: 80_000, is_stuck: true };
     let health = raft::LocalHealth { disk, ..Default::default() };
@@ -299,8 +299,8 @@ fn a_stuck_member_does_not_campaign_and_ignores_timeout_now() {
             disk: DiskHealth { sync_age_us: 1, is_stuck: true },
             ..Default::default()
         },
-        raft::LocalHealth { is_tree_incomplete: true, ..Default::default() },
-        raft::LocalHealth { is_log_damaged: true, ..Default::default() },
+        raft::LocalHealth { is_state_incomplete: true, ..Default::default() },
+        raft::LocalHealth { is_log_corrupt: true, ..Default::default() },
     ] {
         let mut node = solo(2, 3, &[], 1);
         node.set_health(health);
@@ -330,7 +330,7 @@ fn set_sync_ages(cluster: &mut Cluster, ages_ms: [u32; 3], is_leader_stuck: bool
 #[test]
 fn a_slow_disk_costs_the_leadership_only_if_it_stays_clearly_slower() {
     let timeout_ticks = config(1).election_timeout_ticks;
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     // Short stalls, a disk that all share, and a disk that is slower but fast enough.
     for _ in 0..10 {
         set_sync_ages(&mut cluster, [500, 0, 0], false);
@@ -356,7 +356,7 @@ fn a_slow_disk_costs_the_leadership_only_if_it_stays_clearly_slower() {
 
 #[test]
 fn a_stuck_leader_stays_while_the_other_disks_are_about_to_be_stuck_too() {
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     set_sync_ages(&mut cluster, [0, 990, 980], false);
     cluster.tick(2);
     set_sync_ages(&mut cluster, [1_010, 990, 980], true);

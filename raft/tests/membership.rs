@@ -49,8 +49,8 @@ fn check(voters: u64, changes: &[ConfigurationChange], expected: &[&str]) {
 }
 
 #[test]
-fn s64_one_change_at_a_time() {
-    let mut cluster = Cluster::led(3);
+fn one_change_at_a_time() {
+    let mut cluster = Cluster::with_leader(3);
     let add = change([AddLearner(id(4))]);
     cluster.isolate(1);
     cluster.node(1).propose_configuration(&add, encode(&add)).unwrap();
@@ -72,7 +72,7 @@ fn s64_one_change_at_a_time() {
 }
 
 #[test]
-fn s64_a_new_leader_waits_for_its_first_entry_to_be_applied() {
+fn a_new_leader_waits_for_its_first_entry_to_be_applied() {
     let mut node = solo(1, 3, &[1], 1);
     make_leader(&mut node);
     let add = change([AddVoter(id(4))]);
@@ -83,7 +83,7 @@ fn s64_a_new_leader_waits_for_its_first_entry_to_be_applied() {
 }
 
 #[test]
-fn s64_what_follows_a_change_waits_for_it_and_for_its_quorum() {
+fn entries_after_a_change_commit_by_the_new_quorum() {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
     step(&mut node, 2, 1, accepted(1));
@@ -106,7 +106,7 @@ fn s64_what_follows_a_change_waits_for_it_and_for_its_quorum() {
 }
 
 #[test]
-fn s65_each_simple_change_and_each_that_changes_nothing() {
+fn simple_changes_apply_and_are_idempotent() {
     check(
         2,
         &[
@@ -137,7 +137,7 @@ fn s65_each_simple_change_and_each_that_changes_nothing() {
 }
 
 #[test]
-fn s65_a_refused_change_at_apply_changes_nothing() {
+fn a_change_refused_at_apply_has_no_effect() {
     let mut node = solo(1, 1, &[], 0);
     let before = node.configuration().clone();
     let refused = node.apply_configuration(&change([Remove(id(1))])).unwrap_err();
@@ -146,8 +146,8 @@ fn s65_a_refused_change_at_apply_changes_nothing() {
 }
 
 #[test]
-fn s66_a_new_member_does_not_depose_the_leader() {
-    let mut cluster = Cluster::led(1);
+fn a_new_member_does_not_depose_the_leader() {
+    let mut cluster = Cluster::with_leader(1);
     cluster.change(1, &change([AddVoter(id(2))]));
     assert_eq!(cluster.role(1), Role::Leader);
     // It counts as heard for the period in which it joined, not for ever.
@@ -164,8 +164,8 @@ fn s66_a_new_member_does_not_depose_the_leader() {
 }
 
 #[test]
-fn s67_a_removed_leader_leads_until_it_applies_that_and_steps_down() {
-    let mut cluster = Cluster::led(3);
+fn a_removed_leader_steps_down_when_it_applies_its_removal() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.replicas.get_mut(&1).unwrap().is_apply_held = true;
     cluster.change(1, &change([Remove(id(1))]));
     assert_eq!(cluster.role(1), Role::Leader);
@@ -181,7 +181,7 @@ fn s67_a_removed_leader_leads_until_it_applies_that_and_steps_down() {
 }
 
 #[test]
-fn s67_a_removed_leader_may_stay_by_option_until_it_hands_over() {
+fn a_removed_leader_can_be_configured_to_stay_until_a_transfer() {
     let stays = |number| Config { is_step_down_on_removal: false, ..config(number) };
     let mut cluster = Cluster::with((1..=3).map(stays).collect(), 1..=3);
     cluster.elect(1);
@@ -200,7 +200,7 @@ fn s67_a_removed_leader_may_stay_by_option_until_it_hands_over() {
 }
 
 #[test]
-fn s68_a_joint_configuration_commits_by_both_majorities() {
+fn a_joint_configuration_commits_by_both_majorities() {
     let mut cluster = Cluster::with((1..=5).map(config).collect(), 1..=3);
     cluster.elect(1);
     let steps = [AddVoter(id(4)), AddVoter(id(5)), Remove(id(2)), Remove(id(3))];
@@ -232,7 +232,7 @@ fn s68_a_joint_configuration_commits_by_both_majorities() {
 }
 
 #[test]
-fn s68_a_joint_configuration_elects_by_both_majorities() {
+fn a_joint_configuration_elects_by_both_majorities() {
     let mut node = solo(1, 3, &[], 0);
     let steps = [AddVoter(id(4)), AddVoter(id(5)), Remove(id(2)), Remove(id(3))];
     node.apply_configuration(&joint(steps, Transition::JointExplicit)).unwrap();
@@ -251,7 +251,7 @@ fn s68_a_joint_configuration_elects_by_both_majorities() {
 }
 
 #[test]
-fn s68_the_leader_leaves_an_automatic_joint_configuration_by_itself() {
+fn the_leader_leaves_an_automatic_joint_configuration_by_itself() {
     let mut cluster = Cluster::with((1..=4).map(config).collect(), 1..=3);
     cluster.elect(1);
     cluster.change(1, &change([AddVoter(id(4)), Remove(id(3))]));
@@ -267,7 +267,7 @@ fn s68_the_leader_leaves_an_automatic_joint_configuration_by_itself() {
 }
 
 #[test]
-fn s68_a_new_leader_leaves_what_the_old_one_entered() {
+fn a_new_leader_leaves_its_predecessors_joint_configuration() {
     let mut cluster = Cluster::with((1..=4).map(config).collect(), 1..=3);
     cluster.elect(1);
     // The entry that leaves is never sent.
@@ -291,7 +291,7 @@ fn s68_a_new_leader_leaves_what_the_old_one_entered() {
 }
 
 #[test]
-fn s69_a_voter_demoted_in_a_joint_change_becomes_a_learner_on_leaving() {
+fn a_voter_demoted_in_a_joint_change_becomes_a_learner_on_leaving() {
     check(
         3,
         &[
@@ -309,7 +309,7 @@ fn s69_a_voter_demoted_in_a_joint_change_becomes_a_learner_on_leaving() {
 }
 
 #[test]
-fn s70_invalid_changes_are_refused() {
+fn invalid_changes_are_refused() {
     check(
         2,
         &[
@@ -340,7 +340,7 @@ fn s70_invalid_changes_are_refused() {
 }
 
 #[test]
-fn s72_any_reachable_configuration_is_restored_whole() {
+fn every_reachable_configuration_can_be_restored() {
     let mut configuration = Configuration::of_voters([id(1)]);
     let mut state = 12345u64;
     let mut seen_joint = 0;
@@ -381,7 +381,7 @@ fn s72_any_reachable_configuration_is_restored_whole() {
 }
 
 #[test]
-fn s72_a_configuration_that_no_change_leads_to_is_refused() {
+fn an_unreachable_configuration_is_refused() {
     let sound = Configuration {
         voters: vec![id(1), id(2)],
         voters_outgoing: vec![id(2), id(3)],
@@ -406,8 +406,8 @@ fn s72_a_configuration_that_no_change_leads_to_is_refused() {
 }
 
 #[test]
-fn s74_every_member_changes_at_the_same_place_of_the_log() {
-    let mut cluster = Cluster::led(3);
+fn every_member_applies_a_change_at_the_same_index() {
+    let mut cluster = Cluster::with_leader(3);
     let entry = cluster.change(1, &change([AddLearner(id(4))]));
     for number in 1..=3 {
         cluster.tick(1);
@@ -432,7 +432,7 @@ fn s74_every_member_changes_at_the_same_place_of_the_log() {
 }
 
 #[test]
-fn a_forgotten_commit_index_does_not_lead_two_configurations_back() {
+fn a_lost_commit_index_cannot_cause_a_campaign_two_configurations_behind() {
     // Entries 2 and 4 are changes: the first must have been applied by who proposed the second.
     let mut restored = Restored {
         configuration: Configuration::of_voters((1..=3).map(id)),
@@ -462,13 +462,13 @@ fn the_last_voter_learns_from_a_refused_vote_that_it_is_the_last() {
     node.campaign().unwrap();
     drain(&mut node);
     let committed = entry_id(2, 1);
-    let body = raft::Body::PreVoteAnswer { verdict: raft::Verdict::Refused, committed };
+    let body = raft::Body::PreVoteResponse { verdict: raft::Verdict::Refused, committed };
     step(&mut node, 3, 1, body);
     assert_eq!(node.commit(), Index(2));
     // An entry that this log does not hold teaches nothing.
     let mut other = solo(2, 3, &[1, 1], 2);
     for committed in [entry_id(2, 2), entry_id(9, 1), EntryId::default()] {
-        let body = raft::Body::PreVoteAnswer { verdict: raft::Verdict::Refused, committed };
+        let body = raft::Body::PreVoteResponse { verdict: raft::Verdict::Refused, committed };
         step(&mut other, 3, 2, body);
         assert_eq!(other.commit(), Index(0));
     }

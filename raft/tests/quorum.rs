@@ -23,7 +23,7 @@ fn by_definition(numbers: &[u64]) -> u64 {
 }
 
 #[test]
-fn s71_majority_of_none_to_seven() {
+fn majority_sizes_up_to_seven_voters() {
     let counts: Vec<usize> = (1..=7).map(majority_count).collect();
     assert_eq!(counts, [1, 2, 2, 3, 3, 4, 4]);
     assert_eq!(majority_reached(&[], |_| 0), u64::MAX);
@@ -31,7 +31,7 @@ fn s71_majority_of_none_to_seven() {
 }
 
 #[test]
-fn s71_reached_agrees_with_its_definition_for_every_small_case() {
+fn reached_agrees_with_its_definition_for_every_small_case() {
     for count in 1..=5u64 {
         let voters = voters(&(1..=count).collect::<Vec<_>>());
         for code in 0..4u64.pow(count as u32) {
@@ -43,7 +43,7 @@ fn s71_reached_agrees_with_its_definition_for_every_small_case() {
 }
 
 #[test]
-fn s71_votes_agree_with_their_definition_for_every_small_case() {
+fn votes_agree_with_their_definition_for_every_small_case() {
     for count in 1..=5u64 {
         let voters = voters(&(1..=count).collect::<Vec<_>>());
         for code in 0..3u64.pow(count as u32) {
@@ -68,7 +68,7 @@ fn s71_votes_agree_with_their_definition_for_every_small_case() {
 }
 
 #[test]
-fn s71_a_joint_quorum_needs_both_halves() {
+fn a_joint_quorum_needs_both_halves() {
     let configuration = Configuration {
         voters: voters(&[1, 2, 3]),
         voters_outgoing: voters(&[3, 4, 5]),
@@ -95,7 +95,7 @@ fn s71_a_joint_quorum_needs_both_halves() {
 }
 
 #[test]
-fn s71_a_half_that_is_empty_agrees_to_everything() {
+fn an_empty_half_agrees_to_everything() {
     let simple = Configuration::of_voters((1..=3).map(id));
     for code in 0..64u64 {
         let reached = |id: ReplicaId| code / 4u64.pow(id.0 as u32 - 1) % 4;

@@ -10,7 +10,7 @@ use raft::{
     LeaseReads, Message, RaftNode, ReadError, ReadState, Ready, Restored, Role, Term, Verdict,
 };
 
-fn answers(cluster: &mut Cluster, number: u64) -> Vec<ReadState> {
+fn take_read_states(cluster: &mut Cluster, number: u64) -> Vec<ReadState> {
     std::mem::take(&mut cluster.replicas.get_mut(&number).unwrap().read_states)
 }
 
@@ -18,8 +18,8 @@ fn lost(cluster: &mut Cluster, number: u64) -> Vec<u64> {
     std::mem::take(&mut cluster.replicas.get_mut(&number).unwrap().reads_lost)
 }
 
-fn heartbeat_answer(round: u64) -> Body {
-    Body::HeartbeatAnswer { round, disk: Default::default() }
+fn heartbeat_response(round: u64) -> Body {
+    Body::HeartbeatResponse { round, disk: Default::default() }
 }
 
 fn rounds(messages: &[Message]) -> Vec<u64> {
@@ -52,22 +52,22 @@ fn lease(number: u64) -> Config {
 }
 
 #[test]
-fn s81_a_read_is_answered_after_a_round_that_a_quorum_answers() {
+fn a_read_completes_once_a_quorum_acknowledges_its_round() {
     let mut node = leader(config(1), 5);
     node.read_index(7).unwrap();
     let sent = ready(&mut node);
     assert!(sent.read_states.is_empty());
     assert_eq!(rounds(&sent.messages_now), [1; 4]);
-    step(&mut node, 2, 1, heartbeat_answer(1));
+    step(&mut node, 2, 1, heartbeat_response(1));
     assert!(ready(&mut node).read_states.is_empty(), "two of five");
-    let message = Message { from: id(3), to: id(1), term: Term(1), body: heartbeat_answer(1) };
+    let message = Message { from: id(3), to: id(1), term: Term(1), body: heartbeat_response(1) };
     node.step(message).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 7, index: Index(1) }]);
 }
 
 #[test]
-fn s81_a_followers_read_is_asked_of_the_leader() {
-    let mut cluster = Cluster::led(3);
+fn a_follower_forwards_its_reads_to_the_leader() {
+    let mut cluster = Cluster::with_leader(3);
     let entry = cluster.propose(1, "x");
     for context in [1, 2, 3] {
         cluster.node(2).read_index(context).unwrap();
@@ -77,29 +77,29 @@ fn s81_a_followers_read_is_asked_of_the_leader() {
     let asked = asked.filter(|e| matches!(e.message.body, Body::ReadIndexRequest { .. })).count();
     assert_eq!(asked, 1, "all reads of a step share a question");
     cluster.settle();
-    let states = answers(&mut cluster, 2);
+    let states = take_read_states(&mut cluster, 2);
     assert_eq!(states.iter().map(|state| state.context).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(states.iter().all(|state| entry.index <= state.index));
 }
 
 #[test]
-fn s81_a_lost_question_or_answer_is_asked_again() {
-    let mut cluster = Cluster::led(3);
+fn a_lost_request_or_response_is_retried() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.is_lost = |message| matches!(message.body, Body::ReadIndexRequest { .. });
     cluster.node(2).read_index(1).unwrap();
     cluster.settle();
-    cluster.is_lost = |message| matches!(message.body, Body::ReadIndexAnswer { .. });
+    cluster.is_lost = |message| matches!(message.body, Body::ReadIndexResponse { .. });
     cluster.tick(2);
-    assert!(answers(&mut cluster, 2).is_empty());
+    assert!(take_read_states(&mut cluster, 2).is_empty());
     cluster.heal();
     cluster.tick(2);
-    assert_eq!(answers(&mut cluster, 2).len(), 1);
+    assert_eq!(take_read_states(&mut cluster, 2).len(), 1);
     cluster.tick(5);
-    assert!(answers(&mut cluster, 2).is_empty(), "once");
+    assert!(take_read_states(&mut cluster, 2).is_empty(), "once");
 }
 
 #[test]
-fn s82_a_new_leader_answers_after_its_first_commit() {
+fn a_new_leader_serves_reads_after_its_first_commit() {
     let mut node = solo(1, 3, &[1], 1);
     make_leader(&mut node);
     node.read_index(1).unwrap();
@@ -109,13 +109,13 @@ fn s82_a_new_leader_answers_after_its_first_commit() {
     let message = Message { from: id(2), to: id(1), term: Term(2), body: accepted(2) };
     node.step(message).unwrap();
     assert_eq!(rounds(&ready(&mut node).messages_now), [1, 1]);
-    let message = Message { from: id(2), to: id(1), term: Term(2), body: heartbeat_answer(1) };
+    let message = Message { from: id(2), to: id(1), term: Term(2), body: heartbeat_response(1) };
     node.step(message).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 1, index: Index(2) }]);
 }
 
 #[test]
-fn s83_within_its_lease_a_leader_answers_at_once() {
+fn within_its_lease_a_leader_serves_reads_immediately() {
     let mut node = leader(lease(1), 3);
     node.tick();
     let sent = drain(&mut node);
@@ -123,7 +123,7 @@ fn s83_within_its_lease_a_leader_answers_at_once() {
     node.read_index(1).unwrap();
     assert!(ready(&mut node).read_states.is_empty(), "nobody has promised anything yet");
     let round = 2;
-    step(&mut node, 2, 1, heartbeat_answer(round));
+    step(&mut node, 2, 1, heartbeat_response(round));
     node.read_index(2).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 2, index: Index(1) }]);
     // T is 10 and the margin 2: the tick of the round and six more.
@@ -140,28 +140,28 @@ fn s83_within_its_lease_a_leader_answers_at_once() {
 }
 
 #[test]
-fn s83_a_pause_ends_the_lease() {
+fn a_pause_ends_the_lease() {
     let mut node = leader(lease(1), 3);
     node.tick();
     drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_answer(1));
-    node.paused();
+    step(&mut node, 2, 1, heartbeat_response(1));
+    node.clock_jumped();
     node.read_index(1).unwrap();
     let sent = ready(&mut node);
     assert!(sent.read_states.is_empty());
     assert_eq!(rounds(&sent.messages_now), [2, 2], "a round takes its place");
-    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_answer(2) };
+    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(2) };
     node.step(message).unwrap();
     assert_eq!(ready(&mut node).read_states.len(), 1);
     node.tick();
     drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_answer(3));
+    step(&mut node, 2, 1, heartbeat_response(3));
     node.read_index(2).unwrap();
     assert_eq!(ready(&mut node).read_states.len(), 1, "a round after the pause renews it");
 }
 
 #[test]
-fn s84_learners_read_too() {
+fn learners_read_too() {
     let mut configuration = Configuration::of_voters([id(1), id(2)]);
     configuration.learners = vec![id(3)];
     let configs = (1..=3).map(config).collect();
@@ -171,45 +171,45 @@ fn s84_learners_read_too() {
     cluster.tick(1);
     cluster.node(3).read_index(5).unwrap();
     cluster.settle();
-    assert_eq!(answers(&mut cluster, 3), [ReadState { context: 5, index: entry.index }]);
+    assert_eq!(take_read_states(&mut cluster, 3), [ReadState { context: 5, index: entry.index }]);
     // Its own answers to heartbeats confirm nothing.
     cluster.cut(1, 2);
     cluster.node(1).read_index(6).unwrap();
     cluster.tick(3);
-    assert!(answers(&mut cluster, 1).is_empty());
+    assert!(take_read_states(&mut cluster, 1).is_empty());
 }
 
 #[test]
-fn s84_a_question_that_arrives_twice_is_answered_once_to_the_caller() {
-    let mut cluster = Cluster::led(3);
+fn a_duplicated_request_completes_the_read_once() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.node(2).read_index(9).unwrap();
     cluster.pump(2);
     let question = cluster.network.pop_front().unwrap();
     cluster.deliver(question.clone());
     cluster.deliver(question);
     cluster.settle();
-    assert_eq!(answers(&mut cluster, 2).len(), 1);
+    assert_eq!(take_read_states(&mut cluster, 2).len(), 1);
 }
 
 #[test]
-fn s85_an_answer_to_a_later_round_confirms_the_earlier_ones() {
+fn acknowledging_a_later_round_confirms_the_earlier_ones() {
     let mut node = leader(config(1), 3);
     for context in 1..=3 {
         node.read_index(context).unwrap();
         ready(&mut node);
     }
-    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_answer(2) };
+    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(2) };
     node.step(message).unwrap();
     let contexts =
         |ready: Ready| ready.read_states.iter().map(|state| state.context).collect::<Vec<_>>();
     assert_eq!(contexts(ready(&mut node)), [1, 2]);
-    let message = Message { from: id(3), to: id(1), term: Term(1), body: heartbeat_answer(3) };
+    let message = Message { from: id(3), to: id(1), term: Term(1), body: heartbeat_response(3) };
     node.step(message).unwrap();
     assert_eq!(contexts(ready(&mut node)), [3]);
 }
 
 #[test]
-fn s85_reads_and_rounds_are_bounded() {
+fn reads_and_rounds_are_bounded() {
     let config = Config { reads_count_max: 4, read_rounds_count_max: 2, ..config(1) };
     let mut node = leader(config, 3);
     for context in 1..=4 {
@@ -218,7 +218,7 @@ fn s85_reads_and_rounds_are_bounded() {
         assert_eq!(sent, if context <= 2 { 2 } else { 0 }, "two rounds on their way");
     }
     assert_eq!(node.read_index(5), Err(ReadError::TooManyReads));
-    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_answer(1) };
+    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(1) };
     node.step(message).unwrap();
     let next = ready(&mut node);
     assert_eq!(next.read_states.len(), 1);
@@ -227,8 +227,8 @@ fn s85_reads_and_rounds_are_bounded() {
 }
 
 #[test]
-fn s85_a_change_of_leader_loses_what_is_on_its_way_and_says_so() {
-    let mut cluster = Cluster::led(3);
+fn a_change_of_leader_reports_pending_reads_as_lost() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(1);
     cluster.node(1).read_index(1).unwrap();
     cluster.node(2).read_index(2).unwrap();
@@ -236,13 +236,13 @@ fn s85_a_change_of_leader_loses_what_is_on_its_way_and_says_so() {
     cluster.tick(40);
     assert_eq!(lost(&mut cluster, 1), [1]);
     assert_eq!(lost(&mut cluster, 2), [2]);
-    assert!(answers(&mut cluster, 1).is_empty());
+    assert!(take_read_states(&mut cluster, 1).is_empty());
     assert_eq!(solo(1, 3, &[], 0).read_index(3), Err(ReadError::NoLeader));
 }
 
 #[test]
-fn s86_an_old_leader_answers_nothing() {
-    let mut cluster = Cluster::led(3);
+fn a_deposed_leader_serves_no_reads() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(1);
     cluster.tick_one(2, 40);
     cluster.tick_one(3, 10);
@@ -252,20 +252,20 @@ fn s86_an_old_leader_answers_nothing() {
     assert_eq!(cluster.role(1), Role::Leader, "it does not know yet");
     cluster.node(1).read_index(1).unwrap();
     cluster.settle();
-    assert!(answers(&mut cluster, 1).is_empty());
+    assert!(take_read_states(&mut cluster, 1).is_empty());
     cluster.heal();
     cluster.tick(5);
-    assert!(answers(&mut cluster, 1).is_empty());
+    assert!(take_read_states(&mut cluster, 1).is_empty());
     assert_eq!(lost(&mut cluster, 1), [1]);
 }
 
 #[test]
-fn s86_an_answer_from_before_a_pause_confirms_no_read_after_it() {
+fn a_response_from_before_a_pause_confirms_no_later_read() {
     let mut node = leader(config(1), 3);
     node.read_index(1).unwrap();
     ready(&mut node);
     // One drain: the answer to round 1, sent long ago, and a read of now.
-    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_answer(1) };
+    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(1) };
     node.step(message).unwrap();
     node.read_index(2).unwrap();
     let states = ready(&mut node).read_states;
@@ -273,7 +273,7 @@ fn s86_an_answer_from_before_a_pause_confirms_no_read_after_it() {
 }
 
 #[test]
-fn s87_a_single_voter_answers_directly_learners_or_not() {
+fn a_single_voter_with_learners_serves_reads_immediately() {
     let mut configuration = Configuration::of_voters([id(1)]);
     configuration.learners = vec![id(2)];
     let restored = Restored { configuration, ..Restored::default() };
@@ -285,7 +285,7 @@ fn s87_a_single_voter_answers_directly_learners_or_not() {
 }
 
 #[test]
-fn who_hears_of_lease_reads_ignores_hints_and_campaigns_for_nobody() {
+fn a_follower_bound_by_a_lease_ignores_hints_and_withholds_votes() {
     let mut node = solo(2, 3, &[], 1);
     let body = Body::Heartbeat {
         commit: Index(0),
@@ -296,7 +296,7 @@ fn who_hears_of_lease_reads_ignores_hints_and_campaigns_for_nobody() {
     step(&mut node, 1, 1, body);
     node.peer_unreachable_hint(id(1));
     assert_eq!(node.soft_state().leader, Some(id(1)));
-    assert_eq!(node.campaign(), Err(CampaignError::LeaderHeard));
+    assert_eq!(node.campaign(), Err(CampaignError::LeaderLeaseActive));
     // Not even a higher term ends the promise.
     step(&mut node, 3, 4, Body::StaleTerm);
     let request = |cause| Body::VoteRequest {
@@ -314,7 +314,7 @@ fn who_hears_of_lease_reads_ignores_hints_and_campaigns_for_nobody() {
 }
 
 #[test]
-fn a_restarted_member_keeps_the_promise_of_its_earlier_life() {
+fn a_restarted_member_still_honours_the_leaders_lease() {
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: Some(id(1)), commit: Index(0) },
         configuration: Configuration::of_voters((1..=3).map(id)),
@@ -327,13 +327,13 @@ fn a_restarted_member_keeps_the_promise_of_its_earlier_life() {
         cause,
     };
     assert!(step(&mut node, 3, 2, request(CampaignCause::Timeout)).is_empty());
-    assert_eq!(node.campaign(), Err(CampaignError::LeaderHeard));
+    assert_eq!(node.campaign(), Err(CampaignError::LeaderLeaseActive));
     for _ in 0..10 {
         node.tick();
     }
     let answers = step(&mut node, 3, 2, request(CampaignCause::Timeout));
     let granted = |message: &Message| {
-        matches!(message.body, Body::VoteAnswer { verdict: Verdict::Granted, .. })
+        matches!(message.body, Body::VoteResponse { verdict: Verdict::Granted, .. })
     };
     assert!(answers.iter().any(granted));
 }
@@ -343,7 +343,7 @@ fn after_timeout_now_no_lease_read_in_this_term() {
     let mut node = leader(lease(1), 3);
     node.tick();
     drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_answer(1));
+    step(&mut node, 2, 1, heartbeat_response(1));
     node.read_index(1).unwrap();
     assert_eq!(ready(&mut node).read_states.len(), 1);
     node.transfer_leader(id(2)).unwrap();
@@ -351,7 +351,7 @@ fn after_timeout_now_no_lease_read_in_this_term() {
     for _ in 0..12 {
         node.tick();
         for round in rounds(&drain(&mut node)) {
-            step(&mut node, 2, 1, heartbeat_answer(round));
+            step(&mut node, 2, 1, heartbeat_response(round));
         }
     }
     assert_eq!(node.status().transfer_target, None, "given up");
@@ -368,7 +368,7 @@ fn after_timeout_now_no_lease_read_in_this_term() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_life_answers_no_read_of_this_one() {
+fn a_response_to_an_earlier_incarnation_completes_no_read() {
     let restored = Restored {
         configuration: Configuration::of_voters((1..=3).map(id)),
         incarnation: 2,
@@ -384,7 +384,7 @@ fn an_answer_to_an_earlier_life_answers_no_read_of_this_one() {
         from: id(1),
         to: id(2),
         term: Term(1),
-        body: Body::ReadIndexAnswer { round, index: Index(3) },
+        body: Body::ReadIndexResponse { round, index: Index(3) },
     };
     node.step(answer((1 << 32) + 9)).unwrap();
     assert!(ready(&mut node).read_states.is_empty());
@@ -395,7 +395,7 @@ fn an_answer_to_an_earlier_life_answers_no_read_of_this_one() {
 /// Killed before its first write was durable, a replica has the same start number again, and so its questions have
 /// the same numbers.
 #[test]
-fn a_question_of_an_earlier_life_answers_no_read_of_the_next_one() {
+fn requests_from_a_closed_connection_are_dropped() {
     let mut leader = solo(1, 3, &[], 0);
     make_leader(&mut leader);
     step(&mut leader, 2, 1, accepted(1));
@@ -409,11 +409,11 @@ fn a_question_of_an_earlier_life_answers_no_read_of_the_next_one() {
     step(&mut leader, 2, 1, accepted(written.0));
     let asked = step(&mut leader, 2, 1, question);
     let round = *rounds(&asked).last().unwrap();
-    let answered = step(&mut leader, 2, 1, heartbeat_answer(round));
+    let answered = step(&mut leader, 2, 1, heartbeat_response(round));
     let indexes: Vec<_> = answered
         .iter()
         .filter_map(|message| match message.body {
-            Body::ReadIndexAnswer { index, .. } => Some(index),
+            Body::ReadIndexResponse { index, .. } => Some(index),
             _ => None,
         })
         .collect();

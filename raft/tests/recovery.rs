@@ -19,7 +19,7 @@ fn verdict(node: &mut RaftNode, term: u64, last: EntryId) -> Verdict {
     let request =
         Body::VoteRequest { last, committed: EntryId::default(), cause: CampaignCause::Transfer };
     match step(node, 2, term, request)[0].body {
-        Body::VoteAnswer { verdict, .. } => verdict,
+        Body::VoteResponse { verdict, .. } => verdict,
         ref other => panic!("{other:?}"),
     }
 }
@@ -31,7 +31,7 @@ fn recovering() -> RaftNode {
 }
 
 #[test]
-fn it_promises_nothing_until_every_other_voter_has_reported() {
+fn a_recovering_replica_promises_nothing_until_every_other_voter_has_reported() {
     let mut node = recovering();
     node.on_recovery_report(id(2), report(5, entry_id(1, 1)));
     assert_eq!(node.missing_reports(), [id(3)]);
@@ -43,7 +43,7 @@ fn it_promises_nothing_until_every_other_voter_has_reported() {
 }
 
 #[test]
-fn it_votes_only_in_a_later_term_and_for_a_log_as_complete_as_every_reported_one() {
+fn a_recovering_replica_votes_only_in_a_later_term_for_an_up_to_date_log() {
     let mut node = recovering();
     node.on_recovery_report(id(2), report(5, entry_id(2, 4)));
     node.on_recovery_report(id(3), report(7, entry_id(3, 4)));

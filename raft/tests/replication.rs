@@ -8,8 +8,8 @@ use bytes::Bytes;
 use harness::solo::*;
 use harness::{Cluster, change, config, id};
 use raft::{
-    AppendOutcome, Body, ChangeStep, CommitNews, Config, EntryId, EntryKind, HardState, Index,
-    Message, ProgressState, ProposeError, RaftNode, Snapshot, StepError, Term,
+    AppendOutcome, Body, ChangeStep, CommitNoticeMode, Config, EntryId, EntryKind, HardState,
+    Index, Message, ProgressState, ProposeError, RaftNode, Snapshot, StepError, Term,
 };
 
 /// Leader 1 of `voters`, whose log had these terms before.
@@ -48,7 +48,7 @@ fn peer_status(node: &RaftNode, peer: u64) -> raft::PeerStatus {
 
 fn outcome(messages: &[Message]) -> AppendOutcome {
     let outcome = |message: &Message| match message.body {
-        Body::AppendAnswer { outcome, .. } => Some(outcome),
+        Body::AppendResponse { outcome, .. } => Some(outcome),
         _ => None,
     };
     messages.iter().find_map(outcome).unwrap()
@@ -59,12 +59,12 @@ fn terms(node: &RaftNode) -> Vec<u64> {
     (status.first.0..=status.last.index.0).map(|i| node.term_of(Index(i)).unwrap().0).collect()
 }
 
-fn heartbeat_answer(round: u64) -> Body {
-    Body::HeartbeatAnswer { round, disk: Default::default() }
+fn heartbeat_response(round: u64) -> Body {
+    Body::HeartbeatResponse { round, disk: Default::default() }
 }
 
 #[test]
-fn s31_a_new_leader_appends_an_empty_entry_of_its_term() {
+fn a_new_leader_appends_an_empty_entry_of_its_term() {
     let mut node = solo(1, 3, &[1, 1], 1);
     let sent = make_leader(&mut node);
     assert_eq!(node.status().last, entry_id(3, 2));
@@ -74,7 +74,7 @@ fn s31_a_new_leader_appends_an_empty_entry_of_its_term() {
 }
 
 #[test]
-fn s32_an_append_is_taken_only_after_an_entry_that_agrees() {
+fn an_append_is_accepted_only_after_a_matching_entry() {
     let cases = [
         (entry_id(0, 0), None),
         (entry_id(1, 1), None),
@@ -96,7 +96,7 @@ fn s32_an_append_is_taken_only_after_an_entry_that_agrees() {
 }
 
 #[test]
-fn s33_a_conflicting_suffix_is_replaced_and_what_agrees_is_kept() {
+fn a_conflicting_suffix_is_replaced_and_matching_entries_are_kept() {
     let cases: [(EntryId, &[u64], &[u64]); 7] = [
         (entry_id(2, 2), &[3], &[1, 2, 3]),
         (entry_id(1, 1), &[3, 4], &[1, 3, 4]),
@@ -118,7 +118,7 @@ fn s33_a_conflicting_suffix_is_replaced_and_what_agrees_is_kept() {
 }
 
 #[test]
-fn s33_what_follows_the_commit_index_may_be_replaced() {
+fn uncommitted_entries_may_be_replaced() {
     let mut node = solo(1, 3, &[1, 1], 1);
     step(&mut node, 2, 2, append(entry_id(2, 1), &[2, 2], 3));
     assert_eq!(node.commit(), Index(3));
@@ -128,7 +128,7 @@ fn s33_what_follows_the_commit_index_may_be_replaced() {
 }
 
 #[test]
-fn s33_a_committed_entry_is_never_replaced_and_who_tries_is_found_out() {
+fn replacing_a_committed_entry_is_an_error() {
     let cases: [(EntryId, &[u64], u64); 4] = [
         (entry_id(0, 0), &[2, 2], 1),
         (entry_id(1, 1), &[1, 3], 3),
@@ -156,7 +156,7 @@ fn s33_a_committed_entry_is_never_replaced_and_who_tries_is_found_out() {
 }
 
 #[test]
-fn s33_malformed_input_is_an_error_and_changes_nothing() {
+fn malformed_input_is_an_error_and_changes_nothing() {
     let mut node = solo(1, 3, &[1, 1], 2);
     let before = node.status();
     let gap = {
@@ -206,7 +206,7 @@ fn s33_malformed_input_is_an_error_and_changes_nothing() {
 }
 
 #[test]
-fn s34_commit_follows_the_leader_up_to_what_is_held_and_never_back() {
+fn a_followers_commit_index_is_capped_by_its_log_and_never_decreases() {
     let cases = [(1, 1), (2, 2), (3, 2), (99, 2)];
     for (told, expected) in cases {
         let mut node = solo(1, 3, &[1], 1);
@@ -223,7 +223,7 @@ fn s34_commit_follows_the_leader_up_to_what_is_held_and_never_back() {
 }
 
 #[test]
-fn s35_only_entries_of_the_own_term_are_committed_by_counting() {
+fn only_entries_of_the_current_term_are_committed_by_counting() {
     // Figure 3.7 of the thesis: entry 2 of term 2 stands on a majority and may still be replaced.
     let mut node = leader(3, &[1, 2], 2);
     assert_eq!(node.status().term, Term(3));
@@ -234,7 +234,7 @@ fn s35_only_entries_of_the_own_term_are_committed_by_counting() {
 }
 
 #[test]
-fn s36_committing_an_entry_commits_all_before_it() {
+fn committing_an_entry_commits_all_before_it() {
     for before in [&[1u64][..], &[1, 1], &[1, 2, 2]] {
         let mut node = leader(3, before, 2);
         propose(&mut node, 1);
@@ -246,7 +246,7 @@ fn s36_committing_an_entry_commits_all_before_it() {
 }
 
 #[test]
-fn s37_commit_spreads_by_append_and_by_heartbeat_capped_by_what_matches() {
+fn the_commit_index_in_a_heartbeat_is_capped_by_the_match_index() {
     let mut node = leader(3, &[], 0);
     let sent = step(&mut node, 2, 1, accepted(1));
     let told = |message: &Message| match message.body {
@@ -264,7 +264,7 @@ fn s37_commit_spreads_by_append_and_by_heartbeat_capped_by_what_matches() {
 }
 
 #[test]
-fn s37_news_of_the_commit_index_is_answered_only_where_it_does_not_fit() {
+fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
     let lease = raft::LeaseReads::NotServed;
     let commit = |previous, commit| Body::Commit { previous, commit: Index(commit), lease };
     let mut node = solo(1, 3, &[1, 1, 2], 2);
@@ -294,7 +294,7 @@ fn s37_news_of_the_commit_index_is_answered_only_where_it_does_not_fit() {
 }
 
 #[test]
-fn s38_every_shape_of_follower_is_brought_in_line() {
+fn every_kind_of_divergent_log_is_repaired() {
     // Figure 3.6 of the thesis: the leader's log and six followers'.
     let leader_terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let followers: [&[u64]; 6] = [
@@ -323,7 +323,7 @@ fn s38_every_shape_of_follower_is_brought_in_line() {
 }
 
 #[test]
-fn s39_backtracking_skips_whole_terms_on_both_sides() {
+fn backtracking_skips_whole_terms_on_both_sides() {
     // (leader's terms, follower's terms, greatest number of rejections)
     let cases: [(&[u64], &[u64], usize); 4] = [
         (&[1, 1, 1, 1, 1, 1, 1, 1, 1, 6], &[1, 2, 2, 2, 2, 2, 2, 2, 2, 2], 2),
@@ -352,7 +352,7 @@ fn s39_backtracking_skips_whole_terms_on_both_sides() {
                 envelope.message,
                 Message {
                     from,
-                    body: Body::AppendAnswer { outcome: AppendOutcome::Rejected { .. }, .. },
+                    body: Body::AppendResponse { outcome: AppendOutcome::Rejected { .. }, .. },
                     ..
                 } if from == id(2)
             );
@@ -366,8 +366,8 @@ fn s39_backtracking_skips_whole_terms_on_both_sides() {
 }
 
 #[test]
-fn s40_reordered_repeated_and_delayed_messages_are_harmless() {
-    let mut cluster = Cluster::led(3);
+fn reordered_repeated_and_delayed_messages_are_harmless() {
+    let mut cluster = Cluster::with_leader(3);
     for number in 0..6 {
         let data = format!("{number}").into();
         cluster.node(1).propose(EntryKind::Command, data).unwrap();
@@ -394,8 +394,8 @@ fn s40_reordered_repeated_and_delayed_messages_are_harmless() {
 }
 
 #[test]
-fn s42_a_proposal_elsewhere_is_refused_with_the_leaders_name() {
-    let mut cluster = Cluster::led(3);
+fn a_follower_refuses_a_proposal_and_names_the_leader() {
+    let mut cluster = Cluster::with_leader(3);
     let refused = cluster.node(2).propose(EntryKind::Command, "x".into());
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(id(1)) }));
     let mut candidate = solo(1, 3, &[], 0);
@@ -406,7 +406,7 @@ fn s42_a_proposal_elsewhere_is_refused_with_the_leaders_name() {
 }
 
 #[test]
-fn s43_uncommitted_bytes_are_bounded_until_a_quorum_answers() {
+fn uncommitted_bytes_are_bounded_until_a_quorum_acknowledges() {
     let config = Config { uncommitted_size_bytes_max: 1000, ..config(1) };
     let mut node = leader_with(config, 3, &[], 0);
     propose(&mut node, 5000);
@@ -470,8 +470,8 @@ fn a_leader_whose_apply_is_behind_refuses_proposals() {
 }
 
 #[test]
-fn s44_removing_a_member_can_commit_what_waited_for_it() {
-    let mut cluster = Cluster::led(4);
+fn removing_a_member_shrinks_the_quorum() {
+    let mut cluster = Cluster::with_leader(4);
     cluster
         .node(1)
         .propose_configuration(
@@ -490,8 +490,8 @@ fn s44_removing_a_member_can_commit_what_waited_for_it() {
 }
 
 #[test]
-fn s44_entries_after_an_unapplied_removal_wait_for_it_and_then_commit_at_once() {
-    let mut cluster = Cluster::led(4);
+fn entries_after_a_removal_commit_as_soon_as_it_is_applied() {
+    let mut cluster = Cluster::with_leader(4);
     cluster.replicas.get_mut(&1).unwrap().is_apply_held = true;
     let removal = cluster.change(1, &change([ChangeStep::Remove(id(4))]));
     cluster.isolate(3);
@@ -504,8 +504,8 @@ fn s44_entries_after_an_unapplied_removal_wait_for_it_and_then_commit_at_once() 
 }
 
 #[test]
-fn s46_a_follower_applies_what_is_committed_before_its_own_sync() {
-    let mut cluster = Cluster::led(3);
+fn a_follower_applies_committed_entries_before_its_own_sync() {
+    let mut cluster = Cluster::with_leader(3);
     cluster.replicas.get_mut(&3).unwrap().is_sync_held = true;
     let entry = cluster.propose(1, "x");
     cluster.tick(1);
@@ -516,7 +516,7 @@ fn s46_a_follower_applies_what_is_committed_before_its_own_sync() {
 }
 
 #[test]
-fn s47_a_new_leader_probes_everybody_from_its_end() {
+fn a_new_leader_probes_every_follower_from_the_end_of_its_log() {
     let mut node = solo(1, 3, &[1, 1], 1);
     make_leader(&mut node);
     for peer in [2, 3] {
@@ -527,7 +527,7 @@ fn s47_a_new_leader_probes_everybody_from_its_end() {
 }
 
 #[test]
-fn s48_a_probe_waits_for_an_answer_or_a_heartbeats_answer() {
+fn a_probe_waits_for_an_append_or_heartbeat_response() {
     let mut node = leader(3, &[], 0);
     for _ in 0..3 {
         propose(&mut node, 1);
@@ -536,9 +536,9 @@ fn s48_a_probe_waits_for_an_answer_or_a_heartbeats_answer() {
     node.tick();
     let beats = drain(&mut node);
     assert!(appends(&beats, 2).is_empty());
-    let sent = step(&mut node, 2, 1, heartbeat_answer(1));
+    let sent = step(&mut node, 2, 1, heartbeat_response(1));
     assert_eq!(appends(&sent, 2), [(0, 4)], "one more try an interval");
-    let again = step(&mut node, 2, 1, heartbeat_answer(1));
+    let again = step(&mut node, 2, 1, heartbeat_response(1));
     assert!(appends(&again, 2).is_empty());
     step(&mut node, 2, 1, accepted(4));
     assert_eq!(state(&node, 2), ProgressState::Replicate);
@@ -550,7 +550,7 @@ fn s48_a_probe_waits_for_an_answer_or_a_heartbeats_answer() {
 }
 
 #[test]
-fn s49_replication_does_not_wait_for_answers() {
+fn appends_are_pipelined() {
     let mut node = leader(3, &[], 0);
     step(&mut node, 2, 1, accepted(1));
     for number in 1..5 {
@@ -562,7 +562,7 @@ fn s49_replication_does_not_wait_for_answers() {
 }
 
 #[test]
-fn s50_the_window_is_bounded_in_appends_and_in_bytes() {
+fn the_window_is_bounded_in_appends_and_in_bytes() {
     let by_count = Config { inflight_count_max: 3, ..config(1) };
     let by_size = Config { append_size_bytes_max: 100, inflight_size_bytes_max: 300, ..config(1) };
     for config in [by_count, by_size] {
@@ -585,7 +585,7 @@ fn s50_the_window_is_bounded_in_appends_and_in_bytes() {
 }
 
 #[test]
-fn s51_heartbeats_recover_lost_appends() {
+fn heartbeats_recover_lost_appends() {
     for inflight_count_max in [1, 100] {
         let configs = (1..=3).map(|number| Config { inflight_count_max, ..config(number) });
         let mut cluster = Cluster::with(configs.collect(), 1..=3);
@@ -604,7 +604,7 @@ fn s51_heartbeats_recover_lost_appends() {
 }
 
 #[test]
-fn s52_an_append_is_bounded_and_carries_one_entry_at_least() {
+fn an_append_is_bounded_and_carries_at_least_one_entry() {
     let config = Config { append_size_bytes_max: 300, ..config(1) };
     let mut node = leader_with(config, 3, &[], 0);
     step(&mut node, 2, 1, accepted(1));
@@ -624,34 +624,34 @@ fn commits(messages: &[Message]) -> Vec<(u64, u64)> {
 }
 
 /// Leader 1 of three, whose follower 2 has everything and can wait for news of commits.
-fn leader_of_a_patient_one() -> RaftNode {
+fn leader_with_piggybacked_notices() -> RaftNode {
     let mut node = leader(3, &[], 0);
     step(&mut node, 2, 1, accepted(1));
-    node.set_commit_news(id(2), CommitNews::WithNext);
+    node.set_commit_notice_mode(id(2), CommitNoticeMode::Piggybacked);
     assert_eq!(drain(&mut node), []);
-    assert!(!node.has_commit_news());
+    assert!(!node.has_unsent_commit());
     node
 }
 
 #[test]
-fn who_can_wait_hears_of_commits_with_the_next_entry() {
-    let mut node = leader_of_a_patient_one();
+fn a_piggybacked_commit_index_travels_with_the_next_entry() {
+    let mut node = leader_with_piggybacked_notices();
     propose(&mut node, 1);
     drain(&mut node);
     assert_eq!(commits(&step(&mut node, 2, 1, accepted(2))), []);
-    assert!(node.commit() == Index(2) && node.has_commit_news());
+    assert!(node.commit() == Index(2) && node.has_unsent_commit());
     propose(&mut node, 1);
     let sent = drain(&mut node);
     let is_told = |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
     assert!(sent.iter().any(is_told), "{sent:?}");
-    assert!(!node.has_commit_news());
+    assert!(!node.has_unsent_commit());
 }
 
 #[test]
-fn who_can_wait_hears_at_once_what_it_waits_for() {
-    let mut node = leader_of_a_patient_one();
+fn a_commit_that_a_follower_waits_for_is_sent_immediately() {
+    let mut node = leader_with_piggybacked_notices();
     propose(&mut node, 1);
-    node.hasten_commit(id(2));
+    node.expedite_commit(id(2));
     drain(&mut node);
     assert_eq!(commits(&step(&mut node, 2, 1, accepted(2))), [(2, 2)], "its own proposal");
     propose(&mut node, 1);
@@ -662,23 +662,23 @@ fn who_can_wait_hears_at_once_what_it_waits_for() {
 }
 
 #[test]
-fn who_can_wait_hears_when_it_is_asked_for_or_in_time() {
-    for tell in [RaftNode::tell_commit as fn(&mut RaftNode), |node| {
-        node.set_commit_news(id(2), CommitNews::AtOnce)
+fn a_deferred_commit_is_sent_on_broadcast_or_a_change_of_mode() {
+    for tell in [RaftNode::broadcast_commit as fn(&mut RaftNode), |node| {
+        node.set_commit_notice_mode(id(2), CommitNoticeMode::Immediate)
     }] {
-        let mut node = leader_of_a_patient_one();
+        let mut node = leader_with_piggybacked_notices();
         propose(&mut node, 1);
         drain(&mut node);
         step(&mut node, 2, 1, accepted(2));
         tell(&mut node);
         assert_eq!(commits(&drain(&mut node)), [(2, 2)]);
-        assert!(!node.has_commit_news());
+        assert!(!node.has_unsent_commit());
     }
 }
 
 #[test]
-fn changes_of_the_configuration_are_told_to_everybody_at_once() {
-    let mut node = leader_of_a_patient_one();
+fn the_commit_of_a_configuration_change_is_sent_immediately() {
+    let mut node = leader_with_piggybacked_notices();
     let steps = change([ChangeStep::Remove(id(2))]);
     node.propose_configuration(&steps, Bytes::from_static(b"x")).unwrap();
     drain(&mut node);

@@ -45,7 +45,7 @@ struct Run {
     read_count: u64,
     /// Context of a read -> the highest commit index anywhere when it was asked.
     reads: BTreeMap<u64, Index>,
-    answered_count: u64,
+    completed_read_count: u64,
 }
 
 impl Run {
@@ -89,7 +89,7 @@ impl Run {
             proposed_count: 0,
             read_count: 0,
             reads: BTreeMap::new(),
-            answered_count: 0,
+            completed_read_count: 0,
         }
     }
 
@@ -187,7 +187,7 @@ impl Run {
             for state in replica.read_states.drain(..) {
                 let newest = self.reads.remove(&state.context).expect("answered once");
                 assert!(newest <= state.index, "a stale read at replica {number}");
-                self.answered_count += 1;
+                self.completed_read_count += 1;
             }
             for context in replica.reads_lost.drain(..) {
                 self.reads.remove(&context).expect("lost once");
@@ -334,7 +334,7 @@ fn run_one(seed: u64) -> (u64, u64) {
     commands.sort_unstable();
     commands.dedup();
     assert_eq!(commands.len(), total, "a command was applied twice");
-    (total as u64, run.answered_count)
+    (total as u64, run.completed_read_count)
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn elects_itself_by_time_alone() {
 }
 
 #[test]
-fn commits_only_what_is_durable_with_several_writes_on_their_way() {
+fn commits_only_durable_entries_with_several_writes_in_flight() {
     let mut node = leader();
     let commit = node.commit();
     let a = node.propose(EntryKind::Command, Bytes::from_static(b"a")).unwrap();
@@ -128,7 +128,7 @@ fn the_bytes_of_an_entry_are_never_copied() {
 }
 
 #[test]
-fn a_read_is_answered_at_once_but_not_before_the_term_has_committed() {
+fn a_read_completes_immediately_once_the_term_has_a_committed_entry() {
     let mut node = node(restored());
     assert_eq!(node.read_index(1), Err(ReadError::NoLeader));
     node.campaign().unwrap();

@@ -36,19 +36,19 @@ fn peer_status(node: &RaftNode, peer: u64) -> raft::PeerStatus {
 
 fn outcome(messages: &[Message]) -> AppendOutcome {
     let outcome = |message: &Message| match message.body {
-        Body::AppendAnswer { outcome, .. } => Some(outcome),
+        Body::AppendResponse { outcome, .. } => Some(outcome),
         _ => None,
     };
     messages.iter().find_map(outcome).unwrap()
 }
 
-fn heartbeat_answer(round: u64) -> Body {
-    Body::HeartbeatAnswer { round, disk: Default::default() }
+fn heartbeat_response(round: u64) -> Body {
+    Body::HeartbeatResponse { round, disk: Default::default() }
 }
 
 /// Leader 1 with a compacted log; 3 was away all the time.
 fn compacted() -> Cluster {
-    let mut cluster = Cluster::led(3);
+    let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     for number in 0..10 {
         cluster.propose(1, &format!("{number}"));
@@ -58,7 +58,7 @@ fn compacted() -> Cluster {
 }
 
 #[test]
-fn s53_a_follower_behind_the_log_gets_a_snapshot_and_then_entries() {
+fn a_follower_behind_the_log_gets_a_snapshot_and_then_entries() {
     let mut cluster = compacted();
     cluster.heal();
     cluster.tick(3);
@@ -70,7 +70,7 @@ fn s53_a_follower_behind_the_log_gets_a_snapshot_and_then_entries() {
 }
 
 /// Leader 1 whose checkpoint ends at 11, and 3 in state Snapshot.
-fn transferring() -> RaftNode {
+fn sending_snapshot() -> RaftNode {
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: None, commit: Index(11) },
         applied: entry_id(11, 1),
@@ -90,62 +90,62 @@ fn transferring() -> RaftNode {
 }
 
 #[test]
-fn s54_a_transfer_pauses_appends() {
-    let mut node = transferring();
+fn a_snapshot_pauses_appends() {
+    let mut node = sending_snapshot();
     assert_eq!(state(&node, 3), ProgressState::Snapshot { pending: Index(11) });
-    assert_eq!(node.transfer_needs_from(), Some(Index(12)));
+    assert_eq!(node.first_index_needed_after_snapshot(), Some(Index(12)));
     propose(&mut node, 1);
     assert!(appends(&drain(&mut node), 3).is_empty());
     for round in 1..4 {
         node.tick();
         drain(&mut node);
-        let sent = step(&mut node, 3, 2, heartbeat_answer(round));
+        let sent = step(&mut node, 3, 2, heartbeat_response(round));
         assert!(appends(&sent, 3).is_empty());
         assert!(!sent.iter().any(|message| matches!(message.body, Body::Snapshot { .. })));
     }
 }
 
 #[test]
-fn s55_no_transfer_to_a_silent_follower() {
+fn no_snapshot_is_sent_to_an_inactive_follower() {
     let mut cluster = compacted();
     cluster.tick(15);
-    cluster.is_transfer_held = true;
+    cluster.are_snapshots_held = true;
     // Silent for a whole period of check-quorum: not even when it seems reachable again.
     cluster.propose(1, "x");
     cluster.tick(2);
-    assert!(cluster.transfers.is_empty());
+    assert!(cluster.held_snapshots.is_empty());
     cluster.heal();
     cluster.tick(3);
-    assert_eq!(cluster.transfers.len(), 1);
+    assert_eq!(cluster.held_snapshots.len(), 1);
 }
 
 #[test]
-fn s56_a_reported_end_leads_back_to_probing() {
-    let mut node = transferring();
+fn probing_resumes_when_the_snapshot_is_reported() {
+    let mut node = sending_snapshot();
     node.report_snapshot(id(3), SnapshotOutcome::Failed);
     assert_eq!(state(&node, 3), ProgressState::Probe);
     assert_eq!(peer_status(&node, 3).next, Index(1));
     assert!(appends(&drain(&mut node), 3).is_empty(), "not before it is heard again");
-    let mut node = transferring();
+    let mut node = sending_snapshot();
     node.report_snapshot(id(3), SnapshotOutcome::Succeeded);
     assert_eq!(state(&node, 3), ProgressState::Probe);
     assert_eq!(peer_status(&node, 3).next, Index(12));
     node.tick();
     drain(&mut node);
-    assert_eq!(appends(&step(&mut node, 3, 2, heartbeat_answer(1)), 3), [(11, 1)]);
-    let mut node = transferring();
+    assert_eq!(appends(&step(&mut node, 3, 2, heartbeat_response(1)), 3), [(11, 1)]);
+    let mut node = sending_snapshot();
     let sent = step(&mut node, 3, 2, accepted(11));
     assert_eq!(state(&node, 3), ProgressState::Replicate);
     assert_eq!(appends(&sent, 3), [(11, 1)]);
 }
 
 #[test]
-fn s57_an_answer_ends_a_transfer_without_a_report_whatever_state_arrived() {
+fn an_acknowledgement_ends_the_snapshot_state_without_a_report() {
     let mut cluster = compacted();
-    cluster.is_transfer_held = true;
+    cluster.are_snapshots_held = true;
     cluster.heal();
     cluster.tick(3);
-    let first = cluster.transfers.pop().unwrap();
+    let first = cluster.held_snapshots.pop().unwrap();
     // The leader goes on, checkpoints again, and has to send what is newer than `first`.
     cluster.propose(1, "x");
     cluster.deliver(first);
@@ -154,7 +154,7 @@ fn s57_an_answer_ends_a_transfer_without_a_report_whatever_state_arrived() {
     cluster.assert_converged(&[1, 2, 3]);
     assert_eq!(state(cluster.node(1), 3), ProgressState::Replicate);
     // An older state than the pending one, from which the log goes on.
-    let mut node = transferring();
+    let mut node = sending_snapshot();
     node.checkpointed(Snapshot::default());
     step(&mut node, 3, 2, accepted(11));
     assert_eq!(state(&node, 3), ProgressState::Replicate);
@@ -168,7 +168,7 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
 }
 
 #[test]
-fn s58_an_old_snapshot_is_not_needed_and_a_known_one_only_commits() {
+fn a_snapshot_that_the_log_covers_at_most_advances_the_commit_index() {
     let mut node = solo(1, 3, &[1, 1, 1, 1], 1);
     step(&mut node, 2, 1, heartbeat(2, 1));
     let mut take = |index: u64, term: u64| {
@@ -191,7 +191,7 @@ fn s58_an_old_snapshot_is_not_needed_and_a_known_one_only_commits() {
 }
 
 #[test]
-fn s59_a_snapshot_replaces_the_log_and_the_configuration() {
+fn a_snapshot_replaces_the_log_and_the_configuration() {
     let mut node = solo(1, 3, &[1, 1, 1], 1);
     let configuration = Configuration {
         voters: vec![id(2), id(4)],
@@ -210,7 +210,7 @@ fn s59_a_snapshot_replaces_the_log_and_the_configuration() {
     assert!(ready.committed.is_empty());
     assert!(ready.messages_now.is_empty(), "the answer waits for the installation");
     assert_eq!(ready.messages_after_persist.len(), 1);
-    assert_eq!(node.check_may_campaign(), Err(raft::CampaignError::TreeIncomplete));
+    assert_eq!(node.check_may_campaign(), Err(raft::CampaignError::StateIncomplete));
     node.persisted(ready.number);
     assert_eq!(node.check_may_campaign(), Ok(()));
     let status = node.status();
@@ -220,7 +220,7 @@ fn s59_a_snapshot_replaces_the_log_and_the_configuration() {
 }
 
 #[test]
-fn s60_whom_the_configuration_does_not_name_restores_and_never_campaigns() {
+fn a_non_member_installs_a_snapshot_and_never_campaigns() {
     let mut stranger = solo(4, 0, &[], 0);
     step(&mut stranger, 2, 1, Body::Snapshot { snapshot: snapshot(5, 1) });
     assert_eq!(stranger.status().applied, Index(5));
@@ -236,7 +236,7 @@ fn s60_whom_the_configuration_does_not_name_restores_and_never_campaigns() {
 }
 
 #[test]
-fn s62_the_log_answers_for_what_it_holds_and_no_more() {
+fn compacted_entries_are_unavailable_and_older_checkpoints_are_ignored() {
     let mut cluster = compacted();
     let node = cluster.node(1);
     let mut out = Vec::new();
@@ -246,28 +246,28 @@ fn s62_the_log_answers_for_what_it_holds_and_no_more() {
     assert_eq!(node.term_of(Index(10)), None);
     assert_eq!(node.term_of(Index(12)), None);
     node.checkpointed(Snapshot { last: entry_id(3, 1), ..Snapshot::default() });
-    cluster.is_transfer_held = true;
+    cluster.are_snapshots_held = true;
     cluster.heal();
     cluster.tick(3);
-    let Body::Snapshot { snapshot } = &cluster.transfers[0].message.body else { panic!() };
+    let Body::Snapshot { snapshot } = &cluster.held_snapshots[0].message.body else { panic!() };
     assert_eq!(snapshot.last, entry_id(11, 1), "an older checkpoint replaces no newer one");
 }
 
 #[test]
-fn s63_snapshots_in_quick_succession_and_a_crash_at_each_step() {
+fn snapshots_in_quick_succession_survive_a_crash_at_each_step() {
     // 0: before the Ready, 1: before the sync, 2: after it.
     for crash_at in 0..3 {
         let mut cluster = compacted();
-        cluster.is_transfer_held = true;
+        cluster.are_snapshots_held = true;
         cluster.replicas.get_mut(&3).unwrap().is_sync_held = true;
         cluster.heal();
         cluster.tick(3);
-        let first = cluster.transfers.pop().unwrap();
+        let first = cluster.held_snapshots.pop().unwrap();
         cluster.propose(1, "x");
         assert!(cluster.checkpoint(1, 0));
         cluster.node(1).report_snapshot(id(3), SnapshotOutcome::Failed);
         cluster.tick(3);
-        let second = cluster.transfers.pop().unwrap();
+        let second = cluster.held_snapshots.pop().unwrap();
         cluster.deliver(first);
         if 0 < crash_at {
             cluster.pump(3);
@@ -284,7 +284,7 @@ fn s63_snapshots_in_quick_succession_and_a_crash_at_each_step() {
         cluster.restart(3);
         let expected = if crash_at == 2 { Index(12) } else { Index(0) };
         assert_eq!(cluster.status(3).applied, expected);
-        cluster.is_transfer_held = false;
+        cluster.are_snapshots_held = false;
         cluster.node(1).report_snapshot(id(3), SnapshotOutcome::Failed);
         cluster.tick(5);
         cluster.assert_converged(&[1, 2, 3]);
@@ -292,7 +292,7 @@ fn s63_snapshots_in_quick_succession_and_a_crash_at_each_step() {
 }
 
 #[test]
-fn s63_a_snapshot_overtakes_what_is_being_applied() {
+fn a_snapshot_overtakes_what_is_being_applied() {
     let mut node = solo(1, 3, &[1, 1, 1], 1);
     node.step(Message { from: id(2), to: id(1), term: Term(1), body: heartbeat(3, 1) }).unwrap();
     let mut ready = Ready::default();
@@ -320,7 +320,7 @@ fn a_state_is_adopted_ahead_of_what_was_handed_out() {
         assert_eq!(ready.committed.len(), if given_bytes == 1 { 1 } else { 4 });
         let configuration = Configuration { learners: vec![id(4)], ..snapshot(3, 1).configuration };
         let state = Snapshot { last: entry_id(3, 1), configuration };
-        node.adopted(&state);
+        node.snapshot_adopted(&state);
         let status = node.status();
         assert_eq!((status.applied, status.configuration), (Index(3), state.configuration));
         assert_eq!(status.last, entry_id(5, 1), "the log is what it was");

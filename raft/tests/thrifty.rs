@@ -7,18 +7,19 @@ use bytes::Bytes;
 use harness::solo::*;
 use harness::{Cluster, change, id};
 use raft::{
-    Body, ChangeStep, CommitNews, EntryKind, Index, LocalHealth, Message, RaftNode, Ready, Term,
+    Body, ChangeStep, CommitNoticeMode, EntryKind, Index, LocalHealth, Message, RaftNode, Ready,
+    Term,
 };
 
 /// Leader 1, whose followers have its first entry and can all wait for news.
-fn leader_of_patient_ones(voters: u64) -> RaftNode {
+fn thrifty_leader(voters: u64) -> RaftNode {
     let mut node = solo(1, voters, &[], 0);
     make_leader(&mut node);
     for follower in 2..=voters {
         step(&mut node, follower, 1, accepted(1));
     }
     for follower in 2..=voters {
-        node.set_commit_news(id(follower), CommitNews::WithNext);
+        node.set_commit_notice_mode(id(follower), CommitNoticeMode::Piggybacked);
     }
     assert_eq!(drain(&mut node), []);
     node
@@ -40,53 +41,53 @@ fn propose(node: &mut RaftNode) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn entries_leave_for_a_quorum_and_the_rest_gets_them_with_the_commit() {
-    let mut node = leader_of_patient_ones(3);
+fn entries_go_to_a_quorum_first_and_to_the_rest_with_the_commit() {
+    let mut node = thrifty_leader(3);
     assert_eq!(propose(&mut node), [(2, 2)]);
     assert!(node.has_held_entries());
     assert_eq!(receivers(&step(&mut node, 2, 1, accepted(2))), []);
     assert_eq!(node.commit(), Index(2));
     assert!(!node.has_held_entries(), "nobody waits for it any more");
-    assert!(node.has_commit_news(), "but it is owed");
+    assert!(node.has_unsent_commit(), "but it is owed");
     assert_eq!(propose(&mut node), [(2, 3)]);
-    node.tell_commit();
+    node.broadcast_commit();
     let sent = drain(&mut node);
     assert_eq!(receivers(&sent), [(3, 3)], "both at once");
     let tells = |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
     assert!(sent.iter().any(tells), "{sent:?}");
-    assert!(!node.has_commit_news());
+    assert!(!node.has_unsent_commit());
     // The same one goes on being spared.
     assert_eq!(propose(&mut node), [(2, 4)]);
 }
 
 #[test]
-fn of_five_two_are_spared() {
-    let mut node = leader_of_patient_ones(5);
+fn two_of_five_voters_are_deferred() {
+    let mut node = thrifty_leader(5);
     assert_eq!(propose(&mut node), [(2, 2), (3, 2)]);
 }
 
 #[test]
-fn who_waits_gets_entries_at_once_and_the_quorum_is_made_with_it() {
-    let mut node = leader_of_patient_ones(3);
+fn a_waiting_follower_gets_entries_immediately_and_joins_the_quorum() {
+    let mut node = thrifty_leader(3);
     // Its own proposal.
     node.propose(EntryKind::Command, Bytes::from_static(b"x")).unwrap();
-    node.hasten_commit(id(3));
+    node.expedite_commit(id(3));
     assert_eq!(receivers(&drain(&mut node)), [(3, 2)]);
     step(&mut node, 3, 1, accepted(2));
     // A read at the other one, which has to apply what the answer names.
     assert_eq!(receivers(&read_at(&mut node, 2, 3)), [(2, 2)]);
     step(&mut node, 2, 1, accepted(2));
     // Watches there: whatever comes.
-    node.set_commit_news(id(2), CommitNews::AtOnce);
+    node.set_commit_notice_mode(id(2), CommitNoticeMode::Immediate);
     assert_eq!(propose(&mut node), [(2, 3)]);
-    node.set_commit_news(id(3), CommitNews::AtOnce);
+    node.set_commit_notice_mode(id(3), CommitNoticeMode::Immediate);
     assert_eq!(receivers(&drain(&mut node)), [(3, 3)]);
     assert_eq!(propose(&mut node), [(2, 4), (3, 4)]);
 }
 
 #[test]
-fn a_quorum_that_is_late_is_made_with_others() {
-    let mut node = leader_of_patient_ones(3);
+fn a_late_follower_is_replaced_in_the_quorum() {
+    let mut node = thrifty_leader(3);
     assert_eq!(propose(&mut node), [(2, 2)]);
     node.release_held_entries();
     assert_eq!(receivers(&drain(&mut node)), [(3, 2)]);
@@ -97,7 +98,7 @@ fn a_quorum_that_is_late_is_made_with_others() {
     step(&mut node, 3, 1, accepted(3));
     assert_eq!(propose(&mut node), [(3, 4)], "nor is it at once when it is back");
     // But it is if the other one is late, however it came by what is committed.
-    node.tell_commit();
+    node.broadcast_commit();
     assert_eq!(receivers(&drain(&mut node)), [(2, 4)]);
     step(&mut node, 2, 1, accepted(4));
     assert_eq!(node.commit(), Index(4));
@@ -106,8 +107,8 @@ fn a_quorum_that_is_late_is_made_with_others() {
 
 /// The leader's own write takes longer than those of both followers.
 #[test]
-fn a_leader_whose_disk_stalls_is_no_part_of_a_quorum_meanwhile() {
-    let mut node = leader_of_patient_ones(3);
+fn a_leader_whose_disk_stalls_leaves_the_quorum() {
+    let mut node = thrifty_leader(3);
     let mut ready = Ready::default();
     let mut propose_unsynced = |node: &mut RaftNode| {
         node.propose(EntryKind::Command, Bytes::from_static(b"x")).unwrap();
@@ -133,11 +134,11 @@ fn a_leader_whose_disk_stalls_is_no_part_of_a_quorum_meanwhile() {
 
 /// Two followers forward one after the other: the first one's client still waits for its commit.
 #[test]
-fn who_waits_for_a_commit_is_not_spared_before_it_hears_of_it() {
-    let mut node = leader_of_patient_ones(3);
+fn a_follower_is_not_deferred_while_it_waits_for_a_commit() {
+    let mut node = thrifty_leader(3);
     for (follower, last) in [(3, 2), (2, 3)] {
         node.propose(EntryKind::Command, Bytes::from_static(b"x")).unwrap();
-        node.hasten_commit(id(follower));
+        node.expedite_commit(id(follower));
         let sent = receivers(&drain(&mut node));
         assert!(sent.contains(&(follower, last)), "{sent:?}");
     }
@@ -153,8 +154,8 @@ fn who_waits_for_a_commit_is_not_spared_before_it_hears_of_it() {
 }
 
 #[test]
-fn a_lost_connection_is_no_part_of_a_quorum() {
-    let mut node = leader_of_patient_ones(3);
+fn an_unreachable_follower_is_replaced_in_the_quorum() {
+    let mut node = thrifty_leader(3);
     assert_eq!(propose(&mut node), [(2, 2)]);
     node.report_unreachable(id(2));
     assert_eq!(receivers(&drain(&mut node)), [(2, 2), (3, 2)], "a probe, and its successor");
@@ -162,8 +163,8 @@ fn a_lost_connection_is_no_part_of_a_quorum() {
 }
 
 #[test]
-fn a_leader_with_a_slow_disk_has_the_others_make_the_quorum() {
-    let mut node = leader_of_patient_ones(3);
+fn a_leader_with_a_slow_disk_forms_the_quorum_from_followers() {
+    let mut node = thrifty_leader(3);
     node.set_health(LocalHealth { is_disk_slow: true, ..LocalHealth::default() });
     assert_eq!(propose(&mut node), [(2, 2), (3, 2)]);
     node.set_health(LocalHealth::default());
@@ -171,13 +172,13 @@ fn a_leader_with_a_slow_disk_has_the_others_make_the_quorum() {
 }
 
 #[test]
-fn nobody_is_spared_while_members_change_or_leadership_is_handed_over() {
-    let mut node = leader_of_patient_ones(3);
+fn no_follower_is_deferred_during_a_membership_change_or_transfer() {
+    let mut node = thrifty_leader(3);
     assert_eq!(propose(&mut node), [(2, 2)]);
     node.transfer_leader(id(3)).unwrap();
     assert_eq!(receivers(&drain(&mut node)), [(3, 2)], "the target needs the whole log");
 
-    let mut node = leader_of_patient_ones(3);
+    let mut node = thrifty_leader(3);
     let steps = change([ChangeStep::AddLearner(id(4))]);
     node.propose_configuration(&steps, Bytes::from_static(b"x")).unwrap();
     assert_eq!(receivers(&drain(&mut node)), [(2, 2), (3, 2)]);
@@ -185,10 +186,10 @@ fn nobody_is_spared_while_members_change_or_leadership_is_handed_over() {
 
 /// Only the leader and one follower hold what is committed; then the leader is gone.
 #[test]
-fn who_was_spared_does_not_lead_before_it_has_what_is_committed() {
-    let mut cluster = Cluster::led(3);
+fn a_deferred_follower_cannot_lead_without_the_committed_entries() {
+    let mut cluster = Cluster::with_leader(3);
     for follower in [2, 3] {
-        cluster.node(1).set_commit_news(id(follower), CommitNews::WithNext);
+        cluster.node(1).set_commit_notice_mode(id(follower), CommitNoticeMode::Piggybacked);
     }
     cluster.settle();
     cluster.propose(1, "a");

@@ -19,20 +19,20 @@ use rustix::time::{ClockId, clock_gettime};
 use server::config::url::ListenAddress;
 use server::driver::clock::Clock;
 use server::driver::mesh::Mesh;
-use server::driver::net::listener::{Acceptor, ListenOptions, Listener};
+use server::driver::net::listener::{Acceptor, ListenOptions, ListenSocket};
 use server::driver::waker::Waker;
 use server::driver::wal::files::WalDirectory;
 use server::driver::{CoreParts, Program, portable, uring};
 use server::log::Logger;
 use server::machine::{Cpus, pin_thread};
 use shard::effect::{Effect, Effects};
-use shard::input::{CoreId, Door, Input};
-use shard::metrics::counters::Cells;
+use shard::input::{CoreId, Input, ListenerKind};
+use shard::metrics::counters::Counters;
 
 /// Sends back what comes.
 struct Echo {
     is_first: bool,
-    cells: Cells,
+    counters: Counters,
 }
 
 impl Program for Echo {
@@ -44,15 +44,15 @@ impl Program for Echo {
             match input {
                 Input::Received { connection, bytes } => {
                     effects.push(Effect::Transmit { connection, bytes: bytes.to_vec() });
-                    effects.spent.push(bytes);
+                    effects.spent_inputs.push(bytes);
                 }
                 Input::ShutdownRequested => effects.push(Effect::Stop),
                 _ => {}
             }
         }
     }
-    fn cells(&self) -> &Cells {
-        &self.cells
+    fn counters(&self) -> &Counters {
+        &self.counters
     }
 }
 
@@ -176,12 +176,12 @@ fn driven(mode: &str, mesh: Arc<Mesh>, cpu: usize, started: impl Fn(SocketAddr) 
     let directory = std::env::temp_dir().join(format!("echo-cost-{}", std::process::id()));
     std::fs::create_dir_all(&directory).expect("a temporary directory");
     let any = ListenAddress::Tcp((Ipv4Addr::LOCALHOST, 0).into());
-    let listener =
-        Listener::bind(&any, Door::Client, &ListenOptions::default()).expect("a free port");
+    let listener = ListenSocket::bind(&any, ListenerKind::Client, &ListenOptions::default())
+        .expect("a free port");
     let address = listener.local_address().expect("bound").expect("TCP");
     let parts = CoreParts {
         core: CoreId(0),
-        companions: vec![CoreId(0)],
+        keyspace_cores: vec![CoreId(0)],
         clock: Clock::start(),
         mesh,
         acceptor: Some(Acceptor::new(vec![listener], vec![CoreId(0)])),
@@ -196,7 +196,7 @@ fn driven(mode: &str, mesh: Arc<Mesh>, cpu: usize, started: impl Fn(SocketAddr) 
         on_serve: Box::new(move || started(address)),
         logger: Logger::start("error", true, &["stderr".to_owned()]).expect("a log"),
     };
-    let echo = Echo { is_first: true, cells: Cells::new(0) };
+    let echo = Echo { is_first: true, counters: Counters::new(0) };
     let ended = match mode {
         "portable" => portable::run(echo, parts, Some(cpu)),
         _ => uring::Rings::new(Some(cpu)).expect("io_uring").run(echo, parts),

@@ -13,14 +13,14 @@ use serde_json::json;
 use shard::config::Config;
 use shard::effect::{Effects, LogLevel};
 use shard::input::{CoreId, Input};
-use shard::metrics::counters::Cells;
+use shard::metrics::counters::Counters;
 use shard::metrics::{Identity as MetricsIdentity, render};
 use shard::{Shard, method_labels, pending_install};
 
 use crate::config::IoDriver;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
-use crate::driver::net::listener::{Acceptor, Listener};
+use crate::driver::net::listener::{Acceptor, ListenSocket};
 use crate::driver::pages::page_file;
 use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::space_reserve::SpaceReserve;
@@ -97,8 +97,8 @@ impl Program for ShardProgram {
         self.shard.observe_step_us(self.clock.now_us() - now_us);
     }
 
-    fn cells(&self) -> &Cells {
-        self.shard.metrics().cells()
+    fn counters(&self) -> &Counters {
+        self.shard.metrics().counters()
     }
 }
 
@@ -110,12 +110,12 @@ pub fn run_core(
     plan: &Plan,
     core: CoreId,
     cpu: Option<usize>,
-    listeners: Option<Vec<Listener>>,
+    listeners: Option<Vec<ListenSocket>>,
 ) -> Result<(), CoreError> {
     let config = plan.config.clone().on_core(core);
     let own = plan.keyspaces.get(usize::from(core.0));
     let logger = match own {
-        Some(keyspace) if config.follows_default() => plan.logger.of_keyspace(&keyspace.name),
+        Some(keyspace) if config.follows_default() => plan.logger.for_keyspace(&keyspace.name),
         _ => plan.logger.clone(),
     };
     let rings = maybe_make_rings(plan.io_driver, cpu, &logger).map_err(CoreError::Start)?;
@@ -123,10 +123,10 @@ pub fn run_core(
     let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
     let mut parts = CoreParts {
         core,
-        companions: config.companions(),
+        keyspace_cores: config.serving_cores(),
         clock: plan.clock,
         mesh: Arc::clone(&plan.mesh),
-        acceptor: listeners.map(|listeners| Acceptor::new(listeners, config.companions())),
+        acceptor: listeners.map(|listeners| Acceptor::new(listeners, config.serving_cores())),
         segments: None,
         pages: None,
         space_reserve: None,
@@ -137,9 +137,9 @@ pub fn run_core(
         render_metrics: metrics_renderer(config.member_id),
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
-                rendezvous.ready();
+                rendezvous.wait_until_all_ready();
             }
-            say_serving(&say, is_default);
+            announce_ready(&say, is_default);
         }),
         logger,
     };
@@ -189,7 +189,7 @@ fn open_owner(
     parts: &mut CoreParts,
 ) -> Result<Shard<PageFileMap>, StartError> {
     let KeyspacePlan { wal_path, page_path, client_urls, binary_urls, .. } = keyspace;
-    let wal_reserve = plan.space_reserve.of_disk(wal_path);
+    let wal_reserve = plan.space_reserve.if_same_disk(wal_path);
     let wal = WalDirectory::open(wal_path, wal_reserve.as_ref())
         .map_err(system("open the WAL directory"))?;
     if wal.access() == Access::Buffered {
@@ -198,7 +198,7 @@ fn open_owner(
             &[("wal-dir", json!(wal_path.display().to_string()))],
         );
     }
-    if page_file::has_side_file(page_path)
+    if page_file::has_staging_file(page_path)
         && let Ok(install) = pending_install(&wal, config.group)
     {
         let reserve = Some(Arc::clone(&plan.space_reserve));
@@ -224,7 +224,7 @@ fn open_owner(
 /// What this start changes for good, now that this core's files were found whole.
 fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     let Some(rendezvous) = &plan.rendezvous else { return Ok(()) };
-    rendezvous.opened()?;
+    rendezvous.wait_until_all_opened()?;
     if is_default && plan.config.raft.is_force_new_cluster {
         let fields = [("epoch", json!(plan.config.epoch))];
         plan.logger.warn("forcing a new cluster: all other members are left behind", &fields);
@@ -236,7 +236,7 @@ fn metrics_renderer(member_id: u64) -> Arc<RenderMetrics> {
     let methods = method_labels();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     Arc::new(move |cores| {
-        let process = machine::process_figures(began);
+        let process = machine::process_metrics(began);
         let identity = MetricsIdentity {
             member_id,
             server_version: ETCD_VERSION,
@@ -248,7 +248,7 @@ fn metrics_renderer(member_id: u64) -> Arc<RenderMetrics> {
 }
 
 /// Who started the member waits for the default keyspace.
-fn say_serving(logger: &Logger, is_default: bool) {
+fn announce_ready(logger: &Logger, is_default: bool) {
     if !is_default {
         return logger.log(LogLevel::Info, "ready to serve clients of the keyspace", &[]);
     }

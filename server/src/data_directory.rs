@@ -97,7 +97,7 @@ impl DataDirectory {
     ///
     /// # Errors
     /// The identity cannot be written, or the WAL's directory is another member's by now.
-    pub fn settle(&mut self) -> Result<(), DirectoryError> {
+    pub fn commit_new_identity(&mut self) -> Result<(), DirectoryError> {
         if self.is_new {
             write_identity(&self.path, &self.identity)?;
             self.wal_lock = wal_base::take(&self.wal_base, &self.path, self.identity.birth_id)?;
@@ -117,14 +117,14 @@ impl DataDirectory {
         keyspaces.extend(names.map(str::to_owned));
         keyspaces.sort();
         keyspaces.dedup();
-        if self.identity.may_get_keyspaces() && keyspaces != self.identity.keyspaces {
+        if self.identity.may_add_keyspaces() && keyspaces != self.identity.keyspaces {
             self.identity.keyspaces = keyspaces;
             self.is_changed = true;
         }
     }
 
     /// What this start changes for good in a member that was born before.
-    pub fn change(&self) -> Option<IdentityChange> {
+    pub fn pending_change(&self) -> Option<IdentityChange> {
         let is_changed = self.is_changed && !self.is_new;
         is_changed.then(|| IdentityChange {
             directory: self.path.clone(),
@@ -276,7 +276,7 @@ pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Random bits from the system, for what must differ between births and starts.
-pub fn draw_random() -> io::Result<u64> {
+pub fn random_u64() -> io::Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
@@ -296,9 +296,9 @@ const BEFORE_IDENTITY: &[&str] =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::{Birth, FORMAT_VERSION, KnownMember};
+    use crate::identity::{FORMAT_VERSION, KnownMember, StoredOrigin};
 
-    fn born() -> Result<Identity, DirectoryError> {
+    fn new_identity() -> Result<Identity, DirectoryError> {
         Ok(identity())
     }
 
@@ -319,8 +319,8 @@ mod tests {
 
     /// As a start that goes well.
     fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
-        let mut directory = DataDirectory::open(path, None, born)?;
-        directory.settle()?;
+        let mut directory = DataDirectory::open(path, None, new_identity)?;
+        directory.commit_new_identity()?;
         Ok(directory)
     }
 
@@ -350,14 +350,14 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_raised_for_good() {
+    fn a_raised_epoch_persists_once_written() {
         let base = tempfile::tempdir().unwrap();
-        assert!(open(base.path()).unwrap().change().is_none());
+        assert!(open(base.path()).unwrap().pending_change().is_none());
         for epoch in 1..=2 {
             let mut directory = open(base.path()).unwrap();
             directory.raise_epoch();
             assert_eq!(directory.identity.epoch, epoch);
-            directory.change().unwrap().write().unwrap();
+            directory.pending_change().unwrap().write().unwrap();
         }
         // This start is refused.
         open(base.path()).unwrap().raise_epoch();
@@ -367,23 +367,23 @@ mod tests {
 
     /// Of several founders each would have to found them at the same moment.
     #[test]
-    fn a_lone_founder_and_who_joined_take_in_keyspaces_for_good() {
+    fn keyspaces_can_be_added_unless_there_were_several_initial_members() {
         let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
         let births = [
             (None, true),
-            (Some(Birth::Founder(vec![known(2)])), true),
-            (Some(Birth::Joiner(vec![known(1), known(3)])), true),
-            (Some(Birth::Founder(vec![known(1), known(2)])), false),
+            (Some(StoredOrigin::Founder(vec![known(2)])), true),
+            (Some(StoredOrigin::Joiner(vec![known(1), known(3)])), true),
+            (Some(StoredOrigin::Founder(vec![known(1), known(2)])), false),
         ];
         for (birth, may_grow) in births {
             let base = tempfile::tempdir().unwrap();
             let born = || Ok::<_, DirectoryError>(Identity { birth, ..identity() });
-            DataDirectory::open(base.path(), None, born).unwrap().settle().unwrap();
+            DataDirectory::open(base.path(), None, born).unwrap().commit_new_identity().unwrap();
             let mut directory = open(base.path()).unwrap();
             directory.add_keyspaces(["leases", "events"].into_iter());
             directory.add_keyspaces(["events"].into_iter());
-            assert_eq!(directory.change().is_some(), may_grow);
-            directory.change().map_or(Ok(()), |change| change.write()).unwrap();
+            assert_eq!(directory.pending_change().is_some(), may_grow);
+            directory.pending_change().map_or(Ok(()), |change| change.write()).unwrap();
             drop(directory);
             let again = open(base.path()).unwrap();
             let expected: &[&str] = if may_grow { &["events", "leases"] } else { &[] };
@@ -392,20 +392,20 @@ mod tests {
     }
 
     #[test]
-    fn a_birth_that_fails_leaves_a_directory_for_the_next() {
+    fn a_failed_bootstrap_leaves_the_directory_reusable() {
         let base = tempfile::tempdir().unwrap();
         let reason = || DirectoryError::Foreign { path: PathBuf::new(), entry: "x".to_owned() };
         let failed = DataDirectory::open(base.path(), None, || Err(reason()));
         assert!(matches!(failed, Err(DirectoryError::Foreign { .. })), "{failed:?}");
         // Nor is one born whose start is refused later.
-        drop(DataDirectory::open(base.path(), None, born).unwrap());
+        drop(DataDirectory::open(base.path(), None, new_identity).unwrap());
         std::fs::create_dir(base.path().join(CERTIFICATES_NAME)).unwrap();
         assert!(open(base.path()).unwrap().is_new);
         assert!(!open(base.path()).unwrap().is_new);
     }
 
     #[test]
-    fn a_second_process_is_told_the_pid_of_the_first() {
+    fn the_lock_error_names_the_pid_of_the_holder() {
         let base = tempfile::tempdir().unwrap();
         let _held = open(base.path()).unwrap();
         // flock belongs to the open file, so a second open in this process stands for another.
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_that_cannot_be_understood_are_named() {
+    fn invalid_identity_files_are_explained() {
         for (text, part) in [
             ("{}", "no format version"),
             ("{\"format_version\": 9, \"future\": 1}", "format version 9"),
@@ -451,10 +451,10 @@ mod tests {
     }
 
     #[test]
-    fn the_wal_may_lie_elsewhere() {
+    fn the_wal_may_be_outside_the_data_directory() {
         let (base, wal) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let directory =
-            DataDirectory::open(base.path(), Some(&wal.path().join("w")), born).unwrap();
+            DataDirectory::open(base.path(), Some(&wal.path().join("w")), new_identity).unwrap();
         for (keyspace, name) in [(DEFAULT_KEYSPACE, "w/wal-0"), ("events", "w/wal-events")] {
             assert_eq!(directory.wal_directory(keyspace).unwrap(), wal.path().join(name));
             assert!(wal.path().join(name).is_dir());
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_said() {
+    fn the_error_for_an_unwritable_directory_names_it() {
         let error = open(Path::new("/proc/self/corestone")).unwrap_err();
         assert!(matches!(error, DirectoryError::Io { .. }), "{error}");
         assert!(error.to_string().contains("/proc/self/corestone"), "{error}");

@@ -128,14 +128,14 @@ pub enum Fault {
         error: io::Error,
     },
     /// What was received of another member's state cannot be read any more.
-    SideFile {
+    StagingFile {
         /// First page of those that were read at once.
         first: u64,
         /// Why.
         error: io::Error,
     },
     /// The wait for events failed.
-    Wait(io::Error),
+    EventLoop(io::Error),
     /// The shard may not go on.
     Shard(String),
     /// No hash could be made of a password.
@@ -231,13 +231,13 @@ impl fmt::Display for Fault {
             Fault::WalSegment { segment, error } => {
                 write!(f, "WAL segment {segment} could not be made: {error}")
             }
-            Fault::SideFile { first, error } => {
+            Fault::StagingFile { first, error } => {
                 write!(f, "side file: page {first} and behind cannot be read: {error}")
             }
             Fault::Pages { what, first, error } => {
                 write!(f, "page file: {what} from page {first} failed: {error}")
             }
-            Fault::Wait(error) => write!(f, "the wait for events failed: {error}"),
+            Fault::EventLoop(error) => write!(f, "the wait for events failed: {error}"),
             Fault::Shard(reason) => f.write_str(reason),
             Fault::Password(reason) => write!(f, "a password was not hashed: {reason}"),
             Fault::ThreadEnded(name) => write!(f, "the {name} thread ended"),

@@ -7,7 +7,7 @@
 //! Source: replication.md, Membership 4 and 5.
 
 use serde::{Deserialize, Serialize};
-use shard::config::{InitialMember, Origin};
+use shard::config::{InitialMember, MemberOrigin};
 
 /// Version of the data directory's layout and of the formats in its files.
 pub const FORMAT_VERSION: u32 = 1;
@@ -39,7 +39,7 @@ pub struct Identity {
     pub epoch: u64,
     /// How it was born; not there in directories that are older than clusters of several members.
     #[serde(default)]
-    pub birth: Option<Birth>,
+    pub birth: Option<StoredOrigin>,
     /// The cluster has refused peers whose certificates do not match their addresses since it was founded.
     /// Not written when false, so that the release that founded an older cluster can still read the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -49,7 +49,7 @@ pub struct Identity {
 /// How a member was born.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Birth {
+pub enum StoredOrigin {
     /// With the cluster, as one of these.
     Founder(Vec<KnownMember>),
     /// Later; these were there.
@@ -99,17 +99,21 @@ impl Identity {
 
     /// Whether it can be given keyspaces after its birth. A group begins with all founders at once or with
     /// one of them alone: of several, some may have begun it before.
-    pub fn may_get_keyspaces(&self) -> bool {
-        !matches!(&self.birth, Some(Birth::Founder(members)) if 1 < members.len())
+    pub fn may_add_keyspaces(&self) -> bool {
+        !matches!(&self.birth, Some(StoredOrigin::Founder(members)) if 1 < members.len())
     }
 
     /// How it was born, in the shard's words. A directory that does not say it holds the only
     /// founder of its cluster, at these URLs.
-    pub fn origin(&self, peer_urls: &[String]) -> Origin {
+    pub fn origin(&self, peer_urls: &[String]) -> MemberOrigin {
         match &self.birth {
-            Some(Birth::Founder(members)) => Origin::Founder { members: told(members) },
-            Some(Birth::Joiner(members)) => Origin::Joiner { members: told(members) },
-            None => Origin::Founder {
+            Some(StoredOrigin::Founder(members)) => {
+                MemberOrigin::Initial { members: initial_members(members) }
+            }
+            Some(StoredOrigin::Joiner(members)) => {
+                MemberOrigin::Joined { members: initial_members(members) }
+            }
+            None => MemberOrigin::Initial {
                 members: vec![InitialMember {
                     id: self.member_id,
                     name: self.name.clone(),
@@ -120,7 +124,7 @@ impl Identity {
     }
 }
 
-fn told(members: &[KnownMember]) -> Vec<InitialMember> {
+fn initial_members(members: &[KnownMember]) -> Vec<InitialMember> {
     let told = |member: &KnownMember| InitialMember {
         id: member.id,
         name: member.name.clone(),
@@ -159,7 +163,7 @@ mod tests {
         KnownMember { id, name: name.to_owned(), peer_urls }
     }
 
-    fn identity(birth: Option<Birth>) -> Identity {
+    fn identity(birth: Option<StoredOrigin>) -> Identity {
         Identity {
             format_version: FORMAT_VERSION,
             birth_id: u64::MAX,
@@ -175,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn identities_round_trip() {
         for birth in [
             None,
-            Some(Birth::Founder(vec![known(1, "a"), known(2, "m")])),
-            Some(Birth::Joiner(vec![known(1, "a")])),
+            Some(StoredOrigin::Founder(vec![known(1, "a"), known(2, "m")])),
+            Some(StoredOrigin::Joiner(vec![known(1, "a")])),
         ] {
             let identity = identity(birth);
             assert_eq!(Identity::parse(&identity.render()), Ok(identity));
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_one_member_does_not_say_how_it_was_born() {
+    fn a_file_without_an_origin_describes_a_one_member_cluster() {
         let text = "{\"format_version\": 1, \"birth_id\": \"0000000000000001\", \"cluster_id\": \
                     \"cdf818194e3a8c32\", \"member_id\": \"8e9e05c52164694d\", \"name\": \"m\", \
                     \"cores\": 2}";
@@ -196,20 +200,20 @@ mod tests {
         assert!(!identity.checks_peer_addresses);
         assert!(!identity.render().contains("checks_peer"), "the older release refuses the field");
         let urls = ["http://localhost:2380".to_owned()];
-        let Origin::Founder { members } = identity.origin(&urls) else { panic!("a founder") };
+        let MemberOrigin::Initial { members } = identity.origin(&urls) else { panic!("a founder") };
         assert_eq!(members.len(), 1);
         assert_eq!(members[0].id, 0x8e9e_05c5_2164_694d);
         assert_eq!(members[0].peer_urls, urls);
     }
 
     #[test]
-    fn founders_and_joiners_keep_whom_they_were_born_among() {
+    fn the_origin_keeps_the_stored_member_list() {
         let urls = ["http://elsewhere:1".to_owned()];
-        let joiner = identity(Some(Birth::Joiner(vec![known(1, "a")])));
-        let Origin::Joiner { members } = joiner.origin(&urls) else { panic!("a joiner") };
+        let joiner = identity(Some(StoredOrigin::Joiner(vec![known(1, "a")])));
+        let MemberOrigin::Joined { members } = joiner.origin(&urls) else { panic!("a joiner") };
         assert_eq!(members[0].peer_urls, ["http://a:2380"]);
-        let founder = identity(Some(Birth::Founder(vec![known(1, "a"), known(2, "m")])));
-        let Origin::Founder { members } = founder.origin(&urls) else { panic!("a founder") };
+        let founder = identity(Some(StoredOrigin::Founder(vec![known(1, "a"), known(2, "m")])));
+        let MemberOrigin::Initial { members } = founder.origin(&urls) else { panic!("a founder") };
         assert_eq!(members.len(), 2);
     }
 

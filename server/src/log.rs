@@ -96,18 +96,18 @@ impl Logger {
 
     /// The same log for what happens in a keyspace: its lines name it.
     #[must_use]
-    pub fn of_keyspace(&self, name: &str) -> Logger {
+    pub fn for_keyspace(&self, name: &str) -> Logger {
         Logger { keyspace: Some(name.into()), ..self.clone() }
     }
 
     /// Writes one line, or counts it as dropped.
     #[track_caller]
     pub fn log(&self, level: LogLevel, message: &str, fields: Fields<'_>) {
-        self.log_of(Location::caller(), level, message, fields);
+        self.log_from(Location::caller(), level, message, fields);
     }
 
     /// Writes a line that another one of the source had to say.
-    pub fn log_of(
+    pub fn log_from(
         &self,
         caller: &Location<'_>,
         level: LogLevel,
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_the_calendar() {
+    fn timestamps_are_rfc_3339() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00"),
             (951_782_400, "2000-02-29T00:00:00"),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_target_costs_lines_but_no_time_and_the_loss_is_told() {
+    fn a_blocked_output_drops_lines_and_logs_their_count() {
         let sink = Sink::default();
         let logger = Logger::start_with("info", true, vec![Box::new(sink.clone())]).unwrap();
         let gate = sink.gate.lock().unwrap();

@@ -43,7 +43,7 @@ impl LogFile {
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        let aside = self.aside(now);
+        let aside = self.rotated_path(now);
         // One of the same millisecond is not to be lost.
         if aside.exists() {
             return Ok(());
@@ -59,7 +59,7 @@ impl LogFile {
     }
 
     /// `name-2026-12-22T17-00-00.000.log`, beside the file itself.
-    fn aside(&self, now: SystemTime) -> PathBuf {
+    fn rotated_path(&self, now: SystemTime) -> PathBuf {
         let (stem, suffix) = self.name_parts();
         let time = timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
         let time = time[..TIME_CHARACTERS].replace(':', "-");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_few_of_them_are_kept() {
+    fn a_full_file_is_rotated_and_only_the_newest_backups_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         for stranger in ["member-notes.log", "other-2026-12-22T17-00-00.000.log"] {
             std::fs::write(directory.path().join(stranger), "").unwrap();

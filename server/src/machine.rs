@@ -120,7 +120,7 @@ pub fn file_limit() -> u64 {
 }
 
 /// Figures of the process in Prometheus' text, under the names of its client libraries.
-pub fn process_figures(start_time_s: f64) -> String {
+pub fn process_metrics(start_time_s: f64) -> String {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let files_max = getrlimit(Resource::Nofile).current.unwrap_or(0);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_of_the_first_version_count_too() {
+    fn cgroup_v1_quotas_count_too() {
         let root = tempfile::tempdir().unwrap();
         let group = root.path().join("cpu,cpuacct/docker/x");
         std::fs::create_dir_all(&group).unwrap();
@@ -199,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_the_process_are_those_of_its_files() {
-        let text = process_figures(1.5);
+    fn process_metrics_come_from_proc() {
+        let text = process_metrics(1.5);
         assert!(text.contains("\nprocess_start_time_seconds 1.5\n"), "{text}");
         assert!(text.contains("\nos_fd_limit ") && text.contains("\nos_fd_used "), "{text}");
         let resident = text.lines().find_map(|line| {

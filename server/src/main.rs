@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use server::config::{self, Asked, ConfigError, Settings};
+use server::config::{self, ConfigError, Invocation, Settings};
 use server::error::StartError;
 use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
@@ -26,12 +26,12 @@ fn main() -> ExitCode {
         })
         .collect();
     let settings = config::read(&arguments, &environment).and_then(|asked| match asked {
-        Asked::Run(values) => Settings::check(values),
-        Asked::Version => {
+        Invocation::Run(values) => Settings::check(values),
+        Invocation::Version => {
             print_version();
             std::process::exit(0);
         }
-        Asked::Help(text) => {
+        Invocation::Help(text) => {
             print!("{text}");
             std::process::exit(0);
         }

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::wal::writer::SegmentSizes;
 use serde_json::json;
-use shard::config::{ClientOptions, Config, Origin, RaftOptions, StorageOptions};
-use shard::input::{CoreId, Door};
+use shard::config::{ClientOptions, Config, MemberOrigin, RaftOptions, StorageOptions};
+use shard::input::{CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
 use shard::limits::LOG_TAIL_ENTRIES;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -23,18 +23,18 @@ use signal_hook::iterator::Signals;
 use crate::bootstrap;
 use crate::config::{ConfigError, IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
-use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random};
+use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, random_u64};
 use crate::driver::affinity::CpuPlacement;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
-use crate::driver::net::listener::{ListenOptions, Listener};
-use crate::driver::net::tls::Acceptance;
+use crate::driver::net::listener::{ListenOptions, ListenSocket};
+use crate::driver::net::tls::ServerTls;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::uring;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::error::{Fault, StartError};
-use crate::identity::{Birth, Identity};
+use crate::identity::{Identity, StoredOrigin};
 use crate::log::Logger;
 use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
@@ -57,7 +57,7 @@ pub enum Ended {
 }
 
 /// What happens to the process as a whole.
-enum News {
+enum ProcessEvent {
     CoreEnded(Result<(), CoreError>),
     Signal(i32),
 }
@@ -77,7 +77,7 @@ pub fn run(settings: &Settings, logger: &Logger) -> Ended {
 
 struct Member {
     mesh: Arc<Mesh>,
-    news: Receiver<News>,
+    events: Receiver<ProcessEvent>,
     cores: u16,
     logger: Logger,
     /// Held until the process has ended.
@@ -99,7 +99,8 @@ impl Member {
             files.check()?;
         }
         // Clients are not dialed: what that takes, the system's authorities maybe, need not be there.
-        if let Some(files) = settings.peer_tls.as_ref().filter(|files| files.self_made.is_none()) {
+        if let Some(files) = settings.peer_tls.as_ref().filter(|files| files.self_signed.is_none())
+        {
             files.load_for_dialing()?;
         }
         let token_keys = settings.token_files.as_ref().map(TokenKeys::load).transpose()?;
@@ -108,7 +109,7 @@ impl Member {
         let mut directory = open_directory(settings, born_with, logger)?;
         let cores = cores_for(directory.identity.keyspaces.len());
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
-            files.make()?;
+            files.generate_if_missing()?;
         }
         let client_options = listen_options(settings, settings.tls.as_ref(), &directory.identity)?;
         let peer_options =
@@ -118,7 +119,7 @@ impl Member {
         let settings = &as_bound(settings, &listeners);
         let mut listeners_by_core = vec![listeners];
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
-        directory.settle()?;
+        directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
         // Before anything else is written: the disk may be full.
         let space_reserve = open_reserve(settings, &directory, logger)?;
@@ -130,8 +131,9 @@ impl Member {
         let mesh = Mesh::new(wakers);
         let (tell, news) = channel();
         watch_signals(tell.clone(), Arc::clone(&mesh), logger.clone())?;
-        let rendezvous =
-            directory.change().map(|change| Arc::new(Rendezvous::new(change, keyspaces.len())));
+        let rendezvous = directory
+            .pending_change()
+            .map(|change| Arc::new(Rendezvous::new(change, keyspaces.len())));
         let plan = Arc::new(Plan {
             config: shard_config(settings, &directory, origin, cores)?,
             keyspaces,
@@ -155,7 +157,7 @@ impl Member {
         }
         Ok(Member {
             mesh,
-            news,
+            events: news,
             cores,
             logger: logger.clone(),
             _directory: directory,
@@ -168,19 +170,19 @@ impl Member {
         let mut signal: Option<(i32, Instant)> = None;
         loop {
             let news = match signal {
-                None => self.news.recv().ok(),
+                None => self.events.recv().ok(),
                 Some((_, until)) => {
                     let left = until.saturating_duration_since(Instant::now());
-                    self.news.recv_timeout(left).ok()
+                    self.events.recv_timeout(left).ok()
                 }
             };
             match (news, signal) {
-                (Some(News::Signal(number)), None) => {
+                (Some(ProcessEvent::Signal(number)), None) => {
                     self.mesh.request_shutdown();
                     signal = Some((number, Instant::now() + STOP_WAIT_MAX));
                 }
-                (Some(News::Signal(number)), Some(_)) => return Ended::Signal(number),
-                (Some(News::CoreEnded(Ok(()))), _) => {
+                (Some(ProcessEvent::Signal(number)), Some(_)) => return Ended::Signal(number),
+                (Some(ProcessEvent::CoreEnded(Ok(()))), _) => {
                     running -= 1;
                     match (running, signal) {
                         (0, Some((number, _))) => return Ended::Signal(number),
@@ -188,10 +190,10 @@ impl Member {
                         _ => {}
                     }
                 }
-                (Some(News::CoreEnded(Err(CoreError::Fault(fault)))), _) => {
+                (Some(ProcessEvent::CoreEnded(Err(CoreError::Fault(fault)))), _) => {
                     return Ended::Fault(fault);
                 }
-                (Some(News::CoreEnded(Err(CoreError::Start(error)))), _) => {
+                (Some(ProcessEvent::CoreEnded(Err(CoreError::Start(error)))), _) => {
                     return Ended::Start(error);
                 }
                 (None, Some((number, _))) => {
@@ -208,14 +210,14 @@ fn start_core(
     plan: &Arc<Plan>,
     core: CoreId,
     cpu: Option<usize>,
-    listeners: Option<Vec<Listener>>,
-    tell: Sender<News>,
+    listeners: Option<Vec<ListenSocket>>,
+    tell: Sender<ProcessEvent>,
 ) -> Result<(), StartError> {
     let plan = Arc::clone(plan);
     let run = move || {
         let ended = run_core(&plan, core, cpu, listeners);
         // When main is gone the process is ending anyway.
-        let _ = tell.send(News::CoreEnded(ended));
+        let _ = tell.send(ProcessEvent::CoreEnded(ended));
     };
     let thread = std::thread::Builder::new().name(format!("core-{}", core.0)).spawn(run);
     thread.map(drop).map_err(system("start a thread"))
@@ -234,10 +236,10 @@ fn open_directory(
 ) -> Result<DataDirectory, StartError> {
     let wal_base = settings.wal_directory.as_deref();
     let mut directory = DataDirectory::open(&settings.data_directory, wal_base, || {
-        settings.birth_refusal.clone().map_or(Ok(()), Err)?;
-        bootstrap::birth(settings, cores, logger)
+        settings.bootstrap_refusal.clone().map_or(Ok(()), Err)?;
+        bootstrap::create_identity(settings, cores, logger)
     })?;
-    if settings.birth_refusal.is_some() {
+    if settings.bootstrap_refusal.is_some() {
         logger.warn("discovery is ignored: this member knows its cluster", &[]);
     }
     directory.add_keyspaces(settings.keyspaces.iter().map(|keyspace| keyspace.name.as_str()));
@@ -253,7 +255,7 @@ fn listen_options(
     files: Option<&TlsFiles>,
     identity: &Identity,
 ) -> Result<ListenOptions, StartError> {
-    let load = |files| Acceptance::load(files, identity);
+    let load = |files| ServerTls::load(files, identity);
     Ok(ListenOptions { reuse_port: settings.reuse_port, tls: files.map(load).transpose()? })
 }
 
@@ -261,28 +263,28 @@ fn listen_options(
 fn bind_all(
     settings: &Settings,
     [client_options, peer_options]: [&ListenOptions; 2],
-    origin: &Origin,
+    origin: &MemberOrigin,
     logger: &Logger,
-) -> Result<Vec<Listener>, StartError> {
-    let is_alone = matches!(origin, Origin::Founder { members } if members.len() == 1);
+) -> Result<Vec<ListenSocket>, StartError> {
+    let is_alone = matches!(origin, MemberOrigin::Initial { members } if members.len() == 1);
     let doors = [
-        (&settings.listen_peer, Door::Peer, settings.is_peer_stated || !is_alone),
-        (&settings.listen_client, Door::Client, true),
-        (&settings.listen_metrics, Door::Metrics, true),
-        (&settings.listen_binary, Door::Binary, settings.is_binary_stated),
+        (&settings.listen_peer, ListenerKind::Peer, settings.is_peer_explicit || !is_alone),
+        (&settings.listen_client, ListenerKind::Client, true),
+        (&settings.listen_metrics, ListenerKind::Metrics, true),
+        (&settings.listen_binary, ListenerKind::Binary, settings.is_binary_explicit),
     ];
     let mut listeners = Vec::new();
     for (addresses, door, is_needed) in doors {
-        let options = if door == Door::Peer { peer_options } else { client_options };
+        let options = if door == ListenerKind::Peer { peer_options } else { client_options };
         for address in addresses {
-            match Listener::bind(address, door, options) {
+            match ListenSocket::bind(address, door, options) {
                 Ok(listener) => listeners.push(listener),
                 Err(error) if !is_needed => {
                     let fields = [
                         ("address", json!(address.to_string())),
                         ("error", json!(error.to_string())),
                     ];
-                    logger.warn(not_served(door), &fields);
+                    logger.warn(port_taken_warning(door), &fields);
                 }
                 Err(error) => {
                     return Err(StartError::Listen { address: address.to_string(), error });
@@ -342,16 +344,16 @@ fn bind_keyspaces(
     settings: &Settings,
     identity: &Identity,
     options: &ListenOptions,
-) -> Result<Vec<Vec<Listener>>, StartError> {
+) -> Result<Vec<Vec<ListenSocket>>, StartError> {
     let bind_one = |name: &String| {
         let named = settings.keyspaces.iter().find(|named| named.name == *name);
         let clients = named.iter().flat_map(|named| &named.listen_client);
         let binary = named.iter().flat_map(|named| &named.listen_binary);
-        let doors = clients.map(|address| (address, Door::Client));
-        let doors = doors.chain(binary.map(|address| (address, Door::Binary)));
+        let doors = clients.map(|address| (address, ListenerKind::Client));
+        let doors = doors.chain(binary.map(|address| (address, ListenerKind::Binary)));
         let listeners = doors.map(|(address, door)| {
             let failed = |error| StartError::Listen { address: address.to_string(), error };
-            Listener::bind(address, door, options).map_err(failed)
+            ListenSocket::bind(address, door, options).map_err(failed)
         });
         listeners.collect()
     };
@@ -367,7 +369,7 @@ fn open_reserve(
     let path = directory.path();
     let reserve = SpaceReserve::open(path, settings.space_reserve_bytes)
         .map_err(system("make the space reserve"))?;
-    if reserve.is_short() {
+    if reserve.is_depleted() {
         logger.warn(
             "the disk of the data directory is nearly full: no room for the space reserve",
             &[("data-dir", json!(path.display().to_string()))],
@@ -378,17 +380,17 @@ fn open_reserve(
 
 /// The settings without what is not served after all: a port that was taken is another member's,
 /// and telling it would send clients there.
-fn as_bound(settings: &Settings, listeners: &[Listener]) -> Settings {
+fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
     let mut settings = settings.clone();
-    if !listeners.iter().any(|listener| listener.door() == Door::Binary) {
+    if !listeners.iter().any(|listener| listener.kind() == ListenerKind::Binary) {
         settings.binary_urls.clear();
     }
     settings
 }
 
-fn not_served(door: Door) -> &'static str {
+fn port_taken_warning(door: ListenerKind) -> &'static str {
     match door {
-        Door::Peer => "no member can join this one: its peer port is taken",
+        ListenerKind::Peer => "no member can join this one: its peer port is taken",
         _ => "the binary protocol is not served: its port is taken",
     }
 }
@@ -403,7 +405,7 @@ fn choose_driver(
     if asked == IoDriver::Portable {
         return Ok(asked);
     }
-    match uring::probe::probe(wal_path, reserve.of_disk(wal_path).as_ref()) {
+    match uring::probe::probe(wal_path, reserve.if_same_disk(wal_path).as_ref()) {
         Ok(()) => Ok(asked),
         Err(refusal) if asked == IoDriver::Uring => Err(StartError::Driver(refusal.to_string())),
         Err(refusal) => {
@@ -430,7 +432,7 @@ fn log_start(
     let identity = &directory.identity;
     let of_configuration = member_id(&settings.peer_urls, &settings.cluster_token);
     // One that joined was given its id.
-    let is_joiner = matches!(identity.birth, Some(Birth::Joiner(_)));
+    let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
     if !is_joiner && identity.member_id != of_configuration {
         logger.warn(
             "the ids of the data directory count, not those of the flags",
@@ -450,7 +452,7 @@ fn log_start(
         ("data-dir", json!(directory.path().display().to_string())),
         ("is-new", json!(directory.is_new)),
         ("member-id", json!(format!("{:x}", identity.member_id))),
-        ("initial-cluster", json!(born_among(&identity.origin(&settings.peer_urls)))),
+        ("initial-cluster", json!(initial_cluster_of(&identity.origin(&settings.peer_urls)))),
         ("initial-advertise-peer-urls", json!(settings.peer_urls)),
         ("cluster-id", json!(format!("{:x}", identity.cluster_id))),
         ("listen-peer", urls(&settings.listen_peer)),
@@ -470,22 +472,26 @@ fn log_start(
 }
 
 /// The members of an origin, as --initial-cluster names them.
-fn born_among(origin: &Origin) -> String {
-    let (Origin::Founder { members } | Origin::Joiner { members }) = origin;
+fn initial_cluster_of(origin: &MemberOrigin) -> String {
+    let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) = origin;
     let pairs = members.iter().flat_map(|member| {
         member.peer_urls.iter().map(move |url| format!("{}={url}", member.name))
     });
     pairs.collect::<Vec<_>>().join(",")
 }
 
-fn watch_signals(tell: Sender<News>, mesh: Arc<Mesh>, logger: Logger) -> Result<(), StartError> {
+fn watch_signals(
+    tell: Sender<ProcessEvent>,
+    mesh: Arc<Mesh>,
+    logger: Logger,
+) -> Result<(), StartError> {
     let mut signals = Signals::new([SIGTERM, SIGINT]).map_err(system("watch for signals"))?;
     let watch = move || {
         for number in signals.forever() {
             let name = if number == SIGTERM { "terminated" } else { "interrupt" };
             logger.info("received signal; shutting down", &[("signal", json!(name))]);
             mesh.request_shutdown();
-            if tell.send(News::Signal(number)).is_err() {
+            if tell.send(ProcessEvent::Signal(number)).is_err() {
                 return;
             }
         }
@@ -501,16 +507,16 @@ fn watch_signals(tell: Sender<News>, mesh: Arc<Mesh>, logger: Logger) -> Result<
 pub(crate) fn shard_config(
     settings: &Settings,
     directory: &DataDirectory,
-    origin: Origin,
+    origin: MemberOrigin,
     cores: u16,
 ) -> Result<Config, StartError> {
     let identity = &directory.identity;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = draw_random().map_err(system("read /dev/urandom"))?;
+    let random = random_u64().map_err(system("read /dev/urandom"))?;
     let response_memory_bytes = settings
         .response_memory_bytes
-        .unwrap_or_else(|| machine::memory_limit_bytes() / ANSWER_BUDGET_SHARE);
-    let default = Keyspace::of_cluster(identity.cluster_id);
+        .unwrap_or_else(|| machine::memory_limit_bytes() / RESPONSE_BUDGET_SHARE);
+    let default = Keyspace::default_of(identity.cluster_id);
     let named = identity.keyspaces.iter().map(|name| Keyspace::named(name, identity.cluster_id));
     Ok(Config {
         core: CoreId(0),
@@ -547,16 +553,16 @@ pub(crate) fn shard_config(
             watch_progress_interval_us: settings.watch_progress_interval_us,
             auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
             has_signed_tokens: settings.token_files.is_some(),
-            answer_budget_bytes: response_memory_bytes / usize::from(cores),
+            response_memory_bytes: response_memory_bytes / usize::from(cores),
         },
         storage: StorageOptions {
             quota_backend_bytes: settings.quota_backend_bytes,
             auto_compaction: settings.auto_compaction,
-            is_compared_first: settings.is_compared_first,
+            has_initial_corrupt_check: settings.has_initial_corrupt_check,
             is_log_retained: settings.is_log_retained,
             interval_bytes_max: INTERVAL_BYTES_MAX,
             interval_pages_max: INTERVAL_PAGES_MAX,
-            buried_keys_min: BURIED_KEYS_MIN,
+            range_tombstone_keys_min: RANGE_TOMBSTONE_KEYS_MIN,
             log_tail_entries: LOG_TAIL_ENTRIES,
             wal_segment_sizes: SegmentSizes::default(),
         },
@@ -565,11 +571,11 @@ pub(crate) fn shard_config(
 
 const STOP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Range answers under way may take this share of the memory: one eighth.
-const ANSWER_BUDGET_SHARE: usize = 8;
+const RESPONSE_BUDGET_SHARE: usize = 8;
 /// Bytes of log after which a checkpoint interval ends.
 const INTERVAL_BYTES_MAX: u64 = 64 << 20;
 /// Deletions of fewer keys write a tombstone for each, which takes some milliseconds at most.
-const BURIED_KEYS_MIN: u32 = 4_096;
+const RANGE_TOMBSTONE_KEYS_MIN: u32 = 4_096;
 /// Dirty pages after which one ends. A page that is changed in every interval is written in every
 /// interval, so longer intervals cost less; sealing this many takes some 20 ms, once in that many.
 const INTERVAL_PAGES_MAX: u32 = 24 * 1024;

@@ -28,7 +28,7 @@ impl Rendezvous {
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn opened(&self) -> Result<(), DirectoryError> {
+    pub fn wait_until_all_opened(&self) -> Result<(), DirectoryError> {
         if self.owners.wait().is_leader() {
             self.change.write()?;
         }
@@ -37,7 +37,7 @@ impl Rendezvous {
     }
 
     /// This core's keyspace could be served; returns when all can.
-    pub fn ready(&self) {
+    pub fn wait_until_all_ready(&self) {
         self.owners.wait();
     }
 }

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_name_that_is_written_is_a_segments() {
+    fn only_canonical_names_are_segments() {
         let directory = tempfile::tempdir().unwrap();
         let strangers = [
             "1.wal",

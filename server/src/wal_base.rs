@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_begun_is_missed() {
+    fn a_missing_wal_is_detected() {
         let base = tempfile::tempdir().unwrap();
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         std::fs::create_dir_all(&data).unwrap();
@@ -191,7 +191,7 @@ mod tests {
 
     /// As a member leaves them that knew of no owners.
     #[test]
-    fn a_log_without_an_owner_is_nobody_elses_who_has_none() {
+    fn a_wal_without_an_owner_file_is_refused_to_a_new_member() {
         let base = tempfile::tempdir().unwrap();
         let data = base.path().join("data");
         std::fs::create_dir(base.path().join("wal-0")).unwrap();

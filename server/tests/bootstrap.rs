@@ -76,7 +76,7 @@ impl Drop for Serving {
 }
 
 /// Exit code and standard error of a member that ends by itself.
-fn ended(directory: &Path, ports: [u16; 2], flags: &[&str]) -> (i32, String) {
+fn run_to_exit(directory: &Path, ports: [u16; 2], flags: &[&str]) -> (i32, String) {
     let output = command(directory, ports, flags).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
@@ -87,7 +87,7 @@ fn identity(directory: &Path) -> serde_json::Value {
 }
 
 #[test]
-fn flags_that_contradict_each_other_end_a_birth_and_leave_no_member() {
+fn contradictory_flags_fail_bootstrap_and_leave_no_identity() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let own = url(ports[1]);
@@ -118,23 +118,24 @@ fn flags_that_contradict_each_other_end_a_birth_and_leave_no_member() {
         ),
     ] {
         let cluster = format!("--initial-cluster={cluster}");
-        let (found, log) = ended(base.path(), ports, &[&cluster]);
+        let (found, log) = run_to_exit(base.path(), ports, &[&cluster]);
         assert_eq!(found, code, "{log}");
         assert!(log.contains(&text), "{cluster}: {log}");
         assert!(!base.path().join("corestone.json").exists());
     }
-    let (code, log) = ended(base.path(), ports, &["--initial-cluster-state=old"]);
+    let (code, log) = run_to_exit(base.path(), ports, &["--initial-cluster-state=old"]);
     assert_eq!(code, 2);
     assert!(log.contains("invalid value \"old\" for flag -initial-cluster-state"), "{log}");
 }
 
 #[test]
-fn one_that_nobody_lets_in_says_whom_it_asked() {
+fn a_failed_join_logs_the_urls_it_tried() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let [other, _] = self::ports();
     let cluster = format!("--initial-cluster=a={},b={}", url(ports[1]), url(other));
-    let (code, log) = ended(base.path(), ports, &[&cluster, "--initial-cluster-state=existing"]);
+    let (code, log) =
+        run_to_exit(base.path(), ports, &[&cluster, "--initial-cluster-state=existing"]);
     assert_eq!(code, 1);
     let asked = format!("\"address\":\"{}/members\"", url(other));
     assert!(log.contains("failed to get cluster response") && log.contains(&asked), "{log}");
@@ -161,12 +162,12 @@ fn a_restart_does_not_read_the_initial_cluster() {
 
 /// As etcd, which looks for a cluster only where it has none.
 #[test]
-fn discovery_is_refused_at_a_birth_and_ignored_later() {
+fn discovery_is_refused_at_bootstrap_and_ignored_later() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let data = base.path().join("data");
     let flag = "--discovery-srv=example.com";
-    let (code, log) = ended(&data, ports, &[flag]);
+    let (code, log) = run_to_exit(&data, ports, &[flag]);
     assert!(code == 1 && log.contains("discovery-srv (example.com)"), "{log}");
     assert!(!data.join("corestone.json").exists());
     drop(Serving::start(&data, ports, &[]));
@@ -188,18 +189,18 @@ fn a_forced_cluster_has_a_new_epoch_each_time() {
 }
 
 #[test]
-fn a_taken_peer_port_is_an_error_where_it_was_named() {
+fn an_explicit_peer_port_that_is_in_use_is_an_error() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let _taken = TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
-    let (code, log) = ended(base.path(), ports, &[]);
+    let (code, log) = run_to_exit(base.path(), ports, &[]);
     assert_eq!(code, 1);
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{}", ports[1])), "{log}");
 }
 
 /// What a start was told wrongly counts for nobody when that start is refused.
 #[test]
-fn a_refused_start_leaves_who_the_member_is_to_the_next() {
+fn a_failed_start_does_not_change_the_identity() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let [keyspace, _] = self::ports();
@@ -207,7 +208,7 @@ fn a_refused_start_leaves_who_the_member_is_to_the_next() {
     let typo = format!("--initial-cluster=a={},b=http://127.0.0.1:9", url(ports[1]));
     let named = |name: &str| format!("--listen-keyspace-urls={name}={}", url(keyspace));
     let refused = |flags: &[&str]| {
-        let (code, log) = ended(base.path(), ports, flags);
+        let (code, log) = run_to_exit(base.path(), ports, flags);
         assert_eq!(code, 1);
         assert!(log.contains("listen tcp"), "{log}");
     };
@@ -226,7 +227,7 @@ fn a_refused_start_leaves_who_the_member_is_to_the_next() {
     let pages = base.path().join("default.pages");
     std::fs::rename(&pages, base.path().join("kept")).unwrap();
     std::fs::write(&pages, [7; 65536]).unwrap();
-    let (code, log) = ended(base.path(), ports, &["--force-new-cluster", &named("evnets")]);
+    let (code, log) = run_to_exit(base.path(), ports, &["--force-new-cluster", &named("evnets")]);
     assert!(code == 1 && log.contains("the page file"), "{log}");
     assert_eq!(identity(base.path()), born);
     std::fs::rename(base.path().join("kept"), &pages).unwrap();
@@ -237,7 +238,7 @@ fn a_refused_start_leaves_who_the_member_is_to_the_next() {
 
 /// The whole way by which another member is asked: this one is killed in the middle of its answer.
 #[test]
-fn a_member_that_dies_while_it_is_asked_is_no_answer() {
+fn joining_fails_if_the_peer_dies_before_responding() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -260,20 +261,20 @@ fn a_wal_directory_has_one_member() {
     let (first, second) = (base.path().join("first"), base.path().join("second"));
     let wal = format!("--wal-dir={}", base.path().join("wal").display());
     let serving = Serving::start(&first, ports(), &[&wal]);
-    let (code, log) = ended(&second, ports(), &[&wal]);
+    let (code, log) = run_to_exit(&second, ports(), &[&wal]);
     assert_eq!(code, 1);
     assert!(log.contains("holds the log of another member"), "{log}");
     drop(serving);
-    assert_eq!(ended(&second, ports(), &[&wal]).0, 1);
+    assert_eq!(run_to_exit(&second, ports(), &[&wal]).0, 1);
     // One that has a log of its own elsewhere is no better.
     drop(Serving::start(&second, ports(), &[]));
-    assert_eq!(ended(&second, ports(), &[&wal]).0, 1);
+    assert_eq!(run_to_exit(&second, ports(), &[&wal]).0, 1);
     drop(Serving::start(&first, ports(), &[&wal]));
 }
 
 /// Whoever connects as often as the system lets them takes no file that the member needs itself.
 #[test]
-fn clients_leave_a_member_the_files_that_it_needs() {
+fn clients_cannot_exhaust_the_file_descriptors() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let member = command(base.path(), ports, &[]);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api::{
     AlarmType, Charge, ClusterVersion, Event, EventList, Member, MemoryBudget, ResponseSize,
 };
-pub use auth::{AuthAnswer, AuthCall, Claim, Login};
+pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
@@ -23,15 +23,15 @@ pub enum Message {
     /// To the owner of the group: do something.
     Call(Origin, Call),
     /// Back to the front: what came of it.
-    Answer(Answer),
+    Response(CallResponse),
     /// The same of a put that has nothing to tell but its revision.
-    Put(PutAnswer),
+    Put(PutAck),
     /// Back to the front: events of watches.
     Events(Box<WatchBatch>),
     /// Back to the front: something about a watch that is not an event.
     Watch(WatchNotice),
     /// To every other front: what is known of the leader has changed.
-    Leader(LeaderNews),
+    Leader(LeaderState),
     /// To the same fronts, once: the budget that they share with the owner of their keyspace.
     Budget(MemoryBudget),
     /// From the owner of the default keyspace to those of the others: its members may be others now.
@@ -49,7 +49,7 @@ pub enum Message {
     /// Back to the owner of the default keyspace: the members of another one, by its core.
     KeyspaceMembers(CoreId, Vec<u64>),
     /// The same way: this member is no longer needed by that group either.
-    Parted(CoreId),
+    LeftGroup(CoreId),
     /// The same way, the last word of a core without a keyspace: it asks for nothing more.
     Stopped,
 }
@@ -57,14 +57,17 @@ pub enum Message {
 impl Message {
     /// An answer on its way to the front.
     #[inline]
-    pub fn of_answer(origin: Origin, raft_term: u64, outcome: Outcome) -> Message {
+    pub fn response(origin: Origin, raft_term: u64, outcome: Outcome) -> Message {
         match outcome {
             Outcome::Applied(api::Response::Put(put)) if put.prev_kv.is_empty() => {
-                Message::Put(PutAnswer { origin, raft_term, revision: put.revision })
+                Message::Put(PutAck { origin, raft_term, revision: put.revision })
             }
-            outcome => {
-                Message::Answer(Answer { origin, raft_term, outcome, charge: Charge::default() })
-            }
+            outcome => Message::Response(CallResponse {
+                origin,
+                raft_term,
+                outcome,
+                charge: Charge::default(),
+            }),
         }
     }
 }
@@ -75,7 +78,7 @@ const _: () = assert!(size_of::<Message>() <= MESSAGE_SIZE_BYTES_MAX);
 
 /// What the owner of the keyspace knows of the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaderNews {
+pub struct LeaderState {
     /// Whether one is known.
     pub has_leader: bool,
     /// Raft term.
@@ -177,7 +180,7 @@ pub enum Call {
         serializable: bool,
         /// No read is tried without a leader that is needed, nor with one of these alarms up: it is told at
         /// once. `None`: a read is tried whatever there is.
-        spared_by: Option<Vec<AlarmType>>,
+        skip_read_on: Option<Vec<AlarmType>>,
     },
     /// Watch a range. Answered by `WatchNotice::Created` or `Refused`.
     WatchCreate(WatchCreate),
@@ -210,17 +213,17 @@ pub(crate) enum Need {
     /// A write of the log, which others may share.
     Write,
     /// Something that could be told at once.
-    Answer,
+    Response,
     /// Nothing.
     Nothing,
 }
 
 impl Call {
     /// The call, and who says that it makes it.
-    pub fn parted(self) -> (Claim, Call) {
+    pub fn split_claim(self) -> (Claim, Call) {
         match self {
             Call::Claimed(claim, call) => (claim, *call),
-            call => (Claim::Nobody, call),
+            call => (Claim::Anonymous, call),
         }
     }
 
@@ -234,14 +237,14 @@ impl Call {
             | Call::WatchStreamClosed
             | Call::Abandon
             | Call::AbandonAll => Need::Nothing,
-            _ => Need::Answer,
+            _ => Need::Response,
         }
     }
 
     /// Whether it gets one answer of its own; what concerns watches is told by notices.
-    pub fn is_answered(&self) -> bool {
+    pub fn has_response(&self) -> bool {
         if let Call::Claimed(_, call) = self {
-            return call.is_answered();
+            return call.has_response();
         }
         !matches!(
             self,
@@ -318,9 +321,9 @@ pub enum ProposalClass {
 
 impl Call {
     /// Whether a learner does it.
-    pub fn is_for_learners(&self) -> bool {
+    pub fn is_served_by_learners(&self) -> bool {
         match self {
-            Call::Claimed(_, call) => call.is_for_learners(),
+            Call::Claimed(_, call) => call.is_served_by_learners(),
             Call::Range(range) => range.is_serializable(),
             Call::Auth(AuthCall::Login { .. })
             | Call::Status
@@ -444,7 +447,7 @@ pub const REPLICA_ITSELF: ConnectionId = ConnectionId(u64::MAX);
 
 /// What came of a call.
 #[derive(Debug)]
-pub struct Answer {
+pub struct CallResponse {
     /// Where it goes.
     pub origin: Origin,
     /// Raft term of the answering member.
@@ -458,7 +461,7 @@ pub struct Answer {
 /// The answer to a put that did not ask for what was there before. Nearly all answers are these: they are
 /// small, and nothing of them has to be let go of.
 #[derive(Clone, Copy, Debug)]
-pub struct PutAnswer {
+pub struct PutAck {
     /// Where it goes.
     pub origin: Origin,
     /// Raft term of the answering member.
@@ -467,13 +470,13 @@ pub struct PutAnswer {
     pub revision: i64,
 }
 
-impl From<PutAnswer> for Answer {
+impl From<PutAck> for CallResponse {
     /// For who makes no difference between answers.
-    fn from(answer: PutAnswer) -> Answer {
-        let PutAnswer { origin, raft_term, revision } = answer;
+    fn from(answer: PutAck) -> CallResponse {
+        let PutAck { origin, raft_term, revision } = answer;
         let put = api::PutResponse { revision, ..api::PutResponse::default() };
         let outcome = Outcome::Applied(api::Response::Put(put));
-        Answer { origin, raft_term, outcome, charge: Charge::default() }
+        CallResponse { origin, raft_term, outcome, charge: Charge::default() }
     }
 }
 
@@ -507,7 +510,7 @@ pub enum Outcome {
     /// Status.
     Status(Box<Status>),
     /// Something about users and roles.
-    Auth(AuthAnswer),
+    Auth(AuthResponse),
     /// Who calls may not have this.
     Refused(api::Reject),
     /// Hash of everything.
@@ -582,9 +585,9 @@ impl LeaseTimeToLive {
 
 impl Unavailable {
     /// The error for a write that was applied and whose response has no room.
-    pub fn of_lost(response: &api::Response) -> Unavailable {
+    pub fn for_lost_response(response: &api::Response) -> Unavailable {
         match response {
-            api::Response::Txn(_) => Unavailable::AnswerLost,
+            api::Response::Txn(_) => Unavailable::ResponseLost,
             _ => Unavailable::PrevKvLost,
         }
     }
@@ -608,9 +611,9 @@ pub enum Unavailable {
     /// A page that the answer needs is broken.
     Corrupt,
     /// The answer is larger than what a core may hold for answers.
-    AnswerTooLarge,
+    ResponseTooLarge,
     /// It is done, and there is no room for what it has read.
-    AnswerLost,
+    ResponseLost,
     /// A put or deletion is done, and there is no room for the key-values that it replaced.
     PrevKvLost,
     /// The leader that had it is not the leader any more, and the next one did not find it.
@@ -644,7 +647,7 @@ pub enum Unavailable {
     /// This member can read signed tokens, but make none.
     TokensReadOnly,
     /// What the cluster was to be downgraded to is no version.
-    NoVersion,
+    BadDowngradeVersion,
     /// It is none that could read the data.
     BadDowngradeTarget,
     /// The request needs a cluster version that the cluster has not switched to.

@@ -48,14 +48,14 @@ pub struct InitialMember {
 
 /// How this member came into its cluster, decided once at its birth and kept in its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum MemberOrigin {
     /// One of those the cluster began with.
-    Founder {
+    Initial {
         /// All of them, this one too, ascending by id.
         members: Vec<InitialMember>,
     },
     /// Added to a cluster that lived already: whom to ask, as named by --initial-cluster.
-    Joiner {
+    Joined {
         /// The other members.
         members: Vec<InitialMember>,
     },
@@ -85,7 +85,7 @@ pub struct Config {
     /// The cluster refuses peers whose certificates do not match their addresses; new members inherit this.
     pub checks_peer_addresses: bool,
     /// How the member was born.
-    pub origin: Origin,
+    pub origin: MemberOrigin,
     /// Member name.
     pub name: String,
     /// Advertised peer URLs.
@@ -143,7 +143,7 @@ pub struct ClientOptions {
     /// Period of watch progress notices.
     pub watch_progress_interval_us: u64,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
-    pub answer_budget_bytes: usize,
+    pub response_memory_bytes: usize,
 }
 
 /// The store, its checkpoints and the WAL.
@@ -155,7 +155,7 @@ pub struct StorageOptions {
     pub auto_compaction: AutoCompaction,
     /// Serve nobody before the store was compared with those of the members that can be reached (etcd's
     /// feature gate InitialCorruptCheck).
-    pub is_compared_first: bool,
+    pub has_initial_corrupt_check: bool,
     /// Keep every entry since the first start (--log-retention=all), for checkers: disk use then
     /// has no bound but that of the WAL.
     pub is_log_retained: bool,
@@ -165,7 +165,7 @@ pub struct StorageOptions {
     pub interval_pages_max: u32,
     /// Deletions of so many keys and more take them away as a tree, if this member founds the group; 0
     /// for none.
-    pub buried_keys_min: u32,
+    pub range_tombstone_keys_min: u32,
     /// Applied entries kept in memory for followers that lag (etcd's --snapshot-catchup-entries);
     /// who lags more is sent pages.
     pub log_tail_entries: u64,
@@ -186,7 +186,7 @@ impl Config {
 
     /// The cores that serve the keyspace which this one serves: its owner, then, for the default one, those
     /// that own none.
-    pub fn companions(&self) -> Vec<CoreId> {
+    pub fn serving_cores(&self) -> Vec<CoreId> {
         if self.follows_default() {
             return vec![self.core];
         }
@@ -197,7 +197,8 @@ impl Config {
     /// A new budget for the responses of the keyspace that this core serves. Its reserve has room for
     /// small responses beside the copies of one value of the largest size.
     pub fn memory_budget(&self) -> MemoryBudget {
-        let limit_bytes = self.clients.answer_budget_bytes.saturating_mul(self.companions().len());
+        let limit_bytes =
+            self.clients.response_memory_bytes.saturating_mul(self.serving_cores().len());
         MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.clients.max_request_bytes)
     }
 

@@ -34,7 +34,7 @@ pub enum SegmentOrigin {
 
 /// What is done with a password. The hash is bcrypt's, as etcd's.
 #[derive(Clone, PartialEq, Eq)]
-pub enum PasswordOrder {
+pub enum PasswordJob {
     /// A hash of it, with a salt of its own.
     Hash {
         /// As typed.
@@ -49,19 +49,19 @@ pub enum PasswordOrder {
     },
 }
 
-impl std::fmt::Debug for PasswordOrder {
+impl std::fmt::Debug for PasswordJob {
     /// Without the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            PasswordOrder::Hash { .. } => "Hash",
-            PasswordOrder::Compare { .. } => "Compare",
+            PasswordJob::Hash { .. } => "Hash",
+            PasswordJob::Compare { .. } => "Compare",
         })
     }
 }
 
 /// What is done with a token that is signed.
 #[derive(Clone, PartialEq, Eq)]
-pub enum TokenOrder {
+pub enum TokenJob {
     /// One is made.
     Sign {
         /// Whom it speaks for.
@@ -70,18 +70,18 @@ pub enum TokenOrder {
         revision: u64,
     },
     /// It is read.
-    Read {
+    Verify {
         /// As it came.
         token: Box<[u8]>,
     },
 }
 
-impl std::fmt::Debug for TokenOrder {
+impl std::fmt::Debug for TokenJob {
     /// Without the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            TokenOrder::Sign { .. } => "Sign",
-            TokenOrder::Read { .. } => "Read",
+            TokenJob::Sign { .. } => "Sign",
+            TokenJob::Verify { .. } => "Read",
         })
     }
 }
@@ -103,7 +103,7 @@ pub enum Effect {
         connection: ConnectionId,
         /// Its client may close its sending half meanwhile and is answered all the same. Otherwise that
         /// is the end of the connection.
-        is_awaited: bool,
+        allows_half_close: bool,
     },
     /// Read from it again.
     ResumeReceive {
@@ -163,7 +163,7 @@ pub enum Effect {
     },
     /// Write pages of a state transfer into the side file, at the offset that their numbers have
     /// in the page file. The first one of a transfer makes the file.
-    SideWrite {
+    StagingWrite {
         /// First page number.
         first: u64,
         /// Whole pages.
@@ -173,17 +173,17 @@ pub enum Effect {
         is_urgent: bool,
     },
     /// Sync the side file; answered by `SideSynced`, or by `SideShort` if something is not in it.
-    SideSync {
+    StagingSync {
         /// Its number.
         number: u64,
     },
     /// Look whether the disk has room for a `PagesInstall` of the same; if not, the next sync of the side
     /// file is answered by `SideShort`.
-    LookForRoom {
+    CheckInstallSpace {
         /// (first page, count), ascending.
         runs: Vec<(u64, u64)>,
         /// As in `PagesInstall`.
-        whole_pages: Option<u64>,
+        checkpoint_pages: Option<u64>,
     },
     /// Put these runs of pages from the side file into their places in the page file, growing it as
     /// needed, durably; answered by `PagesInstalled`. The meta pages are not among them. Doing it
@@ -194,10 +194,10 @@ pub enum Effect {
         /// Pages of the checkpoint, where the runs and what else the page file has make one whose
         /// meta page and directory are in the side file: then it may take the page file's place.
         /// Nothing reads the page file until the meta page is written.
-        whole_pages: Option<u64>,
+        checkpoint_pages: Option<u64>,
     },
     /// Delete the side file, if there is one.
-    SideDiscard,
+    StagingDiscard,
     /// Give the space of free pages back.
     PunchHole {
         /// First page number.
@@ -238,14 +238,14 @@ pub enum Effect {
         /// Given back in the answer.
         number: u64,
         /// What is to be done.
-        order: PasswordOrder,
+        job: PasswordJob,
     },
     /// Do something with a signed token. Answered by `TokenDone`.
     Token {
         /// Of the answer.
         number: u64,
         /// What.
-        order: TokenOrder,
+        job: TokenJob,
     },
     /// Render the metrics of all cores; answered by `MetricsRead`.
     ReadMetrics {
@@ -280,9 +280,9 @@ pub struct Effects {
     /// Step again at this time (microseconds of the driver's monotonic clock) at the latest.
     pub wake_at_us: Option<u64>,
     /// Input buffers that may be filled again.
-    pub spent: Vec<Vec<u8>>,
+    pub spent_inputs: Vec<Vec<u8>>,
     /// Buffers whose bytes were sent, empty: the driver puts some here for the next steps to fill.
-    pub emptied: Vec<Vec<u8>>,
+    pub spare_outputs: Vec<Vec<u8>>,
 }
 
 impl Effects {

@@ -19,7 +19,7 @@ pub struct CoreId(pub u16);
 
 /// Which listener a connection came in by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum ListenerKind {
     /// gRPC over HTTP/2 and plain HTTP/1.1, told apart by the first bytes.
     Client,
     /// The binary protocol.
@@ -50,12 +50,12 @@ pub enum PasswordOutcome {
     /// This is its hash.
     Hashed(String),
     /// It is the one of the hash.
-    Same {
+    Match {
         /// Random bytes that nobody can foresee, for a token.
         secret: [u8; 16],
     },
     /// It is not.
-    Different,
+    Mismatch,
     /// No hash is made of so long a one.
     TooLong,
 }
@@ -65,8 +65,8 @@ impl std::fmt::Debug for PasswordOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             PasswordOutcome::Hashed(_) => "Hashed",
-            PasswordOutcome::Same { .. } => "Same",
-            PasswordOutcome::Different => "Different",
+            PasswordOutcome::Match { .. } => "Same",
+            PasswordOutcome::Mismatch => "Different",
             PasswordOutcome::TooLong => "TooLong",
         })
     }
@@ -78,18 +78,18 @@ pub enum TokenOutcome {
     /// This is it.
     Signed(String),
     /// This member has no key to sign with.
-    NotSigned,
+    NoSigningKey,
     /// It was signed by who may, and speaks for somebody.
-    Names {
+    Valid {
         /// Whom.
         user: String,
         /// Of the rules that its bearer knew.
         revision: u64,
         /// From now on.
-        good_for_us: u64,
+        valid_for_us: u64,
     },
     /// It is nobody's, or its time is over.
-    Wrong,
+    Invalid,
 }
 
 impl std::fmt::Debug for TokenOutcome {
@@ -97,26 +97,26 @@ impl std::fmt::Debug for TokenOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             TokenOutcome::Signed(_) => "Signed",
-            TokenOutcome::NotSigned => "NotSigned",
-            TokenOutcome::Names { .. } => "Names",
-            TokenOutcome::Wrong => "Wrong",
+            TokenOutcome::NoSigningKey => "NotSigned",
+            TokenOutcome::Valid { .. } => "Names",
+            TokenOutcome::Invalid => "Wrong",
         })
     }
 }
 
 impl Input {
     /// Whether it tells how the disk stands or what it has done.
-    pub(crate) fn is_of_disk(&self) -> bool {
+    pub(crate) fn is_disk_event(&self) -> bool {
         matches!(
             self,
             Input::WalSynced { .. }
                 | Input::WalSegmentReady { .. }
                 | Input::PagesSynced { .. }
                 | Input::MetaSynced { .. }
-                | Input::SideSynced { .. }
-                | Input::SideShort { .. }
+                | Input::StagingSynced { .. }
+                | Input::StagingOutOfSpace { .. }
                 | Input::PagesInstalled
-                | Input::SpaceShort { .. }
+                | Input::DiskSpaceLow { .. }
         )
     }
 }
@@ -129,7 +129,7 @@ pub enum Input {
         /// Its number.
         connection: ConnectionId,
         /// Its listener.
-        door: Door,
+        listener: ListenerKind,
     },
     /// The other end has shown a certificate that names this user. Before its first `Received`, and only
     /// where certificates stand for users.
@@ -196,13 +196,13 @@ pub enum Input {
         interval: u64,
     },
     /// Everything written to the side file before the `SideSync` of this number is durable.
-    SideSynced {
+    StagingSynced {
         /// Number of the sync.
         number: u64,
     },
     /// The answer to the `SideSync` of this number where the disk had no room for something that was
     /// written or looked for before: the side file is of no use any more.
-    SideShort {
+    StagingOutOfSpace {
         /// Number of the sync.
         number: u64,
     },
@@ -210,9 +210,9 @@ pub enum Input {
     PagesInstalled,
     /// The disk is full but for a reserve that is being used up, or is so no more; told when it
     /// changes.
-    SpaceShort {
+    DiskSpaceLow {
         /// Whether it is.
-        is_short: bool,
+        is_low: bool,
     },
     /// Another core of this member sent something.
     Forwarded {

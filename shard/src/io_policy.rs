@@ -18,7 +18,7 @@
 //! Source: docs/design/write-path.md.
 
 use net::peer::{PeerMessage, SendError};
-use raft::{CommitNews, RaftNode, ReplicaId, Role};
+use raft::{CommitNoticeMode, RaftNode, ReplicaId, Role};
 
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
@@ -109,7 +109,7 @@ pub(crate) struct Thrifty {
     /// When this member last received a call that does not write.
     last_read_us: Option<u64>,
     /// The preference that this follower last sent, with the leader and term that it was sent to.
-    preference: Option<(ReplicaId, u64, CommitNews)>,
+    preference: Option<(ReplicaId, u64, CommitNoticeMode)>,
     /// When this leader must send the commit notices that it holds back.
     notice_due_us: Option<u64>,
     /// The next index to commit, and when this leader stops waiting for a bare quorum to do so.
@@ -139,11 +139,14 @@ impl Thrifty {
         let soft = raft.soft_state();
         let Some(leader) = soft.leader.filter(|_| soft.role != Role::Leader) else { return };
         let is_read = self.last_read_us.is_some_and(|read_us| now_us < read_us + RECENT_READ_US);
-        let wanted =
-            if is_unwatched && !is_read { CommitNews::WithNext } else { CommitNews::AtOnce };
+        let wanted = if is_unwatched && !is_read {
+            CommitNoticeMode::Piggybacked
+        } else {
+            CommitNoticeMode::Immediate
+        };
         let sent = match self.preference {
             Some((to, term, sent)) if (to, term) == (leader, soft.term.0) => sent,
-            _ => CommitNews::AtOnce,
+            _ => CommitNoticeMode::Immediate,
         };
         if wanted != sent {
             self.send_preference(leader, soft.term.0, wanted, peers);
@@ -155,10 +158,10 @@ impl Thrifty {
         &mut self,
         leader: ReplicaId,
         term: u64,
-        news: CommitNews,
+        news: CommitNoticeMode,
         peers: &mut Peers,
     ) {
-        match peers.send(leader.0, &PeerMessage::CommitNews { news }) {
+        match peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode: news }) {
             // A leader of an older release sends every notice at once.
             Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, news)),
             Err(_) => {}
@@ -176,10 +179,10 @@ impl Thrifty {
     ) -> bool {
         let mut has_released = false;
         self.notice_due_us = match self.notice_due_us {
-            _ if !raft.has_commit_news() => None,
+            _ if !raft.has_unsent_commit() => None,
             None => Some(now_us + COMMIT_NOTICE_DELAY_US_MAX),
             Some(due_us) if due_us <= now_us => {
-                raft.tell_commit();
+                raft.broadcast_commit();
                 metrics.add(Scalar::ThriftyNoticeTimeouts, 1);
                 has_released = true;
                 None

@@ -28,13 +28,13 @@ pub struct Keyspace {
 
 impl Keyspace {
     /// The one that plain clients of the cluster find.
-    pub fn of_cluster(cluster_id: u64) -> Keyspace {
+    pub fn default_of(cluster_id: u64) -> Keyspace {
         Keyspace { group: DEFAULT_GROUP, cluster_id }
     }
 
     /// One that somebody named.
     pub fn named(name: &str, cluster_id: u64) -> Keyspace {
-        assert!(is_name(name));
+        assert!(is_valid_name(name));
         Keyspace {
             group: xxh3_64(name.as_bytes()) | NAMED_BIT,
             cluster_id: xxh3_64_with_seed(name.as_bytes(), cluster_id),
@@ -44,7 +44,7 @@ impl Keyspace {
 
 /// Whether a keyspace may have this name, which goes into names of files: small letters, digits and
 /// dashes, a letter first, since `wal-0` is the default one's.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let begins_well = name.starts_with(|first: char| first.is_ascii_lowercase());
     let has_size = name.len() <= NAME_SIZE_BYTES_MAX;
@@ -57,7 +57,7 @@ mod tests {
 
     /// Members of every version have to agree on these.
     #[test]
-    fn numbers_of_a_keyspace_never_change() {
+    fn keyspace_ids_never_change() {
         let events = Keyspace::named("events", 0xcdf8_1819_4e3a_8c32);
         assert_eq!(events.group, 0xe1f5_1ddb_c751_e8af);
         assert_eq!(events.cluster_id, 0x0206_dd9b_d8f9_741c);
@@ -68,10 +68,10 @@ mod tests {
     }
 
     #[test]
-    fn names_are_fit_for_files() {
-        assert!(["events", "k8s-leases", "a"].into_iter().all(is_name));
+    fn names_are_safe_in_file_names() {
+        assert!(["events", "k8s-leases", "a"].into_iter().all(is_valid_name));
         let long = "a".repeat(NAME_SIZE_BYTES_MAX + 1);
         let unfit = ["", "0", "default", "a/b", "..", "Events", "-a", "a b", &long];
-        assert!(!unfit.into_iter().any(is_name));
+        assert!(!unfit.into_iter().any(is_valid_name));
     }
 }

@@ -5,14 +5,14 @@
 
 /// Lines of one kind.
 #[derive(Debug, Default)]
-pub struct LineBudget {
+pub struct LogLimiter {
     second: u64,
     /// Written in that second.
     lines: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl LineBudget {
+impl LogLimiter {
     /// Asks for a line at `now_us`: how many were left out since the last, or none if this one is to be.
     pub fn take(&mut self, now_us: u64) -> Option<u64> {
         let second = now_us / 1_000_000;
@@ -20,11 +20,11 @@ impl LineBudget {
             (self.second, self.lines) = (second, 0);
         }
         if self.lines == LINES_PER_SECOND_MAX {
-            self.left_out += 1;
+            self.suppressed += 1;
             return None;
         }
         self.lines += 1;
-        Some(std::mem::take(&mut self.left_out))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -35,8 +35,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_second_has_no_room_for_is_counted() {
-        let mut budget = LineBudget::default();
+    fn suppressed_lines_are_counted() {
+        let mut budget = LogLimiter::default();
         let taken: Vec<_> = (0..15).map(|_| budget.take(1_900_000)).collect();
         assert_eq!(taken, [vec![Some(0); 10], vec![None; 5]].concat());
         assert_eq!([budget.take(2_000_000), budget.take(2_000_001)], [Some(5), Some(0)]);

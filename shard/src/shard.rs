@@ -13,21 +13,21 @@ use engine::wal::recovery::recover;
 use engine::wal::source::SegmentSource;
 use engine::wal::writer::Writer;
 use net::etcd::method::Method;
-use net::peer::{self, AskFailure, PeerMessage, SendError};
+use net::peer::{self, LeaderRequestError, PeerMessage, SendError};
 
-use crate::call::{Answer, LeaderNews, Message, REMOTE_CORE, REPLICA_ITSELF};
+use crate::call::{CallResponse, LeaderState, Message, REMOTE_CORE, REPLICA_ITSELF};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId, Door, Input};
+use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::IoHint;
 use crate::limits::MEMORY_POLL_US;
 use crate::metrics::method::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
-use crate::peers::{Peers, Roll};
+use crate::peers::{HandshakeContext, Peers};
 use crate::replica::{
     CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, reply_of,
 };
-use crate::session::{Context, Front};
+use crate::session::{Context, SessionLayer};
 use crate::wal::ShardWal;
 
 /// A stop is over after this long, whatever still runs.
@@ -37,12 +37,12 @@ const STOP_STREAMS_US: u64 = 1_000_000;
 
 /// One core's program.
 pub struct Shard<M> {
-    front: Front,
+    front: SessionLayer,
     /// The keyspace of this core, if it owns one: core 0 has the default one.
     home: Option<Home<M>>,
     core: CoreId,
     /// What the other cores were told of the leader.
-    told: LeaderNews,
+    told: LeaderState,
     /// Whether they were sent the memory budget.
     is_budget_shared: bool,
     /// Groups that go on without this member, by the cores of their keyspaces.
@@ -110,11 +110,11 @@ impl<M: PageMap> Shard<M> {
         let core = config.core;
         let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
         let asking_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
-        let front = Front::new(Context::new(config, Method::ALL.len()));
+        let front = SessionLayer::new(Context::new(config, Method::ALL.len()));
         if let Some(home) = &mut home {
             home.replica.limit_responses(&front.context.memory);
         }
-        let (told, parted) = (LeaderNews::default(), BTreeSet::new());
+        let (told, parted) = (LeaderState::default(), BTreeSet::new());
         Shard {
             front,
             home,
@@ -136,7 +136,7 @@ impl<M: PageMap> Shard<M> {
         }
         assert!(self.front.context.now_us <= now_us, "time does not go back");
         self.front.context.now_us = now_us;
-        if inputs.iter().any(Input::is_of_disk) {
+        if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }
         self.front.run_deferred(fx);
@@ -173,11 +173,11 @@ impl<M: PageMap> Shard<M> {
                 fx.wake_at(now_us + MEMORY_POLL_US);
             }
         }
-        let has_deferred_input = self.front.is_crowded();
+        let has_deferred_input = self.front.has_deferred_input();
         let metrics = &mut self.front.context.metrics;
         fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, metrics);
-        self.front.context.metrics.settle();
-        self.front.context.tell_rest(fx);
+        self.front.context.metrics.flush_tally();
+        self.front.context.flush_effects(fx);
     }
 
     /// What Raft knows of this core's group, if it has one.
@@ -221,13 +221,13 @@ impl<M: PageMap> Shard<M> {
             }
             Input::PagesSynced { .. }
             | Input::MetaSynced { .. }
-            | Input::SideSynced { .. }
-            | Input::SideShort { .. }
+            | Input::StagingSynced { .. }
+            | Input::StagingOutOfSpace { .. }
             | Input::PagesInstalled => {
                 home.replica.on_page_input(input, &mut home.wal, metrics, fx);
                 false
             }
-            Input::SpaceShort { is_short } => {
+            Input::DiskSpaceLow { is_low: is_short } => {
                 home.replica.on_space_short(*is_short, fx);
                 false
             }
@@ -241,13 +241,13 @@ impl<M: PageMap> Shard<M> {
         let now_us = self.front.context.now_us;
         home.replica.begin_step(now_us);
         home.peers.tick(now_us, fx);
-        home.peers.on_notes_durable(&home.wal, fx);
+        home.peers.on_metadata_durable(&home.wal, fx);
         if home.peers.has_events() {
             let mut events = home.peers.take_events();
             for event in events.drain(..) {
                 home.replica.on_peer_event(event, &mut home.peers, fx);
             }
-            home.peers.give_back(events);
+            home.peers.recycle_events(events);
         }
         if home.replica.is_over(fx) && self.stopping.is_none() {
             self.on_parted(self.core, fx);
@@ -262,7 +262,7 @@ impl<M: PageMap> Shard<M> {
         let is_news = self.parted.insert(core);
         if self.core != DEFAULT_OWNER {
             if is_news {
-                let message = Box::new(Message::Parted(core));
+                let message = Box::new(Message::LeftGroup(core));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
             }
         } else if self.parted.len() == self.front.context.config.keyspaces.len() {
@@ -289,11 +289,12 @@ impl<M: PageMap> Shard<M> {
         let home = self.home.as_mut().filter(|home| home.peers.has(connection));
         let Some(home) = home else { return self.front.on_received(connection, bytes, fx) };
         let cluster_version = home.replica.cluster_version();
-        let roll = Roll { removed_ids: home.replica.told_removed_ids(), cluster_version };
+        let roll =
+            HandshakeContext { removed_ids: home.replica.told_removed_ids(), cluster_version };
         let stranger = home.peers.on_received(connection, &bytes, &roll, &mut home.wal, fx);
-        fx.spent.push(bytes);
+        fx.spent_inputs.push(bytes);
         if let Some(stranger) = stranger {
-            self.front.on_stranger(connection);
+            self.front.on_peer_port_accepted(connection);
             self.front.on_received(connection, stranger.bytes, fx);
         }
     }
@@ -302,7 +303,7 @@ impl<M: PageMap> Shard<M> {
     fn on_peer_input(&mut self, input: Input, fx: &mut Effects) -> Option<Input> {
         let Some(home) = &mut self.home else { return Some(input) };
         match input {
-            Input::Accepted { connection, door: Door::Peer } => {
+            Input::Accepted { connection, listener: ListenerKind::Peer } => {
                 home.peers.on_accepted(connection, fx);
             }
             Input::Closed { connection } if home.peers.has(connection) => {
@@ -320,7 +321,9 @@ impl<M: PageMap> Shard<M> {
     fn on_rare_input(&mut self, input: Input, fx: &mut Effects) {
         let Some(input) = self.on_peer_input(input, fx) else { return };
         match input {
-            Input::Accepted { connection, door } => self.front.on_accepted(connection, door),
+            Input::Accepted { connection, listener: door } => {
+                self.front.on_accepted(connection, door)
+            }
             Input::Certified { connection, user } => self.front.on_certified(connection, user),
             Input::Closed { connection } => self.front.on_closed(connection),
             Input::MetricsRead { token, text } => self.front.on_metrics(token, text),
@@ -343,10 +346,10 @@ impl<M: PageMap> Shard<M> {
             | Input::WalSegmentReady { .. }
             | Input::PagesSynced { .. }
             | Input::MetaSynced { .. }
-            | Input::SideSynced { .. }
-            | Input::SideShort { .. }
+            | Input::StagingSynced { .. }
+            | Input::StagingOutOfSpace { .. }
             | Input::PagesInstalled
-            | Input::SpaceShort { .. } => unreachable!("a core without groups has no disk"),
+            | Input::DiskSpaceLow { .. } => unreachable!("a core without groups has no disk"),
         }
     }
 
@@ -363,7 +366,7 @@ impl<M: PageMap> Shard<M> {
             (Message::KeyspaceMembers(core, ids), Some(home)) => {
                 home.replica.on_keyspace_members(core, ids);
             }
-            (Message::Parted(core), Some(_)) => self.on_parted(core, fx),
+            (Message::LeftGroup(core), Some(_)) => self.on_parted(core, fx),
             (Message::Stopped, Some(_)) => {
                 self.asking_cores = self.asking_cores.checked_sub(1).expect("each stops once");
             }
@@ -374,7 +377,9 @@ impl<M: PageMap> Shard<M> {
     /// An answer or event for a connection of this core, or for its replica.
     fn on_answer(&mut self, message: &mut Message) {
         match (&mut *message, &mut self.home) {
-            (Message::Answer(answer), Some(home)) if answer.origin.connection == REPLICA_ITSELF => {
+            (Message::Response(answer), Some(home))
+                if answer.origin.connection == REPLICA_ITSELF =>
+            {
                 home.replica.on_default_answer(answer, &home.peers);
             }
             _ => self.front.on_message(message),
@@ -400,10 +405,10 @@ impl<M: PageMap> Shard<M> {
 
     /// The owners of keyspaces tell each other when their members change, and that of the default one tells
     /// the cores that have none when there is another leader or none.
-    fn tell_cores(&mut self, news: LeaderNews, fx: &mut Effects) {
+    fn tell_cores(&mut self, news: LeaderState, fx: &mut Effects) {
         let home = self.home.as_mut().expect("it has news");
         let members_news = home.replica.take_members_news();
-        let is_told = self.told == LeaderNews { revision: self.told.revision, ..news };
+        let is_told = self.told == LeaderState { revision: self.told.revision, ..news };
         if members_news.is_some() || !is_told {
             self.tell_news(members_news, news, is_told, fx);
         }
@@ -414,7 +419,7 @@ impl<M: PageMap> Shard<M> {
     fn tell_news(
         &mut self,
         members_news: Option<bool>,
-        news: LeaderNews,
+        news: LeaderState,
         is_told: bool,
         fx: &mut Effects,
     ) {
@@ -463,7 +468,7 @@ impl<M: PageMap> Shard<M> {
                 continue;
             }
             // Only these are moved. What is left in their place is dropped with the others.
-            let message = std::mem::replace(message, Message::Parted(core));
+            let message = std::mem::replace(message, Message::LeftGroup(core));
             if core == REMOTE_CORE {
                 self.home.as_mut().expect("checked above").reply(message);
             } else {
@@ -509,7 +514,7 @@ impl<M: PageMap> Shard<M> {
             self.front.end_streams();
         }
         let is_quiet =
-            self.home.as_ref().is_none_or(|home| home.replica.is_quiet() && home.wal.is_quiet());
+            self.home.as_ref().is_none_or(|home| home.replica.is_quiet() && home.wal.is_idle());
         let are_clients_gone = self.front.session_count() == 0 && self.asking_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
@@ -526,16 +531,16 @@ impl<M> Home<M> {
     /// An answer to another member's question leaves by its connection.
     #[inline(never)]
     fn reply(&mut self, message: Message) {
-        let Message::Answer(Answer { origin, outcome, .. }) = message else {
+        let Message::Response(CallResponse { origin, outcome, .. }) = message else {
             unreachable!("other members watch nothing here");
         };
         let (sequence, answer) = (origin.stream, reply_of(outcome));
-        let reply = PeerMessage::Reply { sequence, answer };
-        if let Err(SendError::TooLarge) = self.peers.send_by(origin.connection, &reply) {
-            let answer = peer::Answer::Failed { reason: AskFailure::TooMany };
-            let reply = PeerMessage::Reply { sequence, answer };
+        let reply = PeerMessage::LeaderResponse { sequence, response: answer };
+        if let Err(SendError::TooLarge) = self.peers.send_on(origin.connection, &reply) {
+            let answer = peer::LeaderResponse::Failed { reason: LeaderRequestError::TooMany };
+            let reply = PeerMessage::LeaderResponse { sequence, response: answer };
             // If that is lost too, its connection is: the asker asks again.
-            let _ = self.peers.send_by(origin.connection, &reply);
+            let _ = self.peers.send_on(origin.connection, &reply);
         }
     }
 }

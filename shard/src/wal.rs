@@ -32,7 +32,7 @@ pub(crate) struct ShardWal {
     group: GroupId,
     /// No segment is released: the log is kept since the first start, as long as there is room.
     is_log_retained: bool,
-    flight: Option<Flight>,
+    in_flight: Option<InFlightWrite>,
     appended: GroupProgress,
     /// What is durable when the frame of that number is, oldest first.
     marks: VecDeque<(u64, GroupProgress)>,
@@ -42,17 +42,17 @@ pub(crate) struct ShardWal {
     /// Commit index now.
     commit: u64,
     /// Covers the hard state that was appended last; see [`ShardWal::is_note_durable`].
-    commit_note: u64,
+    commit_record: u64,
     spare: VecDeque<SegmentFile>,
     /// Files that an earlier run prepared and never began.
-    unbegun: Vec<SegmentFile>,
+    unused_segments: Vec<SegmentFile>,
     /// The segment that was asked for and is not there yet.
     preparing: Option<SegmentId>,
     cover_at_us: Option<u64>,
     /// When the oldest record that is not in flight yet was appended.
     pending_since_us: Option<u64>,
     /// How many notes are durable.
-    notes_durable: u64,
+    records_durable: u64,
     /// Something of this run is durable, and with it that there was one.
     is_run_durable: bool,
     /// Bytes of the log so far, those that this run found included.
@@ -61,7 +61,7 @@ pub(crate) struct ShardWal {
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightWrite {
     end: WalPosition,
     started_us: u64,
     /// When the oldest record in it was appended.
@@ -75,7 +75,7 @@ struct Flight {
 struct GroupProgress {
     number: ReadyNumber,
     index: u64,
-    notes: u64,
+    records: u64,
 }
 
 impl ShardWal {
@@ -89,24 +89,28 @@ impl ShardWal {
         let is_log_retained = config.storage.is_log_retained;
         // A log that is kept whole says nothing of the last interval.
         let size_bytes = if is_log_retained { 0 } else { writer.retained_bytes() };
-        let unbegun = writer.take_unbegun();
+        let unbegun = writer.take_unused();
         ShardWal {
             writer,
             group: GroupId(config.group),
             is_log_retained,
-            flight: None,
-            appended: GroupProgress { number: ReadyNumber::default(), index: last_index, notes: 0 },
+            in_flight: None,
+            appended: GroupProgress {
+                number: ReadyNumber::default(),
+                index: last_index,
+                records: 0,
+            },
             marks: VecDeque::new(),
             durable_index: last_index,
             hard_state,
             commit: 0,
-            commit_note: 0,
+            commit_record: 0,
             spare: VecDeque::new(),
-            unbegun,
+            unused_segments: unbegun,
             preparing: None,
             cover_at_us: None,
             pending_since_us: None,
-            notes_durable: 0,
+            records_durable: 0,
             is_run_durable: false,
             size_bytes,
             sync_median_us: 0,
@@ -119,7 +123,7 @@ impl ShardWal {
         assert!(ready.must_persist());
         assert!(ready.snapshot.is_some() == install.is_some());
         let commit = self.commit_before(ready);
-        self.note_commit(commit.0);
+        self.set_commit(commit.0);
         match ready.hard_state {
             Some(state) => {
                 let commit = state.commit.min(commit);
@@ -139,7 +143,7 @@ impl ShardWal {
         assert!(self.appended.number < ready.number);
         self.appended.number = ready.number;
         self.mark();
-        self.note_commit(ready.commit.0);
+        self.set_commit(ready.commit.0);
     }
 
     /// What was appended so far is durable when the frame that holds the last of it is.
@@ -167,22 +171,22 @@ impl ShardWal {
     pub fn append_install(&mut self, install: Install) {
         self.on_replaced(install.last.index);
         self.writer.append_install(self.group, install);
-        self.forget_replacing();
+        self.clear_replacing();
         self.appended.index = install.last.index;
     }
 
     /// Writes down the group's hard state by itself.
     pub fn append_hard_state(&mut self, state: raft::HardState) {
-        self.appended.notes += 1;
+        self.appended.records += 1;
         self.hard_state = state;
-        self.commit_note = self.appended.notes;
+        self.commit_record = self.appended.records;
         self.writer.append_hard_state(self.group, record_of(&state));
         self.mark();
     }
 
     /// Writes an entry that a damaged log lacked: into its hole, or over all that stands at its
     /// index and behind it.
-    pub fn write_mended_entry(&mut self, entry: &Entry, replaces: bool) {
+    pub fn write_repaired_entry(&mut self, entry: &Entry, replaces: bool) {
         let record = record_of_entry(self.group, entry);
         if !replaces {
             return self.writer.rewrite_entry(record);
@@ -193,15 +197,15 @@ impl ShardWal {
     }
 
     /// What recovery could not find of the group has been written again.
-    pub fn append_mended(&mut self) {
-        self.writer.append_mended(self.group);
-        self.forget_replacing();
+    pub fn append_repaired(&mut self) {
+        self.writer.append_repaired(self.group);
+        self.clear_replacing();
     }
 
     /// The group's commit index is this now. It goes to the WAL along with something else, or with
     /// the frame that covers the last one: it need not be durable, but who looks at the files of a
     /// killed member should see what was acknowledged.
-    pub fn note_commit(&mut self, commit: u64) {
+    pub fn set_commit(&mut self, commit: u64) {
         // After a restart it begins at what is held here, which may be below what was written down.
         self.commit = self.commit.max(commit);
     }
@@ -216,8 +220,8 @@ impl ShardWal {
     }
 
     /// The commit index that was written down last, to be given to [`ShardWal::is_note_durable`].
-    pub fn commit_note(&self) -> u64 {
-        self.commit_note
+    pub fn commit_record(&self) -> u64 {
+        self.commit_record
     }
 
     /// The frame that covers the last one: empty, unless a commit index rose meanwhile.
@@ -225,7 +229,11 @@ impl ShardWal {
     #[inline(never)]
     fn seal_cover(&mut self) -> Option<WalWrite> {
         self.append_commit();
-        if self.writer.is_empty() { self.writer.seal_empty() } else { self.writer.seal() }
+        if self.writer.is_empty() {
+            self.writer.finish_empty_frame()
+        } else {
+            self.writer.finish_frame()
+        }
     }
 
     /// Entries from `first` on are written again: what stood there does not count as durable, not
@@ -237,7 +245,7 @@ impl ShardWal {
             return;
         }
         self.durable_index = self.durable_index.min(kept);
-        let flying = self.flight.iter_mut().flat_map(|flight| &mut flight.progress);
+        let flying = self.in_flight.iter_mut().flat_map(|flight| &mut flight.progress);
         let marked = self.marks.iter_mut().map(|(_, progress)| progress);
         for progress in flying.chain(marked) {
             progress.index = progress.index.min(kept);
@@ -246,33 +254,33 @@ impl ShardWal {
 
     /// Writes down something small under `key`, which replaces what was there; the answer is given
     /// to [`ShardWal::is_note_durable`].
-    pub fn append_note(&mut self, key: u64, value: &[u8]) -> u64 {
-        self.writer.append_note(key, value);
-        self.appended.notes += 1;
+    pub fn append_metadata(&mut self, key: u64, value: &[u8]) -> u64 {
+        self.writer.append_metadata(key, value);
+        self.appended.records += 1;
         self.mark();
-        self.appended.notes
+        self.appended.records
     }
 
     /// Whether a note is durable.
-    pub fn is_note_durable(&self, note: u64) -> bool {
-        note <= self.notes_durable
+    pub fn is_record_durable(&self, note: u64) -> bool {
+        note <= self.records_durable
     }
 
     /// What was noted of members, as of the last write.
-    pub fn notes(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        self.writer.notes().filter(|(key, _)| *key != REPLACING_KEY)
+    pub fn metadata_records(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.writer.metadata().filter(|(key, _)| *key != REPLACING_KEY)
     }
 
     /// Entries from `first` up to `last` are about to take the place of what the log holds: whoever finds it
     /// before [`ShardWal::append_mended`] knows that nothing there is to be trusted.
-    pub fn note_replacing(&mut self, first: u64, last: EntryId) {
+    pub fn mark_replacing(&mut self, first: u64, last: EntryId) {
         let words = [first, last.index, last.term].map(u64::to_le_bytes);
-        self.append_note(REPLACING_KEY, words.as_flattened());
+        self.append_metadata(REPLACING_KEY, words.as_flattened());
     }
 
     /// What was to be replaced is replaced, or does not count any more.
-    pub fn forget_replacing(&mut self) {
-        self.append_note(REPLACING_KEY, &[]);
+    pub fn clear_replacing(&mut self) {
+        self.append_metadata(REPLACING_KEY, &[]);
     }
 
     /// Bytes of the log since the first start that they are known of; only differences say something.
@@ -282,7 +290,7 @@ impl ShardWal {
 
     /// Age of the oldest record that is not durable yet, microseconds.
     pub fn sync_age_us(&self, now_us: u64) -> u64 {
-        let flying_us = self.flight.as_ref().map(|flight| flight.since_us);
+        let flying_us = self.in_flight.as_ref().map(|flight| flight.since_us);
         flying_us.or(self.pending_since_us).map_or(0, |since_us| now_us - since_us)
     }
 
@@ -292,12 +300,12 @@ impl ShardWal {
         if self.pending_since_us.is_none() && !self.writer.is_empty() {
             self.pending_since_us = Some(now_us);
         }
-        if self.flight.is_some() {
+        if self.in_flight.is_some() {
             return;
         }
         let write = if !self.writer.is_empty() {
-            self.writer.seal()
-        } else if self.writer.needs_cover() {
+            self.writer.finish_frame()
+        } else if self.writer.needs_sync_marker() {
             match self.cover_at_us {
                 Some(at_us) if at_us <= now_us => self.seal_cover(),
                 Some(at_us) => {
@@ -323,7 +331,7 @@ impl ShardWal {
         metrics.set(Scalar::WalWriteBytes, bytes);
         let since_us = self.pending_since_us.take().unwrap_or(now_us);
         let (end, started_us) = (write.end, now_us);
-        self.flight = Some(Flight { end, started_us, since_us, progress });
+        self.in_flight = Some(InFlightWrite { end, started_us, since_us, progress });
         fx.push(Effect::WalWrite(write));
         self.prepare_segment(fx);
     }
@@ -334,7 +342,7 @@ impl ShardWal {
             self.marks.clear();
             return Some(self.appended);
         }
-        let frame = self.writer.frames_sealed();
+        let frame = self.writer.frames_finished();
         let reached = self.marks.partition_point(|(of, _)| *of <= frame);
         self.marks.drain(..reached).next_back().map(|(_, progress)| progress)
     }
@@ -347,7 +355,7 @@ impl ShardWal {
         now_us: u64,
         metrics: &mut Metrics,
     ) -> Option<ReadyNumber> {
-        let flight = self.flight.take().expect("a write is in flight");
+        let flight = self.in_flight.take().expect("a write is in flight");
         assert!(flight.end == end, "writes complete in order");
         self.writer.synced(end);
         self.writer.recycle(buffer);
@@ -364,7 +372,7 @@ impl ShardWal {
         let progress = flight.progress?;
         assert!(progress.number <= self.appended.number);
         self.durable_index = progress.index;
-        self.notes_durable = progress.notes;
+        self.records_durable = progress.records;
         Some(progress.number)
     }
 
@@ -395,7 +403,7 @@ impl ShardWal {
 
     /// Whether there is something to write, and no write in flight for it to wait for.
     pub fn is_write_due(&self) -> bool {
-        self.flight.is_none() && !self.writer.is_empty()
+        self.in_flight.is_none() && !self.writer.is_empty()
     }
 
     /// Whether half of what may wait to be written waits.
@@ -432,7 +440,7 @@ impl ShardWal {
     /// proposals are refused.
     pub fn release(&mut self, fx: &mut Effects) {
         // The run has begun its first segment and asked for the next: they took what they could.
-        for file in self.unbegun.drain(..) {
+        for file in self.unused_segments.drain(..) {
             fx.push(Effect::WalSegmentDelete { segment: file.id });
         }
         if self.is_log_retained {
@@ -450,8 +458,8 @@ impl ShardWal {
     }
 
     /// Whether everything that was appended is durable.
-    pub fn is_quiet(&self) -> bool {
-        self.flight.is_none() && self.writer.is_empty()
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_none() && self.writer.is_empty()
     }
 
     fn prepare_segment(&mut self, fx: &mut Effects) {
@@ -468,8 +476,8 @@ impl ShardWal {
     /// A file that nobody needs becomes the new segment, if one is as large.
     fn segment_origin(&mut self, size_bytes: u64, fx: &mut Effects) -> SegmentOrigin {
         let fits = |file: &SegmentFile| file.size_bytes == size_bytes;
-        if let Some(slot) = self.unbegun.iter().position(fits) {
-            return SegmentOrigin::Recycled(self.unbegun.remove(slot).id);
+        if let Some(slot) = self.unused_segments.iter().position(fits) {
+            return SegmentOrigin::Recycled(self.unused_segments.remove(slot).id);
         }
         while let Some(spare) = self.spare.pop_front() {
             if fits(&spare) {
@@ -485,7 +493,7 @@ impl ShardWal {
 const REPLACING_KEY: u64 = 0;
 
 /// What a note says of a log that was being replaced.
-pub(crate) fn replaced(notes: &BTreeMap<u64, Vec<u8>>) -> Option<(u64, EntryId)> {
+pub(crate) fn interrupted_replacement(notes: &BTreeMap<u64, Vec<u8>>) -> Option<(u64, EntryId)> {
     let (words, []) = notes.get(&REPLACING_KEY)?.as_chunks::<8>() else { return None };
     let [first, index, term] = words else { return None };
     let [first, index, term] = [first, index, term].map(|word| u64::from_le_bytes(*word));

@@ -5,7 +5,7 @@
 //! highest whose call had been made; a compaction of unknown outcome counts for the second only.
 //! Source: fact sheet of etcd's behaviour, sections 3 and 6.
 
-use super::history::{Call, Complaint, History, Outcome};
+use super::history::{Call, History, Outcome, Violation};
 use crate::model::failure::COMPACTED;
 use crate::model::{Op, Request};
 
@@ -13,14 +13,14 @@ const CHECK: &str = "compaction";
 
 /// Compactions of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Marks {
+pub struct Compactions {
     /// (revision, made at, certain at) of every compaction that may have happened.
-    marks: Vec<(i64, u64, u64)>,
+    calls: Vec<(i64, u64, u64)>,
 }
 
-impl Marks {
+impl Compactions {
     /// Takes them out of a history.
-    pub fn of(history: &History) -> Marks {
+    pub fn of(history: &History) -> Compactions {
         let mark = |call: &Call| match (&call.request, &call.outcome) {
             (Request::Compact { .. }, Outcome::Refused(_)) => None,
             (Request::Compact { revision, .. }, Outcome::Done { .. }) => {
@@ -31,18 +31,18 @@ impl Marks {
             }
             _ => None,
         };
-        Marks { marks: history.calls.iter().filter_map(mark).collect() }
+        Compactions { calls: history.calls.iter().filter_map(mark).collect() }
     }
 
     /// What the mark is at least, at a time.
-    pub fn certain(&self, at_us: u64) -> i64 {
-        let done = self.marks.iter().filter(|(_, _, certain_us)| *certain_us < at_us);
+    pub fn lower_bound(&self, at_us: u64) -> i64 {
+        let done = self.calls.iter().filter(|(_, _, certain_us)| *certain_us < at_us);
         done.map(|(revision, _, _)| *revision).fold(NONE, i64::max)
     }
 
     /// What the mark is at most, at a time.
-    pub fn possible(&self, at_us: u64) -> i64 {
-        let made = self.marks.iter().filter(|(_, made_us, _)| *made_us <= at_us);
+    pub fn upper_bound(&self, at_us: u64) -> i64 {
+        let made = self.calls.iter().filter(|(_, made_us, _)| *made_us <= at_us);
         made.map(|(revision, _, _)| *revision).fold(NONE, i64::max)
     }
 }
@@ -51,7 +51,7 @@ impl Marks {
 ///
 /// # Errors
 /// The first call that contradicts the compactions.
-pub fn check(history: &History, marks: &Marks) -> Result<(), Complaint> {
+pub fn check(history: &History, marks: &Compactions) -> Result<(), Violation> {
     for call in &history.calls {
         match &call.request {
             Request::Compact { revision, .. } => check_compaction(call, *revision, marks)?,
@@ -75,35 +75,35 @@ pub fn check(history: &History, marks: &Marks) -> Result<(), Complaint> {
     Ok(())
 }
 
-fn check_compaction(call: &Call, revision: i64, marks: &Marks) -> Result<(), Complaint> {
+fn check_compaction(call: &Call, revision: i64, marks: &Compactions) -> Result<(), Violation> {
     let is_wrong = match &call.outcome {
-        Outcome::Done { .. } => revision <= marks.certain(call.invoked_us),
+        Outcome::Done { .. } => revision <= marks.lower_bound(call.invoked_us),
         Outcome::Refused(failure) if failure.is(COMPACTED) => {
-            marks.possible(call.returned_us) < revision
+            marks.upper_bound(call.returned_us) < revision
         }
         _ => false,
     };
     if is_wrong {
-        return Err(Complaint::new(CHECK, format!("{call:?} contradicts the others")));
+        return Err(Violation::new(CHECK, format!("{call:?} contradicts the others")));
     }
     Ok(())
 }
 
-fn check_read(call: &Call, revisions: &[i64], marks: &Marks) -> Result<(), Complaint> {
+fn check_read(call: &Call, revisions: &[i64], marks: &Compactions) -> Result<(), Violation> {
     let oldest = *revisions.iter().min().expect("the caller names some");
     let is_wrong = match &call.outcome {
         // A transaction may have taken its other branch.
         Outcome::Done { .. } if matches!(call.request, Request::Txn(_)) => false,
         Outcome::Done { .. } if call.request.is_serializable() => false,
-        Outcome::Done { .. } => oldest < marks.certain(call.invoked_us),
+        Outcome::Done { .. } => oldest < marks.lower_bound(call.invoked_us),
         Outcome::Refused(failure) if failure.is(COMPACTED) => {
-            marks.possible(call.returned_us) <= oldest
+            marks.upper_bound(call.returned_us) <= oldest
         }
         _ => false,
     };
     if is_wrong {
         let what = format!("{call:?}: the compact revision cannot have been so then");
-        return Err(Complaint::new(CHECK, what));
+        return Err(Violation::new(CHECK, what));
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ const NONE: i64 = -1;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Answer, Range, RangeAnswer};
+    use crate::model::{Range, RangeResponse, Response};
 
     fn call(request: Request, times: (u64, u64), outcome: Outcome) -> Call {
         let (invoked_us, returned_us) = times;
@@ -123,42 +123,47 @@ mod tests {
 
     fn compact(revision: i64, times: (u64, u64), is_done: bool) -> Call {
         let outcome = match is_done {
-            true => Outcome::Done { revision: 9, answer: Answer::Compact },
+            true => Outcome::Done { revision: 9, response: Response::Compact },
             false => Outcome::Refused(COMPACTED.into()),
         };
         call(Request::Compact { revision, is_physical: false }, times, outcome)
     }
 
     fn read(revision: i64, times: (u64, u64), is_done: bool) -> Call {
-        let answer = Answer::Range(RangeAnswer::default());
+        let answer = Response::Range(RangeResponse::default());
         let outcome = match is_done {
-            true => Outcome::Done { revision: 9, answer },
+            true => Outcome::Done { revision: 9, response: answer },
             false => Outcome::Refused(COMPACTED.into()),
         };
         call(Request::Range(Range { revision, ..Range::key(b"a") }), times, outcome)
     }
 
-    fn judge(calls: Vec<Call>) -> Result<(), Complaint> {
+    fn check_calls(calls: Vec<Call>) -> Result<(), Violation> {
         let history = History { calls };
-        check(&history, &Marks::of(&history))
+        check(&history, &Compactions::of(&history))
     }
 
     #[test]
-    fn right_histories_pass() {
-        judge(vec![compact(5, (10, 20), true), compact(4, (15, 25), false)]).expect("right");
-        judge(vec![compact(5, (10, 20), true), read(4, (15, 30), true), read(5, (21, 22), true)])
-            .expect("right");
-        judge(vec![compact(5, (10, 20), true), read(4, (15, 30), false)]).expect("right");
+    fn valid_histories_pass() {
+        check_calls(vec![compact(5, (10, 20), true), compact(4, (15, 25), false)]).expect("right");
+        check_calls(vec![
+            compact(5, (10, 20), true),
+            read(4, (15, 30), true),
+            read(5, (21, 22), true),
+        ])
+        .expect("right");
+        check_calls(vec![compact(5, (10, 20), true), read(4, (15, 30), false)]).expect("right");
     }
 
     #[test]
-    fn wrong_histories_are_complained_about() {
+    fn invalid_histories_are_violations() {
         let served = vec![compact(5, (10, 20), true), read(4, (21, 22), true)];
-        judge(served).expect_err("a compacted revision was served");
+        check_calls(served).expect_err("a compacted revision was served");
         let refused = vec![compact(5, (10, 20), true), read(5, (21, 22), false)];
-        judge(refused).expect_err("the compact revision itself is there");
-        judge(vec![read(5, (1, 2), false)]).expect_err("nothing was compacted");
-        judge(vec![compact(5, (10, 20), true), compact(5, (21, 22), true)]).expect_err("twice");
-        judge(vec![compact(5, (10, 20), false)]).expect_err("nothing was compacted before");
+        check_calls(refused).expect_err("the compact revision itself is there");
+        check_calls(vec![read(5, (1, 2), false)]).expect_err("nothing was compacted");
+        check_calls(vec![compact(5, (10, 20), true), compact(5, (21, 22), true)])
+            .expect_err("twice");
+        check_calls(vec![compact(5, (10, 20), false)]).expect_err("nothing was compacted before");
     }
 }

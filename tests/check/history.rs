@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::{Answer, Failure, Request};
+use crate::model::{Failure, Request, Response};
 
 /// What a call came to, as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub enum Outcome {
         /// The header's revision.
         revision: i64,
         /// The answer.
-        answer: Answer,
+        response: Response,
     },
     /// Refused: nothing was done, and nothing will be.
     Refused(Failure),
@@ -37,21 +37,21 @@ pub struct Call {
 
 /// A violation, in words.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Complaint {
+pub struct Violation {
     /// The checker.
     pub check: &'static str,
     /// What it saw.
     pub what: String,
 }
 
-impl Complaint {
+impl Violation {
     /// A complaint of a checker.
-    pub fn new(check: &'static str, what: impl Into<String>) -> Complaint {
-        Complaint { check, what: what.into() }
+    pub fn new(check: &'static str, what: impl Into<String>) -> Violation {
+        Violation { check, what: what.into() }
     }
 }
 
-impl fmt::Display for Complaint {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.check, self.what)
     }
@@ -75,23 +75,23 @@ impl Call {
 
     /// Whether the answer says that something was changed.
     pub fn is_effective(&self) -> bool {
-        let Outcome::Done { answer, .. } = &self.outcome else { return false };
+        let Outcome::Done { response: answer, .. } = &self.outcome else { return false };
         match answer {
-            Answer::Put { .. } => true,
-            Answer::Delete { deleted, .. } => 0 < *deleted,
-            Answer::Txn { answers, .. } => answers.iter().any(has_changed),
+            Response::Put { .. } => true,
+            Response::Delete { deleted, .. } => 0 < *deleted,
+            Response::Txn { responses: answers, .. } => answers.iter().any(has_changed),
             _ => false,
         }
     }
 }
 
-fn has_changed(answer: &crate::model::OpAnswer) -> bool {
-    use crate::model::OpAnswer;
+fn has_changed(answer: &crate::model::OpResponse) -> bool {
+    use crate::model::OpResponse;
     match answer {
-        OpAnswer::Range { .. } => false,
-        OpAnswer::Put { .. } => true,
-        OpAnswer::Delete { deleted, .. } => 0 < *deleted,
-        OpAnswer::Txn { answers, .. } => answers.iter().any(has_changed),
+        OpResponse::Range { .. } => false,
+        OpResponse::Put { .. } => true,
+        OpResponse::Delete { deleted, .. } => 0 < *deleted,
+        OpResponse::Txn { responses: answers, .. } => answers.iter().any(has_changed),
     }
 }
 

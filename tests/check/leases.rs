@@ -8,16 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{Call, Complaint, History, NEVER_US, Outcome};
+use super::history::{Call, History, NEVER_US, Outcome, Violation};
 use super::search::{Timed, is_linearizable};
 use crate::model::failure::{LEASE_EXISTS, LEASE_NOT_FOUND};
-use crate::model::{Answer, Op, Request, Txn};
+use crate::model::{Op, Request, Response, Txn};
 
 const CHECK: &str = "leases";
 
 /// What a call did to a lease, or was told of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
+enum LeaseOp {
     Granted {
         ttl_s: i64,
     },
@@ -31,13 +31,13 @@ enum Use {
     /// Told that it is not there.
     Missing,
     /// Told that its time has run: it may still be there, to be revoked.
-    RunOut,
+    Expired,
 }
 
 /// Where the search stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    is_there: bool,
+    exists: bool,
     ttl_us: u64,
     renewed_us: u64,
     now_us: u64,
@@ -48,30 +48,30 @@ struct State {
 ///
 /// # Errors
 /// The first lease that no order of its calls explains.
-pub fn check(history: &History, rate_permille_max: u64) -> Result<(), Complaint> {
-    let mut leases: BTreeMap<i64, Vec<Timed<Use>>> = BTreeMap::new();
+pub fn check(history: &History, rate_permille_max: u64) -> Result<(), Violation> {
+    let mut leases: BTreeMap<i64, Vec<Timed<LeaseOp>>> = BTreeMap::new();
     for call in &history.calls {
-        for (lease, operation) in uses(call) {
+        for (lease, operation) in lease_ops(call) {
             let (invoked_us, mut returned_us) = (call.invoked_us, call.returned_us);
-            if operation == Use::MaybeRenewed || call.outcome == Outcome::Unknown {
+            if operation == LeaseOp::MaybeRenewed || call.outcome == Outcome::Unknown {
                 returned_us = NEVER_US;
             }
             let timed = Timed { invoked_us, returned_us, operation };
             leases.entry(lease).or_default().push(timed);
         }
     }
-    let initial = State { is_there: false, ttl_us: 0, renewed_us: 0, now_us: 0 };
+    let initial = State { exists: false, ttl_us: 0, renewed_us: 0, now_us: 0 };
     for (lease, operations) in leases {
-        let step = |state: &State, timed: &Timed<Use>| step(state, timed, rate_permille_max);
+        let step = |state: &State, timed: &Timed<LeaseOp>| step(state, timed, rate_permille_max);
         if !is_linearizable(initial, &operations, step) {
             let what = format!("no order explains lease {lease:x}: {operations:?}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
     }
     Ok(())
 }
 
-fn step(state: &State, timed: &Timed<Use>, rate_permille_max: u64) -> Option<State> {
+fn step(state: &State, timed: &Timed<LeaseOp>, rate_permille_max: u64) -> Option<State> {
     let mut after = State { now_us: state.now_us.max(timed.invoked_us), ..*state };
     if timed.returned_us < after.now_us {
         return None;
@@ -79,27 +79,27 @@ fn step(state: &State, timed: &Timed<Use>, rate_permille_max: u64) -> Option<Sta
     let shortest_us = state.ttl_us / rate_permille_max * 1_000;
     let run_out_us = state.renewed_us.saturating_add(shortest_us);
     match timed.operation {
-        Use::Granted { ttl_s } => {
+        LeaseOp::Granted { ttl_s } => {
             // The one before it may have run out by now.
-            if state.is_there {
+            if state.exists {
                 after.now_us = after.now_us.max(run_out_us);
             }
-            after.is_there = true;
+            after.exists = true;
             after.ttl_us = u64::try_from(ttl_s).ok()?.saturating_mul(1_000_000);
             after.renewed_us = after.now_us;
         }
-        Use::Renewed if state.is_there => after.renewed_us = after.now_us,
-        Use::MaybeRenewed => after.renewed_us = after.now_us,
-        Use::Seen | Use::GrantRefused if state.is_there => {}
-        Use::Revoked if state.is_there => after.is_there = false,
-        Use::Missing => {
-            if state.is_there {
+        LeaseOp::Renewed if state.exists => after.renewed_us = after.now_us,
+        LeaseOp::MaybeRenewed => after.renewed_us = after.now_us,
+        LeaseOp::Seen | LeaseOp::GrantRefused if state.exists => {}
+        LeaseOp::Revoked if state.exists => after.exists = false,
+        LeaseOp::Missing => {
+            if state.exists {
                 after.now_us = after.now_us.max(run_out_us);
-                after.is_there = false;
+                after.exists = false;
             }
         }
-        Use::RunOut => {
-            if state.is_there {
+        LeaseOp::Expired => {
+            if state.exists {
                 after.now_us = after.now_us.max(run_out_us);
             }
         }
@@ -108,45 +108,45 @@ fn step(state: &State, timed: &Timed<Use>, rate_permille_max: u64) -> Option<Sta
     (after.now_us <= timed.returned_us).then_some(after)
 }
 
-fn uses(call: &Call) -> Vec<(i64, Use)> {
+fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
     match (&call.request, &call.outcome) {
         (
             Request::LeaseGrant { .. },
-            Outcome::Done { answer: Answer::LeaseGrant { id, ttl_s }, .. },
-        ) => vec![(*id, Use::Granted { ttl_s: *ttl_s })],
+            Outcome::Done { response: Response::LeaseGrant { id, ttl_s }, .. },
+        ) => vec![(*id, LeaseOp::Granted { ttl_s: *ttl_s })],
         // The server may clamp the time upwards, so what was asked for is the least.
         (Request::LeaseGrant { id, ttl_s }, Outcome::Unknown) if *id != 0 => {
-            vec![(*id, Use::Granted { ttl_s: *ttl_s })]
+            vec![(*id, LeaseOp::Granted { ttl_s: *ttl_s })]
         }
         (Request::LeaseGrant { id, .. }, Outcome::Refused(failure)) if failure.is(LEASE_EXISTS) => {
-            vec![(*id, Use::GrantRefused)]
+            vec![(*id, LeaseOp::GrantRefused)]
         }
         (Request::LeaseRevoke { id }, Outcome::Done { .. } | Outcome::Unknown) => {
-            vec![(*id, Use::Revoked)]
+            vec![(*id, LeaseOp::Revoked)]
         }
         (Request::LeaseRevoke { id }, Outcome::Refused(failure)) if failure.is(LEASE_NOT_FOUND) => {
-            vec![(*id, Use::Missing)]
+            vec![(*id, LeaseOp::Missing)]
         }
-        (Request::LeaseKeepAlive { .. }, Outcome::Done { answer, .. }) => match answer {
-            Answer::LeaseKeepAlive { id, ttl_s: 0 } => vec![(*id, Use::RunOut)],
-            Answer::LeaseKeepAlive { id, .. } => vec![(*id, Use::Renewed)],
+        (Request::LeaseKeepAlive { .. }, Outcome::Done { response: answer, .. }) => match answer {
+            Response::LeaseKeepAlive { id, ttl_s: 0 } => vec![(*id, LeaseOp::Expired)],
+            Response::LeaseKeepAlive { id, .. } => vec![(*id, LeaseOp::Renewed)],
             _ => Vec::new(),
         },
-        (Request::LeaseKeepAlive { id }, Outcome::Unknown) => vec![(*id, Use::MaybeRenewed)],
-        (Request::LeaseTimeToLive { .. }, Outcome::Done { answer, .. }) => match answer {
-            Answer::LeaseTimeToLive { id, ttl_s: -1, .. } => vec![(*id, Use::Missing)],
-            Answer::LeaseTimeToLive { id, .. } => vec![(*id, Use::Seen)],
+        (Request::LeaseKeepAlive { id }, Outcome::Unknown) => vec![(*id, LeaseOp::MaybeRenewed)],
+        (Request::LeaseTimeToLive { .. }, Outcome::Done { response: answer, .. }) => match answer {
+            Response::LeaseTimeToLive { id, ttl_s: -1, .. } => vec![(*id, LeaseOp::Missing)],
+            Response::LeaseTimeToLive { id, .. } => vec![(*id, LeaseOp::Seen)],
             _ => Vec::new(),
         },
         (Request::Put(put), Outcome::Done { .. }) if put.lease != 0 => {
-            vec![(put.lease, Use::Seen)]
+            vec![(put.lease, LeaseOp::Seen)]
         }
         (Request::Put(put), Outcome::Refused(failure)) if failure.is(LEASE_NOT_FOUND) => {
-            vec![(put.lease, Use::Missing)]
+            vec![(put.lease, LeaseOp::Missing)]
         }
-        (Request::Txn(txn), Outcome::Done { answer, .. }) => {
-            let Answer::Txn { is_success, .. } = answer else { return Vec::new() };
-            attached(txn, *is_success).map(|lease| (lease, Use::Seen)).collect()
+        (Request::Txn(txn), Outcome::Done { response: answer, .. }) => {
+            let Response::Txn { is_success, .. } = answer else { return Vec::new() };
+            attached(txn, *is_success).map(|lease| (lease, LeaseOp::Seen)).collect()
         }
         _ => Vec::new(),
     }
@@ -175,65 +175,67 @@ mod tests {
         Call { connection: 1, invoked_us, returned_us, request, outcome }
     }
 
-    fn done(answer: Answer) -> Outcome {
-        Outcome::Done { revision: 2, answer }
+    fn done(answer: Response) -> Outcome {
+        Outcome::Done { revision: 2, response: answer }
     }
 
     fn grant(times: (u64, u64)) -> Call {
-        let answer = Answer::LeaseGrant { id: 7, ttl_s: 10 };
+        let answer = Response::LeaseGrant { id: 7, ttl_s: 10 };
         call(Request::LeaseGrant { id: 7, ttl_s: 10 }, times, done(answer))
     }
 
     fn renew(times: (u64, u64), ttl_s: i64) -> Call {
-        let answer = Answer::LeaseKeepAlive { id: 7, ttl_s };
+        let answer = Response::LeaseKeepAlive { id: 7, ttl_s };
         call(Request::LeaseKeepAlive { id: 7 }, times, done(answer))
     }
 
     fn put(times: (u64, u64), is_done: bool) -> Call {
         let outcome = match is_done {
-            true => done(Answer::Put { previous: KvList::default() }),
+            true => done(Response::Put { previous: KvList::default() }),
             false => Outcome::Refused(Failure::from(LEASE_NOT_FOUND)),
         };
         let request = Put { key: b"a".to_vec(), lease: 7, ..Put::default() };
         call(Request::Put(request), times, outcome)
     }
 
-    fn judge(calls: Vec<Call>) -> Result<(), Complaint> {
+    fn check_calls(calls: Vec<Call>) -> Result<(), Violation> {
         check(&History { calls }, 1_000)
     }
 
     #[test]
-    fn right_histories_pass() {
-        judge(vec![grant((0, 1)), put((2, 3), true), put((11, 12), false)]).expect("it ran out");
-        judge(vec![grant((0, 1)), renew((5, 6), 10), put((14, 14), true)]).expect("renewed");
-        judge(vec![grant((0, 1)), put((40, 41), true)]).expect("late is allowed");
-        judge(vec![grant((0, 1)), renew((11, 12), 0), put((13, 14), true)])
+    fn valid_histories_pass() {
+        check_calls(vec![grant((0, 1)), put((2, 3), true), put((11, 12), false)])
+            .expect("it ran out");
+        check_calls(vec![grant((0, 1)), renew((5, 6), 10), put((14, 14), true)]).expect("renewed");
+        check_calls(vec![grant((0, 1)), put((40, 41), true)]).expect("late is allowed");
+        check_calls(vec![grant((0, 1)), renew((11, 12), 0), put((13, 14), true)])
             .expect("being revoked is still there");
-        let revoke = call(Request::LeaseRevoke { id: 7 }, (2, 3), done(Answer::LeaseRevoke));
-        judge(vec![grant((0, 1)), revoke, put((4, 5), false)]).expect("revoked");
+        let revoke = call(Request::LeaseRevoke { id: 7 }, (2, 3), done(Response::LeaseRevoke));
+        check_calls(vec![grant((0, 1)), revoke, put((4, 5), false)]).expect("revoked");
         let lost = call(Request::LeaseRevoke { id: 7 }, (2, 3), Outcome::Unknown);
-        judge(vec![grant((0, 1)), lost.clone(), put((4, 5), true), put((6, 7), false)])
+        check_calls(vec![grant((0, 1)), lost.clone(), put((4, 5), true), put((6, 7), false)])
             .expect("late");
-        judge(vec![grant((0, 1)), lost, put((4, 5), true)]).expect("never");
+        check_calls(vec![grant((0, 1)), lost, put((4, 5), true)]).expect("never");
     }
 
     #[test]
-    fn wrong_histories_are_complained_about() {
-        judge(vec![put((2, 3), true)]).expect_err("never granted");
-        judge(vec![grant((0, 1)), put((2, 3), false)]).expect_err("it ran out early");
-        judge(vec![grant((0, 1)), renew((5, 6), 10), put((12, 13), false)])
+    fn invalid_histories_are_violations() {
+        check_calls(vec![put((2, 3), true)]).expect_err("never granted");
+        check_calls(vec![grant((0, 1)), put((2, 3), false)]).expect_err("it ran out early");
+        check_calls(vec![grant((0, 1)), renew((5, 6), 10), put((12, 13), false)])
             .expect_err("it ran out early after a renewal");
-        judge(vec![grant((0, 1)), renew((5, 6), 0)]).expect_err("its time had not run");
-        let revoke = call(Request::LeaseRevoke { id: 7 }, (2, 3), done(Answer::LeaseRevoke));
-        judge(vec![grant((0, 1)), revoke.clone(), put((4, 5), true)]).expect_err("it was revoked");
-        judge(vec![grant((0, 1)), revoke, renew((4, 5), 10)]).expect_err("it was revoked");
+        check_calls(vec![grant((0, 1)), renew((5, 6), 0)]).expect_err("its time had not run");
+        let revoke = call(Request::LeaseRevoke { id: 7 }, (2, 3), done(Response::LeaseRevoke));
+        check_calls(vec![grant((0, 1)), revoke.clone(), put((4, 5), true)])
+            .expect_err("it was revoked");
+        check_calls(vec![grant((0, 1)), revoke, renew((4, 5), 10)]).expect_err("it was revoked");
         let exists = Outcome::Refused(Failure::from(LEASE_EXISTS));
         let refused = call(Request::LeaseGrant { id: 7, ttl_s: 10 }, (2, 3), exists);
-        judge(vec![refused]).expect_err("the id was free");
+        check_calls(vec![refused]).expect_err("the id was free");
     }
 
     #[test]
-    fn a_fast_clock_may_end_it_sooner() {
+    fn a_fast_clock_may_expire_a_lease_sooner() {
         let calls = vec![grant((0, 1)), put((8, 9), false)];
         check(&History { calls: calls.clone() }, 1_000).expect_err("early");
         check(&History { calls }, 1_250).expect("within the clock's rate");

@@ -11,35 +11,35 @@
 
 use std::collections::BTreeMap;
 
-use super::durable::{Maker, Truth, is_key_value};
-use super::history::{Call, Complaint, History, NEVER_US, Outcome};
+use super::durable::{Author, Replay, is_key_value};
+use super::history::{Call, History, NEVER_US, Outcome, Violation};
 use crate::model::failure::{COMPACTED, LEARNER, LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS};
 use crate::model::store::FIRST_REVISION;
-use crate::model::{Answer, Failure, Request};
+use crate::model::{Failure, Request, Response};
 
 const CHECK: &str = "linearizable";
 
 /// Place in the one order: writes at even numbers, what was read behind them at odd ones.
-type Place = i64;
+type Position = i64;
 
 /// Judges every key-value call, and the revisions that other answers were told.
 ///
 /// # Errors
 /// The first call that no order explains.
-pub fn check(history: &History, truth: &Truth) -> Result<(), Complaint> {
+pub fn check(history: &History, truth: &Replay) -> Result<(), Violation> {
     let mut places = Vec::with_capacity(history.calls.len());
     let made: BTreeMap<usize, i64> = truth
-        .makers
+        .authors
         .iter()
         .filter_map(|(revision, maker)| match maker {
-            Maker::Call(slot) => Some((*slot, *revision)),
-            Maker::Lease(_) => None,
+            Author::Call(slot) => Some((*slot, *revision)),
+            Author::Lease(_) => None,
         })
         .collect();
     for (slot, call) in history.calls.iter().enumerate() {
         let place = match made.get(&slot) {
             Some(revision) => Some(2 * revision),
-            None => read_place(call, truth)?,
+            None => read_position(call, truth)?,
         };
         places.push(place);
     }
@@ -58,17 +58,17 @@ pub fn check(history: &History, truth: &Truth) -> Result<(), Complaint> {
 }
 
 /// Where an answered call without effect stands, and that its answer is right there.
-fn read_place(call: &Call, truth: &Truth) -> Result<Option<Place>, Complaint> {
-    let Outcome::Done { revision, answer } = &call.outcome else { return Ok(None) };
+fn read_position(call: &Call, truth: &Replay) -> Result<Option<Position>, Violation> {
+    let Outcome::Done { revision, response: answer } = &call.outcome else { return Ok(None) };
     if !is_ordered(&call.request) {
         return Ok(None);
     }
     if truth.store.revision() < *revision || *revision < FIRST_REVISION {
         let what = format!("{call:?} was told a revision that never was");
-        return Err(Complaint::new(CHECK, what));
+        return Err(Violation::new(CHECK, what));
     }
-    if let (Request::Range(range), Answer::Range(told)) = (&call.request, answer)
-        && truth.store.is_answer(range, *revision, told)
+    if let (Request::Range(range), Response::Range(told)) = (&call.request, answer)
+        && truth.store.is_response(range, *revision, told)
     {
         return Ok(Some(2 * revision + 1));
     }
@@ -76,19 +76,19 @@ fn read_place(call: &Call, truth: &Truth) -> Result<Option<Place>, Complaint> {
         let evaluated = truth.store.evaluate(&call.request, *revision);
         let is_right = evaluated.as_ref().is_ok_and(|evaluated| {
             evaluated.events.is_empty()
-                && evaluated.answer == *answer
+                && evaluated.response == *answer
                 && evaluated.revision == *revision
         });
         if !is_right {
             let what = format!("{call:?} should be answered {evaluated:?}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
     }
     Ok(Some(2 * revision + 1))
 }
 
 /// For each call the latest place among those that had returned when it was made.
-fn floors(history: &History, places: &[Option<Place>]) -> Vec<Place> {
+fn floors(history: &History, places: &[Option<Position>]) -> Vec<Position> {
     let calls = &history.calls;
     let mut by_invocation: Vec<usize> = (0..calls.len()).collect();
     by_invocation.sort_by_key(|slot| calls[*slot].invoked_us);
@@ -112,24 +112,24 @@ fn floors(history: &History, places: &[Option<Place>]) -> Vec<Place> {
 
 fn verify_order(
     call: &Call,
-    place: Place,
-    floor: Place,
+    place: Position,
+    floor: Position,
     history: &History,
-    truth: &Truth,
-) -> Result<(), Complaint> {
+    truth: &Replay,
+) -> Result<(), Violation> {
     if place < floor && !call.request.is_serializable() {
         let what = format!(
             "{call:?} stands at revision {}, behind one answered before it was made at {}",
             place / 2,
             floor / 2
         );
-        return Err(Complaint::new(CHECK, what));
+        return Err(Violation::new(CHECK, what));
     }
-    if let Some(Maker::Call(slot)) = truth.makers.get(&(place / 2)) {
+    if let Some(Author::Call(slot)) = truth.authors.get(&(place / 2)) {
         let maker = &history.calls[*slot];
         if call.returned_us < maker.invoked_us {
             let what = format!("{call:?} knew of {maker:?} before it was made");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
     }
     Ok(())
@@ -140,17 +140,17 @@ fn verify_order(
 fn verify_refusal(
     call: &Call,
     failure: &Failure,
-    floor: Place,
+    floor: Position,
     history: &History,
-    truth: &Truth,
-) -> Result<(), Complaint> {
+    truth: &Replay,
+) -> Result<(), Violation> {
     let others = [COMPACTED, LEASE_NOT_FOUND, LEASE_EXISTS, LEARNER, TOO_MANY_REQUESTS];
     if others.iter().any(|known| failure.is(*known)) || !is_store_request(&call.request) {
         return Ok(());
     }
     let oldest = if call.request.is_serializable() { FIRST_REVISION } else { floor / 2 };
     for revision in oldest..=truth.store.revision() {
-        if let Some(Maker::Call(slot)) = truth.makers.get(&revision)
+        if let Some(Author::Call(slot)) = truth.authors.get(&revision)
             && call.returned_us < history.calls[*slot].invoked_us
         {
             break;
@@ -159,7 +159,7 @@ fn verify_refusal(
             return Ok(());
         }
     }
-    Err(Complaint::new(CHECK, format!("{call:?} should not be refused")))
+    Err(Violation::new(CHECK, format!("{call:?} should not be refused")))
 }
 
 /// Renewals and what is asked of a lease's clock may be answered by the leader through another
@@ -176,7 +176,7 @@ fn is_store_request(request: &Request) -> bool {
 }
 
 /// One member answers in the order of its own state, serializable reads too.
-fn verify_connections(history: &History) -> Result<(), Complaint> {
+fn verify_connections(history: &History) -> Result<(), Violation> {
     let mut by_return: Vec<&Call> = history.calls.iter().collect();
     by_return.retain(|call| call.revision().is_some() && is_ordered(&call.request));
     by_return.sort_by_key(|call| call.returned_us);
@@ -204,7 +204,7 @@ fn verify_connections(history: &History) -> Result<(), Complaint> {
             && revision < *earlier
         {
             let what = format!("{call:?} went back: its connection had seen revision {earlier}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
     }
     Ok(())
@@ -216,9 +216,9 @@ mod tests {
 
     use super::*;
     use crate::check::durable::replay;
-    use crate::check::durable::tests::{heard, put};
+    use crate::check::durable::tests::{observed, put};
     use crate::model::failure::FUTURE_REVISION;
-    use crate::model::{Range, RangeAnswer};
+    use crate::model::{Range, RangeResponse};
 
     fn read(times: (u64, u64), revision: i64, version: i64) -> Call {
         let value = version.to_string();
@@ -231,36 +231,37 @@ mod tests {
             lease: 0,
         };
         let range = match version {
-            0 => RangeAnswer::default(),
-            _ => RangeAnswer { kvs: [kv].into_iter().collect(), is_more: false, count: 1 },
+            0 => RangeResponse::default(),
+            _ => RangeResponse { kvs: [kv].into_iter().collect(), is_more: false, count: 1 },
         };
         Call {
             connection: 9,
             invoked_us: times.0,
             returned_us: times.1,
             request: Request::Range(Range::key(b"a")),
-            outcome: Outcome::Done { revision, answer: Answer::Range(range) },
+            outcome: Outcome::Done { revision, response: Response::Range(range) },
         }
     }
 
     /// Two puts, answered at 10 and 30, and what else is given.
-    fn judge(more: Vec<Call>) -> Result<(), Complaint> {
+    fn check_calls(more: Vec<Call>) -> Result<(), Violation> {
         let mut calls = vec![put("a", "1", (0, 10), Some(2)), put("a", "2", (20, 30), Some(3))];
         calls.extend(more);
         let history = History { calls };
-        let heard = [heard("a", "1", 2, 2, 1), heard("a", "2", 2, 3, 2)];
+        let heard = [observed("a", "1", 2, 2, 1), observed("a", "2", 2, 3, 2)];
         check(&history, &replay(&history, &heard)?)
     }
 
     #[test]
-    fn reads_between_their_bounds_are_fine() {
-        judge(vec![read((1, 5), 1, 0), read((11, 15), 2, 1), read((25, 26), 2, 1)]).expect("right");
-        judge(vec![read((25, 26), 3, 2), read((31, 32), 3, 2)]).expect("right");
+    fn reads_between_their_bounds_pass() {
+        check_calls(vec![read((1, 5), 1, 0), read((11, 15), 2, 1), read((25, 26), 2, 1)])
+            .expect("right");
+        check_calls(vec![read((25, 26), 3, 2), read((31, 32), 3, 2)]).expect("right");
     }
 
     #[test]
-    fn wrong_reads_are_complained_about() {
-        let told = |call: Call| judge(vec![call]).expect_err("a violation").what;
+    fn invalid_reads_are_violations() {
+        let told = |call: Call| check_calls(vec![call]).expect_err("a violation").what;
         assert!(told(read((11, 15), 1, 0)).contains("behind one answered"), "a stale read");
         assert!(told(read((12, 15), 3, 2)).contains("before it was made"), "the future");
         assert!(told(read((11, 15), 2, 0)).contains("should be answered"), "another value");
@@ -268,34 +269,34 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_after_another_read_is_complained_about() {
-        let complaint = judge(vec![read((21, 23), 3, 2), read((24, 26), 2, 1)]);
+    fn a_stale_read_after_another_read_is_a_violation() {
+        let complaint = check_calls(vec![read((21, 23), 3, 2), read((24, 26), 2, 1)]);
         assert!(complaint.expect_err("a violation").what.contains("behind one answered"));
     }
 
     #[test]
-    fn serializable_reads_may_be_old_and_never_go_back() {
+    fn serializable_reads_may_be_stale_but_are_monotonic() {
         let stale = |times, revision, version| {
             let mut call = read(times, revision, version);
             let Request::Range(range) = &mut call.request else { panic!() };
             range.is_serializable = true;
             call
         };
-        judge(vec![stale((40, 41), 2, 1)]).expect("old is allowed");
-        let back = judge(vec![stale((40, 41), 3, 2), stale((42, 43), 2, 1)]);
+        check_calls(vec![stale((40, 41), 2, 1)]).expect("old is allowed");
+        let back = check_calls(vec![stale((40, 41), 3, 2), stale((42, 43), 2, 1)]);
         assert!(back.expect_err("a violation").what.contains("went back"));
     }
 
     #[test]
-    fn a_refusal_must_be_right_somewhere() {
+    fn a_refusal_must_be_correct_at_some_revision() {
         let refused = |times, revision| {
             let mut call = read(times, 1, 0);
             call.request = Request::Range(Range { revision, ..Range::key(b"a") });
             call.outcome = Outcome::Refused(FUTURE_REVISION.into());
             call
         };
-        judge(vec![refused((1, 5), 2)]).expect("revision 2 was not there yet");
-        let wrong = judge(vec![refused((11, 15), 2)]);
+        check_calls(vec![refused((1, 5), 2)]).expect("revision 2 was not there yet");
+        let wrong = check_calls(vec![refused((11, 15), 2)]);
         assert!(wrong.expect_err("a violation").what.contains("should not be refused"));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use api::Member;
 
-use super::history::Complaint;
+use super::history::Violation;
 
 const CHECK: &str = "members";
 
@@ -22,7 +22,7 @@ pub struct Ledger {
     /// Their removal was asked for, and nothing is known of it.
     maybe_removed: BTreeSet<u64>,
     /// Additions of which nothing is known.
-    open_additions: usize,
+    unknown_additions: usize,
 }
 
 /// A member as it sees itself in the end.
@@ -54,24 +54,24 @@ impl Ledger {
     }
 
     /// Nobody knows what came of a removal.
-    pub fn on_removal_open(&mut self, id: u64) {
+    pub fn on_removal_unknown(&mut self, id: u64) {
         if !self.removed.contains(&id) {
             self.maybe_removed.insert(id);
         }
     }
 
     /// Nobody knows what came of an addition.
-    pub fn on_addition_open(&mut self) {
-        self.open_additions += 1;
+    pub fn on_addition_unknown(&mut self) {
+        self.unknown_additions += 1;
     }
 
     /// Whether a removal may have been made, or may still be.
-    pub fn has_open_removals(&self) -> bool {
+    pub fn has_unknown_removals(&self) -> bool {
         !self.maybe_removed.is_empty()
     }
 
     /// Whether a list is older than a removal that was confirmed.
-    pub fn is_overtaken(&self, members: &[Member]) -> bool {
+    pub fn is_stale(&self, members: &[Member]) -> bool {
         members.iter().any(|member| self.removed.contains(&member.id))
     }
 
@@ -79,8 +79,8 @@ impl Ledger {
     ///
     /// # Panics
     /// It names who is removed.
-    pub fn check_told(&self, members: &[Member]) {
-        let is_overtaken = self.is_overtaken(members);
+    pub fn assert_current(&self, members: &[Member]) {
+        let is_overtaken = self.is_stale(members);
         assert!(!is_overtaken, "a list that follows a change names who was removed: {members:?}");
     }
 
@@ -89,8 +89,8 @@ impl Ledger {
     ///
     /// # Errors
     /// They do not agree with each other, or with what the operator was told.
-    pub fn check(&self, views: &[View], others: &[View]) -> Result<(), Complaint> {
-        let complain = |what: String| Err(Complaint::new(CHECK, what));
+    pub fn check(&self, views: &[View], others: &[View]) -> Result<(), Violation> {
+        let complain = |what: String| Err(Violation::new(CHECK, what));
         let Some(first) = views.first() else { return complain("nobody is there".to_string()) };
         for view in views {
             if (&view.voters, &view.learners) != (&first.voters, &first.learners) {
@@ -112,7 +112,7 @@ impl Ledger {
             return complain(format!("nobody removed member {id:x}, and it is not there"));
         }
         let strangers = present.difference(&self.added).count();
-        if self.open_additions < strangers {
+        if self.unknown_additions < strangers {
             return complain(format!("of {present:x?} {strangers} were never added"));
         }
         for other in others {
@@ -137,13 +137,13 @@ mod tests {
     fn ledger() -> Ledger {
         let mut ledger = Ledger::new(&[1, 2, 3]);
         ledger.on_added(4);
-        ledger.on_removal_open(2);
+        ledger.on_removal_unknown(2);
         ledger.on_removed(3);
         ledger
     }
 
     #[test]
-    fn what_an_operator_was_told_is_so() {
+    fn the_final_members_must_match_the_confirmed_changes() {
         let with = |ids: &[u64]| -> Vec<View> { ids.iter().map(|id| view(*id, ids)).collect() };
         ledger().check(&with(&[1, 2, 4]), &[]).expect("the removal of 2 was not made");
         ledger().check(&with(&[1, 4]), &[]).expect("it was made");
@@ -158,11 +158,11 @@ mod tests {
         assert!(told(&[view(1, &[1, 4]), view(4, &[1, 2, 4])], &[]).contains("knows other"));
         assert!(told(&[view(1, &[1, 4])], &[]).contains("run as such"));
         let mut open = ledger();
-        open.on_addition_open();
+        open.on_addition_unknown();
         open.check(&with(&[1, 4, 5]), &[]).expect("an addition whose outcome was not told");
-        assert!(open.has_open_removals());
+        assert!(open.has_unknown_removals());
         open.on_removed(2);
-        open.on_removal_open(2);
-        assert!(!open.has_open_removals(), "it is known");
+        open.on_removal_unknown(2);
+        assert!(!open.has_unknown_removals(), "it is known");
     }
 }

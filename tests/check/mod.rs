@@ -18,4 +18,4 @@ pub mod search;
 pub mod trees;
 pub mod watches;
 
-pub use history::{Call, Complaint, History, Outcome};
+pub use history::{Call, History, Outcome, Violation};

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::Complaint;
+use super::history::Violation;
 
 const CHECK: &str = "raft log";
 
@@ -38,28 +38,28 @@ pub struct DiskLog {
 
 /// Everything seen of a group so far.
 #[derive(Clone, Debug, Default)]
-pub struct LogBook {
+pub struct RaftChecker {
     leaders: BTreeMap<u64, u64>,
     /// Highest commit index seen in each term.
     commits: BTreeMap<u64, u64>,
     /// Term of each member's disk, and its vote there.
-    ballots: BTreeMap<u64, (u64, u64)>,
+    votes: BTreeMap<u64, (u64, u64)>,
     /// Hash of each (index, term), and the term before it where it was seen.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     /// Term of each committed index.
     committed: BTreeMap<u64, u64>,
 }
 
-impl LogBook {
+impl RaftChecker {
     /// A member says that it leads.
     ///
     /// # Errors
     /// Another one led this term.
-    pub fn on_leader(&mut self, member: u64, term: u64) -> Result<(), Complaint> {
+    pub fn on_leader(&mut self, member: u64, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(member);
         if leader != member {
             let what = format!("term {term} has two leaders: {leader} and {member}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         Ok(())
     }
@@ -75,7 +75,7 @@ impl LogBook {
         term: u64,
         commit: u64,
         leads_to: Option<u64>,
-    ) -> Result<(), Complaint> {
+    ) -> Result<(), Violation> {
         let newest = self.commits.entry(term).or_default();
         *newest = commit.max(*newest);
         let Some(last) = leads_to else { return Ok(()) };
@@ -85,7 +85,7 @@ impl LogBook {
                 "member {member} leads term {term} with a log up to {last}; {before:?} were \
                  committed before"
             );
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         self.on_leader(member, term)
     }
@@ -94,17 +94,17 @@ impl LogBook {
     ///
     /// # Errors
     /// It contradicts itself as it was, or another disk.
-    pub fn on_disk(&mut self, member: u64, log: &DiskLog) -> Result<(), Complaint> {
-        let (term, vote) = self.ballots.get(&member).copied().unwrap_or_default();
+    pub fn on_disk(&mut self, member: u64, log: &DiskLog) -> Result<(), Violation> {
+        let (term, vote) = self.votes.get(&member).copied().unwrap_or_default();
         let is_other_vote = log.term == term && vote != 0 && log.vote != vote;
         if log.term < term || is_other_vote {
             let what = format!(
                 "member {member} had term {term} and vote {vote:x}, now {} and {:x}",
                 log.term, log.vote
             );
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
-        self.ballots.insert(member, (log.term, log.vote));
+        self.votes.insert(member, (log.term, log.vote));
         let mut before: Option<&DiskEntry> = None;
         for entry in &log.entries {
             self.on_entry(member, entry, before)?;
@@ -118,7 +118,7 @@ impl LogBook {
 
     /// A member's disk was put back from a copy, with the term and the vote that it had then.
     pub fn on_rolled_back(&mut self, member: u64) {
-        self.ballots.remove(&member);
+        self.votes.remove(&member);
     }
 
     /// How many committed entries were seen.
@@ -131,11 +131,11 @@ impl LogBook {
         member: u64,
         entry: &DiskEntry,
         before: Option<&DiskEntry>,
-    ) -> Result<(), Complaint> {
+    ) -> Result<(), Violation> {
         let term_before = match before {
             Some(before) if before.index + 1 != entry.index || entry.term < before.term => {
                 let what = format!("member {member}: {entry:?} follows {before:?}");
-                return Err(Complaint::new(CHECK, what));
+                return Err(Violation::new(CHECK, what));
             }
             before => before.map(|before| before.term),
         };
@@ -145,20 +145,20 @@ impl LogBook {
         let is_other_before = known.1.is_some() && term_before.is_some() && known.1 != term_before;
         if known.0 != hash || is_other_before {
             let what = format!("(index, term) {place:?} is another entry at member {member}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         known.1 = known.1.or(term_before);
         Ok(())
     }
 
-    fn on_committed(&mut self, member: u64, entry: &DiskEntry) -> Result<(), Complaint> {
+    fn on_committed(&mut self, member: u64, entry: &DiskEntry) -> Result<(), Violation> {
         let term = *self.committed.entry(entry.index).or_insert(entry.term);
         if term != entry.term {
             let what = format!(
                 "entry {} was committed in term {term}, member {member} committed one of {}",
                 entry.index, entry.term
             );
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         Ok(())
     }
@@ -179,8 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn logs_that_agree_where_they_must_pass() {
-        let mut book = LogBook::default();
+    fn consistent_logs_pass() {
+        let mut book = RaftChecker::default();
         book.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
         book.on_disk(2, &log(3, 2, 1, &[1, 1, 3])).expect("another uncommitted tail");
         book.on_disk(1, &log(3, 2, 3, &[1, 1, 3])).expect("the tail was replaced");
@@ -191,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn violations_are_complained_about() {
+    fn inconsistent_logs_are_violations() {
         let seen = || {
-            let mut book = LogBook::default();
+            let mut book = RaftChecker::default();
             book.on_leader(1, 2).expect("the first");
             book.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
             book
         };
-        let told = |result: Result<(), Complaint>| result.expect_err("a violation").what;
+        let told = |result: Result<(), Violation>| result.expect_err("a violation").what;
         assert!(told(seen().on_leader(2, 2)).contains("two leaders"));
         let mut book = seen();
         book.on_status(1, 2, 3, None).expect("no leader");

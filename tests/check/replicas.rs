@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use engine::page::meta::check_meta;
 
-use super::history::Complaint;
+use super::history::Violation;
 
 const CHECK: &str = "replicas";
 
@@ -29,14 +29,14 @@ impl Checkpoints {
         interval: u64,
         slot: u64,
         bytes: &[u8],
-    ) -> Result<(), Complaint> {
+    ) -> Result<(), Violation> {
         let Some(meta) = check_meta(bytes, slot) else {
             let what = format!("member {member} writes no meta page for interval {interval}");
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         };
         if meta.interval != interval {
             let what = format!("member {member} writes {} as {interval}", meta.interval);
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         let (first, known) = self.first.entry(interval).or_insert((member, bytes.to_vec()));
         if known != bytes {
@@ -45,7 +45,7 @@ impl Checkpoints {
                 "interval {interval} differs: member {first} wrote {other:?}, \
                  member {member} writes {meta:?}"
             );
-            return Err(Complaint::new(CHECK, what));
+            return Err(Violation::new(CHECK, what));
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ mod tests {
             applied_index,
             page_count: 9,
             trees: [Tree::default(); 3],
-            buried: Vec::new(),
+            range_tombstones: Vec::new(),
             state: vec![1, 2],
             pending: PageRef::default(),
             indexes: [PageRef::default(); META_INDEXES_MAX],
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn different_pages_are_complained_about() {
+    fn different_meta_pages_are_violations() {
         let mut checkpoints = Checkpoints::default();
         checkpoints.on_meta_page(1, 3, 1, &meta(7)).expect("the first");
         checkpoints.on_meta_page(2, 3, 1, &meta(7)).expect("the same");

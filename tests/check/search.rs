@@ -76,7 +76,7 @@ mod tests {
         }
     }
 
-    fn judge(operations: Vec<(u64, u64, Operation)>) -> bool {
+    fn check_register(operations: Vec<(u64, u64, Operation)>) -> bool {
         let timed = operations.into_iter().map(|(invoked_us, returned_us, operation)| Timed {
             invoked_us,
             returned_us,
@@ -88,18 +88,18 @@ mod tests {
     #[test]
     fn a_concurrent_write_may_be_seen_or_not() {
         use Operation::{Read, Write};
-        assert!(judge(vec![(0, 10, Write(1)), (1, 2, Read(0)), (3, 4, Read(1))]));
-        assert!(!judge(vec![(0, 10, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]));
-        assert!(!judge(vec![(0, 10, Write(1)), (11, 12, Read(0))]));
+        assert!(check_register(vec![(0, 10, Write(1)), (1, 2, Read(0)), (3, 4, Read(1))]));
+        assert!(!check_register(vec![(0, 10, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]));
+        assert!(!check_register(vec![(0, 10, Write(1)), (11, 12, Read(0))]));
     }
 
     #[test]
-    fn what_never_returned_may_have_happened_late_or_never() {
+    fn an_operation_that_never_returned_may_take_effect_late_or_never() {
         use Operation::{Read, Write};
         let lost = || (0, NEVER_US, Write(1));
-        assert!(judge(vec![lost(), (5, 6, Read(0)), (7, 8, Read(1))]));
-        assert!(judge(vec![lost(), (5, 6, Read(0)), (7, 8, Read(0))]));
-        assert!(!judge(vec![lost(), (5, 6, Read(1)), (7, 8, Read(0))]));
-        assert!(!judge(vec![(5, NEVER_US, Write(1)), (1, 2, Read(1))]));
+        assert!(check_register(vec![lost(), (5, 6, Read(0)), (7, 8, Read(1))]));
+        assert!(check_register(vec![lost(), (5, 6, Read(0)), (7, 8, Read(0))]));
+        assert!(!check_register(vec![lost(), (5, 6, Read(1)), (7, 8, Read(0))]));
+        assert!(!check_register(vec![(5, NEVER_US, Write(1)), (1, 2, Read(1))]));
     }
 }

@@ -10,7 +10,7 @@ use engine::engine::Engine;
 use engine::page::heap::HeapPages;
 use engine::page::meta::{SlotState, choose_meta};
 
-use super::history::Complaint;
+use super::history::Violation;
 
 const CHECK: &str = "trees";
 
@@ -20,7 +20,7 @@ pub struct Trees {
     /// The last one.
     image: HeapPages,
     /// It was found well-formed.
-    is_sound: bool,
+    is_valid: bool,
 }
 
 impl Trees {
@@ -33,11 +33,11 @@ impl Trees {
         &mut self,
         member: u64,
         read: impl FnOnce(&mut HeapPages) -> bool,
-    ) -> Result<(), Complaint> {
+    ) -> Result<(), Violation> {
         let has_changed = read(&mut self.image);
-        if has_changed || !self.is_sound {
-            self.is_sound = false;
-            self.is_sound = check(member, &self.image)?;
+        if has_changed || !self.is_valid {
+            self.is_valid = false;
+            self.is_valid = check(member, &self.image)?;
         }
         Ok(())
     }
@@ -47,8 +47,8 @@ impl Trees {
 ///
 /// # Errors
 /// It does not open, or a page is not what its parent says.
-pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Complaint> {
-    let complain = |what: String| Complaint::new(CHECK, format!("member {member}: {what}"));
+pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
+    let complain = |what: String| Violation::new(CHECK, format!("member {member}: {what}"));
     let [zero, one] = pages.meta_slots();
     let meta = match choose_meta(&zero, &one) {
         Ok(Some(meta)) => meta,
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_not_what_its_parent_says_is_complained_about() {
+    fn a_page_that_fails_its_checksum_is_a_violation() {
         assert_eq!(check(1, &HeapPages::new()), Ok(false));
         let pages = written();
         assert_eq!(check(1, &pages), Ok(true));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_well_formed_excuses_nothing_else() {
+    fn a_changed_image_is_checked_again() {
         let pages = written();
         let copy = |image: &mut HeapPages| {
             let has_changed = image.bytes() != pages.bytes();
@@ -114,7 +114,7 @@ mod tests {
         };
         let mut trees = Trees::default();
         trees.on_pages(1, copy).expect("it is as it was written");
-        assert!(trees.is_sound);
+        assert!(trees.is_valid);
         trees.on_pages(2, copy).expect("the same bytes");
         let count = pages.bytes().len() / PAGE_SIZE_BYTES;
         let is_broken = |page: usize| {

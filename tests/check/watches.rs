@@ -8,16 +8,16 @@
 
 use api::EventList;
 
-use super::compaction::Marks;
-use super::history::Complaint;
-use crate::model::watch::{Heard, Interest};
+use super::compaction::Compactions;
+use super::history::Violation;
+use crate::model::watch::{ObservedEvent, WatchSpec};
 use crate::model::{Event, Store};
 
 const CHECK: &str = "watches";
 
 /// What a watch was told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum WatchMessage {
     /// It is there, at this revision.
     Created(i64),
     /// Events of one message, under this revision.
@@ -30,13 +30,13 @@ pub enum Told {
 
 /// One watch on one connection.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct WatchHistory {
     /// What it asked for.
-    pub interest: Interest,
+    pub spec: WatchSpec,
     /// First revision asked for; 0 is what comes next.
     pub start_revision: i64,
     /// What it was told, and when.
-    pub told: Vec<(u64, Told)>,
+    pub messages: Vec<(u64, WatchMessage)>,
     /// It was left open until nothing was outstanding: it must have heard everything.
     pub is_complete: bool,
 }
@@ -45,88 +45,94 @@ pub struct Watched {
 ///
 /// # Errors
 /// The first message that breaks a guarantee.
-pub fn check(watched: &Watched, store: &Store, marks: &Marks) -> Result<(), Complaint> {
-    let mut judge = Judge { watched, store, marks, next: watched.start_revision, progress: 0 };
+pub fn check(watched: &WatchHistory, store: &Store, marks: &Compactions) -> Result<(), Violation> {
+    let mut judge = Checker {
+        history: watched,
+        store,
+        compactions: marks,
+        next: watched.start_revision,
+        progress: 0,
+    };
     let mut is_over = false;
-    for (slot, (at_us, told)) in watched.told.iter().enumerate() {
+    for (slot, (at_us, told)) in watched.messages.iter().enumerate() {
         if is_over {
-            return judge.complain(format!("{told:?} came after its end"));
+            return judge.violation(format!("{told:?} came after its end"));
         }
-        if (slot == 0) != matches!(told, Told::Created(_)) {
-            return judge.complain(format!("{told:?} is message {slot}"));
+        if (slot == 0) != matches!(told, WatchMessage::Created(_)) {
+            return judge.violation(format!("{told:?} is message {slot}"));
         }
         match told {
-            Told::Created(revision) => judge.on_created(*revision)?,
-            Told::Events(revision, events) => judge.on_events(*at_us, *revision, events)?,
-            Told::Progress(revision) => judge.on_progress(*revision)?,
-            Told::Canceled(revision) => {
+            WatchMessage::Created(revision) => judge.on_created(*revision)?,
+            WatchMessage::Events(revision, events) => judge.on_events(*at_us, *revision, events)?,
+            WatchMessage::Progress(revision) => judge.on_progress(*revision)?,
+            WatchMessage::Canceled(revision) => {
                 is_over = true;
                 judge.on_canceled(*at_us, *revision)?;
             }
         }
     }
     if watched.is_complete && !is_over {
-        judge.verify_silence(store.revision(), "at the end")?;
+        judge.verify_nothing_missed(store.revision(), "at the end")?;
     }
     Ok(())
 }
 
-struct Judge<'a> {
-    watched: &'a Watched,
+struct Checker<'a> {
+    history: &'a WatchHistory,
     store: &'a Store,
-    marks: &'a Marks,
+    compactions: &'a Compactions,
     /// Everything below was delivered or is not wanted.
     next: i64,
     /// Highest revision promised.
     progress: i64,
 }
 
-impl Judge<'_> {
-    fn complain(&self, what: String) -> Result<(), Complaint> {
-        let Watched { interest, start_revision, .. } = self.watched;
+impl Checker<'_> {
+    fn violation(&self, what: String) -> Result<(), Violation> {
+        let WatchHistory { spec: interest, start_revision, .. } = self.history;
         let next = self.next;
         let what = format!("watch of {interest:?} from {start_revision}, now at {next}: {what}");
-        Err(Complaint::new(CHECK, what))
+        Err(Violation::new(CHECK, what))
     }
 
-    fn on_created(&mut self, revision: i64) -> Result<(), Complaint> {
+    fn on_created(&mut self, revision: i64) -> Result<(), Violation> {
         if self.store.revision() < revision {
-            return self.complain(format!("created at {revision}, which never was"));
+            return self.violation(format!("created at {revision}, which never was"));
         }
-        if self.watched.start_revision == 0 {
+        if self.history.start_revision == 0 {
             self.next = revision + 1;
         }
         Ok(())
     }
 
-    fn on_events(&mut self, at_us: u64, header: i64, told: &EventList) -> Result<(), Complaint> {
-        let events: Vec<Heard<'_>> = told.iter().map(Heard::of).collect();
+    fn on_events(&mut self, at_us: u64, header: i64, told: &EventList) -> Result<(), Violation> {
+        let events: Vec<ObservedEvent<'_>> = told.iter().map(ObservedEvent::of).collect();
         let Some(last) = events.last() else {
-            return self.complain("a message without events".to_string());
+            return self.violation("a message without events".to_string());
         };
         if header < last.mod_revision || self.store.revision() < header {
-            return self.complain(format!("the header says {header} over {last:?}"));
+            return self.violation(format!("the header says {header} over {last:?}"));
         }
         let mut rest = &events[..];
         while let Some(first) = rest.first() {
             let revision = first.mod_revision;
             if revision < self.next {
-                return self.complain(format!("{first:?} is old or came twice"));
+                return self.violation(format!("{first:?} is old or came twice"));
             }
-            self.verify_silence(revision - 1, "before the next one")?;
-            let expected = self.watched.interest.events(self.store, revision);
+            self.verify_nothing_missed(revision - 1, "before the next one")?;
+            let expected = self.history.spec.events(self.store, revision);
             let expected: Vec<&Event> = expected.collect();
             if rest.len() < expected.len() {
-                return self.complain(format!("revision {revision} was torn: {events:?}"));
+                return self.violation(format!("revision {revision} was torn: {events:?}"));
             }
             let (told, later) = rest.split_at(expected.len());
             let is_same = !expected.is_empty()
                 && told.iter().zip(&expected).all(|(told, expected)| {
-                    told.mod_revision == revision && self.is_right(at_us, told, expected)
+                    told.mod_revision == revision && self.matches(at_us, told, expected)
                 });
             if !is_same {
-                let expected = self.heard(revision);
-                return self.complain(format!("told {told:?}, which is {expected:?}"));
+                let expected = self.expected_events(revision);
+                return self.violation(format!("told {told:?}, which is {expected:?}"));
             }
             self.next = revision + 1;
             rest = later;
@@ -134,49 +140,50 @@ impl Judge<'_> {
         Ok(())
     }
 
-    fn is_right(&self, at_us: u64, told: &Heard<'_>, expected: &Event) -> bool {
-        let expected = self.watched.interest.hears(expected, told.mod_revision);
-        let may_be_gone = || told.mod_revision <= self.marks.possible(at_us);
+    fn matches(&self, at_us: u64, told: &ObservedEvent<'_>, expected: &Event) -> bool {
+        let expected = self.history.spec.observe(expected, told.mod_revision);
+        let may_be_gone = || told.mod_revision <= self.compactions.upper_bound(at_us);
         told.key == expected.key
             && told.kv == expected.kv
             && (told.previous == expected.previous || told.previous.is_none() && may_be_gone())
     }
 
     /// What a revision has for the watch.
-    fn heard(&self, revision: i64) -> Vec<Heard<'_>> {
-        let interest = &self.watched.interest;
+    fn expected_events(&self, revision: i64) -> Vec<ObservedEvent<'_>> {
+        let interest = &self.history.spec;
         let events = interest.events(self.store, revision);
-        events.map(|event| interest.hears(event, revision)).collect()
+        events.map(|event| interest.observe(event, revision)).collect()
     }
 
-    fn on_progress(&mut self, revision: i64) -> Result<(), Complaint> {
+    fn on_progress(&mut self, revision: i64) -> Result<(), Violation> {
         if self.store.revision() < revision {
-            return self.complain(format!("progress at {revision}, which never was"));
+            return self.violation(format!("progress at {revision}, which never was"));
         }
         if revision < self.progress || revision < self.next - 1 {
-            return self.complain(format!("progress went back to {revision}"));
+            return self.violation(format!("progress went back to {revision}"));
         }
-        self.verify_silence(revision, "before progress")?;
+        self.verify_nothing_missed(revision, "before progress")?;
         self.progress = revision;
         self.next = self.next.max(revision + 1);
         Ok(())
     }
 
-    fn on_canceled(&mut self, at_us: u64, compact_revision: i64) -> Result<(), Complaint> {
+    fn on_canceled(&mut self, at_us: u64, compact_revision: i64) -> Result<(), Violation> {
         let is_wrong = compact_revision != 0
-            && (compact_revision <= self.next || self.marks.possible(at_us) < compact_revision);
+            && (compact_revision <= self.next
+                || self.compactions.upper_bound(at_us) < compact_revision);
         if is_wrong {
-            return self.complain(format!("canceled by compaction to {compact_revision}"));
+            return self.violation(format!("canceled by compaction to {compact_revision}"));
         }
         Ok(())
     }
 
     /// Nothing of its range lies between what it heard and `revision`.
-    fn verify_silence(&self, revision: i64, when: &str) -> Result<(), Complaint> {
+    fn verify_nothing_missed(&self, revision: i64, when: &str) -> Result<(), Violation> {
         for missed in self.next..=revision.min(self.store.revision()) {
-            if self.watched.interest.events(self.store, missed).next().is_some() {
-                let events = self.heard(missed);
-                return self.complain(format!("missed {events:?} {when}"));
+            if self.history.spec.events(self.store, missed).next().is_some() {
+                let events = self.expected_events(missed);
+                return self.violation(format!("missed {events:?} {when}"));
             }
         }
         Ok(())
@@ -206,20 +213,21 @@ mod tests {
         store
     }
 
-    fn interest() -> Interest {
-        Interest {
+    fn spec() -> WatchSpec {
+        WatchSpec {
             key: b"a".to_vec(),
             range_end: b"c".to_vec(),
             wants_previous: true,
-            ..Interest::default()
+            ..WatchSpec::default()
         }
     }
 
     /// What a revision has for the watch, as it is told.
     fn at(revision: i64) -> EventList {
-        let (interest, store) = (interest(), store());
-        let heard =
-            interest.events(&store, revision).map(|event| interest.hears(event, revision).told());
+        let (interest, store) = (spec(), store());
+        let heard = interest
+            .events(&store, revision)
+            .map(|event| interest.observe(event, revision).as_api_event());
         heard.collect()
     }
 
@@ -227,30 +235,33 @@ mod tests {
         lists.iter().flat_map(|list| list.iter()).collect()
     }
 
-    fn judge(told: Vec<Told>, marks: &Marks) -> Result<(), Complaint> {
-        let told = std::iter::once(Told::Created(1)).chain(told).map(|told| (9, told)).collect();
-        let watched = Watched { interest: interest(), start_revision: 2, told, is_complete: true };
+    fn check_messages(told: Vec<WatchMessage>, marks: &Compactions) -> Result<(), Violation> {
+        let told =
+            std::iter::once(WatchMessage::Created(1)).chain(told).map(|told| (9, told)).collect();
+        let watched =
+            WatchHistory { spec: spec(), start_revision: 2, messages: told, is_complete: true };
         check(&watched, &store(), marks)
     }
 
     #[test]
-    fn right_watches_pass() {
-        let none = Marks::default();
+    fn valid_watches_pass() {
+        let none = Compactions::default();
         let all = |pieces: Vec<EventList>| {
-            pieces.into_iter().map(|events| Told::Events(5, events)).collect::<Vec<_>>()
+            pieces.into_iter().map(|events| WatchMessage::Events(5, events)).collect::<Vec<_>>()
         };
-        judge(all(vec![at(2), at(3), at(5)]), &none).expect("one by one");
-        judge(all(vec![joined(&[at(2), at(3)]), at(5)]), &none).expect("several at once");
+        check_messages(all(vec![at(2), at(3), at(5)]), &none).expect("one by one");
+        check_messages(all(vec![joined(&[at(2), at(3)]), at(5)]), &none).expect("several at once");
         let mut told = all(vec![at(2), at(3)]);
-        told.extend([Told::Progress(4), Told::Events(5, at(5))]);
-        judge(told, &none).expect("with progress");
+        told.extend([WatchMessage::Progress(4), WatchMessage::Events(5, at(5))]);
+        check_messages(told, &none).expect("with progress");
     }
 
     #[test]
-    fn wrong_watches_are_complained_about() {
-        let none = Marks::default();
-        let events = |events| Told::Events(5, events);
-        let told = |told: Vec<Told>| judge(told, &none).expect_err("a violation").what;
+    fn invalid_watches_are_violations() {
+        let none = Compactions::default();
+        let events = |events| WatchMessage::Events(5, events);
+        let told =
+            |told: Vec<WatchMessage>| check_messages(told, &none).expect_err("a violation").what;
         assert!(told(vec![events(at(2)), events(at(3))]).contains("missed"), "reliable");
         assert!(told(vec![events(at(3)), events(at(5))]).contains("missed"), "ordered");
         let twice = vec![events(at(2)), events(at(2)), events(at(3)), events(at(5))];
@@ -258,16 +269,16 @@ mod tests {
         let half = |slot: usize| events(at(3).iter().skip(slot).take(1).collect());
         let torn = vec![events(at(2)), half(0), half(1)];
         assert!(told(torn).contains("torn"), "atomic");
-        let early = vec![events(at(2)), Told::Progress(3)];
+        let early = vec![events(at(2)), WatchMessage::Progress(3)];
         assert!(told(early).contains("before progress"), "bookmarkable");
-        let back = vec![events(at(2)), events(at(3)), Told::Progress(2)];
+        let back = vec![events(at(2)), events(at(3)), WatchMessage::Progress(2)];
         assert!(told(back).contains("went back"));
         let without = at(3);
         let without = without.iter().map(|event| api::Event { prev_kv: None, ..event }).collect();
         assert!(told(vec![events(at(2)), events(without)]).contains("which is"), "prev_kv");
-        let over = vec![events(at(2)), Told::Canceled(0), events(at(3))];
+        let over = vec![events(at(2)), WatchMessage::Canceled(0), events(at(3))];
         assert!(told(over).contains("after its end"));
-        assert!(told(vec![Told::Canceled(9)]).contains("canceled by compaction"));
-        assert!(told(vec![Told::Events(1, at(2))]).contains("header"));
+        assert!(told(vec![WatchMessage::Canceled(9)]).contains("canceled by compaction"));
+        assert!(told(vec![WatchMessage::Events(1, at(2))]).contains("header"));
     }
 }

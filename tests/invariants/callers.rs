@@ -1,13 +1,13 @@
 //! Who may what, where a member does not know the newest rules yet.
 
-use shard::input::{ConnectionId, Door};
+use shard::input::{ConnectionId, ListenerKind};
 
 use super::group::Group;
 
 /// Sends a request to the JSON gateway of a member.
-fn ask(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> ConnectionId {
+fn send(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> ConnectionId {
     let member = group.member(slot);
-    let connection = member.connect(Door::Client);
+    let connection = member.connect(ListenerKind::Client);
     let head = format!("POST /v3/{call} HTTP/1.1\r\nHost: sim\r\nAuthorization: {token}\r\n");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     member.receive(connection, request.into_bytes());
@@ -15,21 +15,21 @@ fn ask(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> C
     connection
 }
 
-fn said(group: &mut Group, slot: usize, connection: ConnectionId) -> String {
+fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String {
     String::from_utf8(group.member(slot).take_sent(connection)).expect("JSON is text")
 }
 
 /// What is answered at once.
-fn answer(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
-    let connection = ask(group, slot, token, call, body);
-    let answer = said(group, slot, connection);
+fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
+    let connection = send(group, slot, token, call, body);
+    let answer = received(group, slot, connection);
     assert!(!answer.is_empty(), "{call} {body} is not answered");
     answer
 }
 
 fn login(group: &mut Group, slot: usize, name: &str) -> String {
     let body = format!(r#"{{"name":"{name}","password":"pw"}}"#);
-    let answer = answer(group, slot, "", "auth/authenticate", &body);
+    let answer = call_now(group, slot, "", "auth/authenticate", &body);
     let (_, token) = answer.split_once(r#""token":""#).unwrap_or_else(|| panic!("{answer}"));
     token.split_once('"').expect("the text ends").0.to_string()
 }
@@ -38,7 +38,7 @@ fn login(group: &mut Group, slot: usize, name: &str) -> String {
 const QUORUM_US: u64 = 12_000;
 const PUT: &str = r#"{"key":"YQ==","value":"MQ=="}"#;
 const GET: &str = r#"{"key":"YQ=="}"#;
-const NOBODY: &str = "user name is empty";
+const NO_USER: &str = "user name is empty";
 
 /// Three members, and a user ann who may do everything with the key `a`; authentication is off.
 fn group() -> Group {
@@ -52,7 +52,7 @@ fn group() -> Group {
         ("auth/role/grant", r#"{"name":"r","perm":{"permType":"READWRITE","key":"YQ=="}}"#),
         ("auth/user/grant", r#"{"user":"ann","role":"r"}"#),
     ] {
-        let answer = answer(&mut group, leader, "", call, body);
+        let answer = call_now(&mut group, leader, "", call, body);
         assert!(answer.starts_with("HTTP/1.1 200 "), "{call}: {answer}");
     }
     group
@@ -60,49 +60,49 @@ fn group() -> Group {
 
 /// A follower hears nothing any more, and the leader has found that out by an entry of its own: a put where
 /// nobody is asked for a name, a login elsewhere.
-fn deafen(group: &mut Group, leader: usize, follower: usize) {
-    group.deafen(follower, true);
+fn make_lag(group: &mut Group, leader: usize, follower: usize) {
+    group.hold_inbound(follower, true);
     for (call, body) in
         [("kv/put", PUT), ("auth/authenticate", r#"{"name":"ann","password":"pw"}"#)]
     {
-        ask(group, leader, "", call, body);
+        send(group, leader, "", call, body);
     }
     group.advance(QUORUM_US);
 }
 
 fn enable(group: &mut Group) {
     let leader = group.leader().expect("it serves");
-    let answer = answer(group, leader, "", "auth/enable", "{}");
+    let answer = call_now(group, leader, "", "auth/enable", "{}");
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
 
 #[test]
-fn a_token_that_another_member_gave_is_waited_for() {
+fn a_lagging_member_waits_for_a_token_issued_elsewhere() {
     let mut group = group();
     enable(&mut group);
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
-    deafen(&mut group, leader, follower);
+    make_lag(&mut group, leader, follower);
     let token = login(&mut group, leader, "ann");
-    let write = ask(&mut group, follower, &token, "kv/put", PUT);
-    let gone = ask(&mut group, follower, &token, "watch", r#"{"create_request":{"key":"YQ=="}}"#);
-    assert_eq!(said(&mut group, follower, write), "");
-    assert_eq!(said(&mut group, follower, gone), "");
+    let write = send(&mut group, follower, &token, "kv/put", PUT);
+    let gone = send(&mut group, follower, &token, "watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    assert_eq!(received(&mut group, follower, write), "");
+    assert_eq!(received(&mut group, follower, gone), "");
     // One that no entry can bring is refused at once.
-    let never = answer(&mut group, follower, "abc.99999999999", "kv/put", PUT);
+    let never = call_now(&mut group, follower, "abc.99999999999", "kv/put", PUT);
     assert!(never.contains("invalid auth token"), "{never}");
     group.member(follower).disconnect(gone);
-    group.deafen(follower, false);
+    group.hold_inbound(follower, false);
     group.pump();
-    assert!(said(&mut group, follower, write).starts_with("HTTP/1.1 200 "));
-    let read = answer(&mut group, follower, &token, "kv/range", GET);
+    assert!(received(&mut group, follower, write).starts_with("HTTP/1.1 200 "));
+    let read = call_now(&mut group, follower, &token, "kv/range", GET);
     assert!(read.contains(r#""value":"MQ==""#), "{read}");
 }
 
 #[test]
-fn who_has_not_heard_that_callers_are_asked_lets_nobody_in() {
+fn a_lagging_member_refuses_anonymous_calls_once_auth_is_enabled() {
     let mut group = group();
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
-    deafen(&mut group, leader, follower);
+    make_lag(&mut group, leader, follower);
     enable(&mut group);
     let alarm = r#"{"action":"ACTIVATE","alarm":"CORRUPT"}"#;
     let calls = [
@@ -114,43 +114,43 @@ fn who_has_not_heard_that_callers_are_asked_lets_nobody_in() {
         ("auth/user/add", r#"{"name":"eve","password":"pw"}"#),
         ("auth/disable", "{}"),
     ];
-    let asked = calls.map(|(call, body)| (call, ask(&mut group, follower, "", call, body)));
-    group.deafen(follower, false);
+    let asked = calls.map(|(call, body)| (call, send(&mut group, follower, "", call, body)));
+    group.hold_inbound(follower, false);
     group.pump();
     for (call, connection) in asked {
-        let said = said(&mut group, follower, connection);
-        assert!(said.contains(NOBODY), "{call}: {said}");
+        let said = received(&mut group, follower, connection);
+        assert!(said.contains(NO_USER), "{call}: {said}");
     }
 }
 
 #[test]
-fn what_was_taken_from_a_user_is_gone_at_members_that_lag() {
+fn a_revoked_permission_is_refused_at_a_lagging_member() {
     let mut group = group();
     enable(&mut group);
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
     let (root, ann) = (login(&mut group, leader, "root"), login(&mut group, follower, "ann"));
-    deafen(&mut group, leader, follower);
+    make_lag(&mut group, leader, follower);
     let revoke = r#"{"name":"ann","role":"r"}"#;
-    let revoked = answer(&mut group, leader, &root, "auth/user/revoke", revoke);
+    let revoked = call_now(&mut group, leader, &root, "auth/user/revoke", revoke);
     assert!(revoked.starts_with("HTTP/1.1 200 "), "{revoked}");
     let asked = [("kv/put", PUT), ("kv/range", GET)]
-        .map(|(call, body)| (call, ask(&mut group, follower, &ann, call, body)));
-    group.deafen(follower, false);
+        .map(|(call, body)| (call, send(&mut group, follower, &ann, call, body)));
+    group.hold_inbound(follower, false);
     group.pump();
     for (call, connection) in asked {
-        let said = said(&mut group, follower, connection);
+        let said = received(&mut group, follower, connection);
         assert!(said.contains("permission denied"), "{call}: {said}");
     }
     // A new password ends what the old one began.
     let change = r#"{"name":"ann","password":"another"}"#;
-    let changed = answer(&mut group, follower, &root, "auth/user/changepw", change);
+    let changed = call_now(&mut group, follower, &root, "auth/user/changepw", change);
     assert!(changed.starts_with("HTTP/1.1 200 "), "{changed}");
-    let late = answer(&mut group, leader, &ann, "kv/range", GET);
+    let late = call_now(&mut group, leader, &ann, "kv/range", GET);
     assert!(late.contains("invalid auth token"), "{late}");
 }
 
 #[test]
-fn only_root_hears_what_comes_of_a_downgrade() {
+fn only_root_may_call_downgrade() {
     let mut group = group();
     enable(&mut group);
     let leader = group.leader().expect("it serves");
@@ -161,22 +161,22 @@ fn only_root_hears_what_comes_of_a_downgrade() {
         (r#"{"action":"CANCEL"}"#, r#""version":"3.7""#),
     ];
     for (body, what_comes) in bodies {
-        for (token, want) in [("", NOBODY), (&ann, "permission denied"), (&root, what_comes)] {
-            let said = answer(&mut group, leader, token, "maintenance/downgrade", body);
+        for (token, want) in [("", NO_USER), (&ann, "permission denied"), (&root, what_comes)] {
+            let said = call_now(&mut group, leader, token, "maintenance/downgrade", body);
             assert!(said.contains(want), "{body}: {said}");
         }
     }
 }
 
 #[test]
-fn a_name_that_no_tree_could_hold_gets_into_no_log() {
+fn an_oversized_user_name_is_refused_before_it_is_proposed() {
     let mut group = group();
     let leader = group.leader().expect("it serves");
     for size_bytes in [1_047_500, 1_047_600, 1_048_530, 1_200_000] {
         let name = "n".repeat(size_bytes);
         for password in [r#""password":"pw""#, r#""options":{"no_password":true}"#] {
             let user = format!(r#"{{"name":"{name}",{password}}}"#);
-            let said = answer(&mut group, leader, "", "auth/user/add", &user);
+            let said = call_now(&mut group, leader, "", "auth/user/add", &user);
             let is_taken = said.starts_with("HTTP/1.1 200 ") || said.contains("already exists");
             assert_eq!(is_taken, size_bytes == 1_047_500, "{size_bytes}: {}", &said[..200]);
         }
@@ -184,30 +184,30 @@ fn a_name_that_no_tree_could_hold_gets_into_no_log() {
     enable(&mut group);
     // Every member has applied what was let in.
     for slot in 0..3 {
-        let said = answer(&mut group, slot, "", "kv/put", PUT);
-        assert!(said.contains(NOBODY), "{said}");
+        let said = call_now(&mut group, slot, "", "kv/put", PUT);
+        assert!(said.contains(NO_USER), "{said}");
     }
 }
 
 #[test]
-fn a_token_may_come_as_that_of_a_bearer_and_streams_are_refused_in_their_form() {
+fn bearer_tokens_are_accepted_and_stream_errors_use_the_stream_format() {
     let mut group = group();
     enable(&mut group);
     let leader = group.leader().expect("it serves");
     let ann = login(&mut group, leader, "ann");
     for token in [ann.clone(), format!("Bearer {ann}")] {
-        let said = answer(&mut group, leader, &token, "kv/put", PUT);
+        let said = call_now(&mut group, leader, &token, "kv/put", PUT);
         assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
     }
     for (token, code, status) in [("", 3, "400"), ("wrong", 16, "401")] {
         for call in ["lease/keepalive", "maintenance/snapshot"] {
-            let said = answer(&mut group, leader, token, call, r#"{}"#);
+            let said = call_now(&mut group, leader, token, call, r#"{}"#);
             assert!(said.starts_with(&format!("HTTP/1.1 {status} ")), "{call}: {said}");
             assert!(said.contains(&format!(r#"{{"error":{{"code":{code},"#)), "{call}: {said}");
         }
     }
     // What cannot be read is no stream.
-    let said = answer(&mut group, leader, "", "maintenance/snapshot", "{bad");
+    let said = call_now(&mut group, leader, "", "maintenance/snapshot", "{bad");
     assert!(said.contains("\r\n\r\n{\"code\":3,"), "{said}");
 }
 
@@ -219,7 +219,7 @@ fn a_body_may_be_as_large_as_the_largest_request() {
         let value = "QUFB".repeat(groups);
         let spaces = " ".repeat(1_000);
         let body = format!(r#"{{"key":"YQ==",{spaces}"value":"{value}"}}"#);
-        let said = answer(&mut group, 0, "", "kv/put", &body);
+        let said = call_now(&mut group, 0, "", "kv/put", &body);
         if is_taken {
             assert!(said.starts_with("HTTP/1.1 200 "), "{groups}: {said}");
         } else {

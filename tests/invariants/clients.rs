@@ -8,13 +8,13 @@ use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 use net::http2::StreamId;
 use net::http2::frame::{self, kind};
 use prost::Message;
-use shard::input::{ConnectionId, Door};
-use tests::sim::clients::binary::{SimClient, WatchSaid};
-use tests::sim::clients::grpc::http2::{Event, Http2, Manners};
+use shard::input::{ConnectionId, ListenerKind};
+use tests::sim::clients::binary::{SimClient, WatchUpdate};
+use tests::sim::clients::grpc::http2::{Event, Http2, Http2Options};
 use tests::sim::member::{SimMember, Storage, config};
 
 /// One member and one connection to it.
-struct Talk {
+struct Fixture {
     member: SimMember,
     connection: ConnectionId,
     http2: Http2,
@@ -22,7 +22,7 @@ struct Talk {
 }
 
 /// With that many values of 100,000 bytes.
-fn talk(values: usize) -> Talk {
+fn fixture(values: usize) -> Fixture {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
     let mut client = SimClient::connect(&mut member);
@@ -31,7 +31,7 @@ fn talk(values: usize) -> Talk {
         let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
         client.call(&mut member, &Request::Put(put)).expect("it is written");
     }
-    let manners = Manners {
+    let manners = Http2Options {
         uses_table: true,
         allows_table: true,
         window_bytes: 1 << 20,
@@ -39,13 +39,13 @@ fn talk(values: usize) -> Talk {
         // Room is made by `tick` alone.
         is_slow: true,
     };
-    let connection = member.connect(Door::Client);
-    let mut talk = Talk { member, connection, http2: Http2::new(manners), events: Vec::new() };
+    let connection = member.connect(ListenerKind::Client);
+    let mut talk = Fixture { member, connection, http2: Http2::new(manners), events: Vec::new() };
     talk.exchange();
     talk
 }
 
-impl Talk {
+impl Fixture {
     /// Bytes flow both ways until there are none.
     fn exchange(&mut self) {
         loop {
@@ -128,8 +128,8 @@ fn everything() -> pb::RangeRequest {
 }
 
 #[test]
-fn five_thousand_watches_with_a_stream_each_leave_room_for_calls() {
-    let mut talk = talk(0);
+fn five_thousand_watch_streams_do_not_block_calls() {
+    let mut talk = fixture(0);
     let streams: Vec<u32> = (0..5_000).map(|_| talk.open(Method::Watch)).collect();
     for &stream in &streams {
         talk.send(stream, &create(), false);
@@ -142,8 +142,8 @@ fn five_thousand_watches_with_a_stream_each_leave_room_for_calls() {
 }
 
 #[test]
-fn a_watch_stream_whose_client_said_all_ends_with_its_last_watch() {
-    let mut talk = talk(0);
+fn a_half_closed_watch_stream_ends_with_its_last_watch() {
+    let mut talk = fixture(0);
     let [done, alive, empty] = [0; 3].map(|_| talk.open(Method::Watch));
     talk.send(done, &create(), false);
     talk.send(alive, &create(), false);
@@ -167,8 +167,8 @@ fn a_watch_stream_whose_client_said_all_ends_with_its_last_watch() {
 }
 
 #[test]
-fn a_connection_that_is_over_is_closed_behind_the_last_byte_of_its_answers() {
-    let mut talk = talk(50);
+fn a_connection_closes_only_after_its_last_response_byte() {
+    let mut talk = fixture(50);
     talk.http2.tick();
     let list = talk.open(Method::Range);
     talk.send(list, &everything(), true);
@@ -197,8 +197,8 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (u8, usize)> {
 }
 
 #[test]
-fn a_streamed_list_that_nobody_takes_holds_up_no_other_call() {
-    let mut talk = talk(120);
+fn an_unread_range_stream_blocks_no_other_call() {
+    let mut talk = fixture(120);
     let list = talk.open(Method::RangeStream);
     talk.send(list, &everything(), true);
     talk.exchange();
@@ -223,7 +223,7 @@ fn a_streamed_list_that_nobody_takes_holds_up_no_other_call() {
 
 /// The watch is created when its client is no longer interested, by a member that stops.
 #[test]
-fn a_watch_is_given_up_while_its_member_stops() {
+fn a_watch_can_be_canceled_while_its_member_stops() {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
     let mut client = SimClient::connect(&mut member);
@@ -233,6 +233,6 @@ fn a_watch_is_given_up_while_its_member_stops() {
     member.shut_down();
     client.cancel(watch);
     client.exchange(&mut member);
-    let said: Vec<_> = client.watched.iter().map(|(_, said)| said).collect();
-    assert!(matches!(said[..], [WatchSaid::Created(_), WatchSaid::Canceled(..)]), "{said:?}");
+    let said: Vec<_> = client.watch_updates.iter().map(|(_, said)| said).collect();
+    assert!(matches!(said[..], [WatchUpdate::Created(_), WatchUpdate::Canceled(..)]), "{said:?}");
 }

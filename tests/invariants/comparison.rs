@@ -6,9 +6,9 @@ use api::{KeyValue, PutRequest, RangeRequest};
 use engine::engine::Engine;
 use engine::mvcc::version::Position;
 use engine::page::meta::choose_meta;
-use shard::input::Door;
+use shard::input::ListenerKind;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::WatchSaid;
+use tests::sim::clients::binary::WatchUpdate;
 use tests::sim::member::Storage;
 
 use super::group::Group;
@@ -66,7 +66,7 @@ fn has_other_key(group: &mut Group, slot: usize) -> Result<bool, String> {
 }
 
 fn is_alarmed(group: &mut Group, slot: usize) -> bool {
-    group.http_get(slot, Door::Client, "/health").contains("ALARM CORRUPT")
+    group.http_get(slot, ListenerKind::Client, "/health").contains("ALARM CORRUPT")
 }
 
 /// The member re-seeds once, no other does, and all end up with the same pages, also after a restart.
@@ -83,7 +83,7 @@ fn assert_reseeds(group: &mut Group, slot: usize) {
     group.kill(slot);
     group.start(slot);
     group.run_until("it serves", |group| group.member(slot).is_serving);
-    assert_eq!(group.member(slot).complaints, Vec::<String>::new());
+    assert_eq!(group.member(slot).warnings, Vec::<String>::new());
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_follower_that_differs_from_the_majority_reseeds_itself_while_the_others_ser
     let (mut group, follower) = without_one();
     let leader = group.leader().unwrap();
     group.restore(follower, with_another_key(group.stored(follower)));
-    group.configs[follower].storage.is_compared_first = false;
+    group.configs[follower].storage.has_initial_corrupt_check = false;
     // It serves its wrong store until the third member's word makes a majority.
     let third = 3 - leader - follower;
     group.hold(third, follower, true);
@@ -100,13 +100,13 @@ fn a_follower_that_differs_from_the_majority_reseeds_itself_while_the_others_ser
     assert_eq!(has_other_key(&mut group, follower), Ok(true));
     let mut watcher = group.connect(follower);
     let watch = WatchCreateRequest { key: b"b", ..WatchCreateRequest::default() };
-    group.ask(follower, &mut watcher, &Request::WatchCreate(watch));
+    group.send(follower, &mut watcher, &Request::WatchCreate(watch));
     group.hold(third, follower, false);
     group.run_until("it knows", |group| group.member(follower).metric(Scalar::Reseeds) == 1);
     assert!(is_alarmed(&mut group, follower) && !is_alarmed(&mut group, leader));
     assert_eq!(has_other_key(&mut group, follower), Err("etcdserver: server stopped".to_string()));
     watcher.fetch(group.member(follower));
-    assert!(matches!(watcher.watched.last(), Some((_, WatchSaid::Canceled(..)))));
+    assert!(matches!(watcher.watch_updates.last(), Some((_, WatchUpdate::Canceled(..)))));
     // No write in the meantime: its new store has a lower revision than the old one.
     assert_reseeds(&mut group, follower);
     assert_eq!(has_other_key(&mut group, follower), Ok(false));
@@ -139,7 +139,7 @@ fn stores_that_differ_without_a_majority_raise_the_alarm() {
     group.kill(leader);
     group.restore(follower, with_another_key(group.stored(follower)));
     for slot in [leader, follower] {
-        group.configs[slot].storage.is_compared_first = false;
+        group.configs[slot].storage.has_initial_corrupt_check = false;
         group.start(slot);
     }
     group.advance(5_000_000);

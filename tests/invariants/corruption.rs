@@ -13,7 +13,7 @@ use engine::wal::source::SegmentSource;
 use engine::wal::writer::SegmentSizes;
 use shard::Shard;
 use shard::config::{Config, StorageOptions};
-use shard::input::Door;
+use shard::input::ListenerKind;
 use shard::metrics::Scalar;
 use tests::sim::clients::binary::{Failure, SimClient};
 use tests::sim::member::{SimMember, Storage, config};
@@ -54,7 +54,7 @@ impl Single {
         let started = SimMember::start(small_config(), storage, 1_000_000);
         let mut member = started.map_err(|error| error.to_string())?;
         (0..20).for_each(|_| member.advance(2_000));
-        assert!(member.is_serving, "{:?}", member.complaints);
+        assert!(member.is_serving, "{:?}", member.warnings);
         let client = SimClient::connect(&mut member);
         Ok(Single { member, client })
     }
@@ -113,7 +113,7 @@ impl Single {
     }
 
     fn http(&mut self, request: &str) -> String {
-        let connection = self.member.connect(Door::Client);
+        let connection = self.member.connect(ListenerKind::Client);
         let request = format!("{request} HTTP/1.1\r\nHost: m\r\nContent-Length: 2\r\n\r\n{{}}");
         self.member.receive(connection, request.into_bytes());
         self.member.settle();
@@ -132,8 +132,8 @@ impl Single {
         ];
         assert!(signs == [signs[0]; 5], "{signs:?}");
         if signs[0] {
-            assert!(0 < self.member.metric(Scalar::PagesBroken));
-            let complaints = &self.member.complaints;
+            assert!(0 < self.member.metric(Scalar::PagesCorrupt));
+            let complaints = &self.member.warnings;
             assert!(complaints.iter().any(|line| names_remedy(line)), "{complaints:?}");
         }
         signs[0]
@@ -166,7 +166,7 @@ fn assert_intact(storage: Storage, what: &str) -> Single {
 }
 
 #[test]
-fn storage_map_2_a_page_that_rots_after_it_was_read_is_refused_and_raises_the_alarm() {
+fn a_page_that_rots_after_it_was_read_is_refused_and_raises_the_alarm() {
     let mut single = Single::at_rest();
     let leaves = single.pages(|page| holds(page, "value-0100-"));
     let runs = single.pages(|page| holds(page, "value-0057-"));
@@ -191,20 +191,20 @@ fn storage_map_2_a_page_that_rots_after_it_was_read_is_refused_and_raises_the_al
 }
 
 #[test]
-fn storage_map_4_a_read_error_is_reported_as_one_and_other_writes_go_on() {
+fn a_read_error_is_reported_as_such_and_other_writes_continue() {
     let single = Single::at_rest();
     let pages = single.pages(|page| holds(page, "value-0100-"));
     let mut storage = single.member.kill();
-    pages.iter().for_each(|page| storage.pages.break_page(PageNumber(*page)));
+    pages.iter().for_each(|page| storage.pages.make_unreadable(PageNumber(*page)));
     let mut single = Single::start(storage).unwrap();
     assert!(single.is_alarmed(), "the scrub finds it before any client does");
-    let complaints = single.member.complaints.join("\n");
+    let complaints = single.member.warnings.join("\n");
     assert!(complaints.contains("read error") && !complaints.contains("checksum"), "{complaints}");
     single.put(b"other", b"value").unwrap();
 }
 
 #[test]
-fn storage_map_4_a_log_that_needs_a_corrupt_page_halts_the_member_at_every_start() {
+fn an_entry_that_needs_a_corrupt_page_halts_the_member_at_every_start() {
     let mut single = Single::at_rest();
     let pages = single.pages(|page| holds(page, "value-0100-"));
     pages.iter().for_each(|page| single.member.alter_page(*page));
@@ -229,7 +229,7 @@ fn storage_map_4_a_log_that_needs_a_corrupt_page_halts_the_member_at_every_start
 }
 
 #[test]
-fn storage_map_4_no_corrupt_page_aborts_a_start_or_goes_unreported() {
+fn no_corrupt_page_aborts_a_start_or_goes_unreported() {
     let single = Single::filled();
     let freelist_kinds = [PageKind::Bitmap, PageKind::Index, PageKind::Pending].map(|it| it as u8);
     let freelist = single.pages(|page| freelist_kinds.contains(&header(page).kind));
@@ -259,7 +259,7 @@ fn storage_map_4_no_corrupt_page_aborts_a_start_or_goes_unreported() {
 }
 
 #[test]
-fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
+fn wal_corruption_that_the_checkpoint_covers_does_not_prevent_a_start() {
     let whole = Single::filled().member.kill();
     let recovered = recover(&whole.wal).unwrap();
     let (end, applied) = (recovered.end, newest_meta(&whole).applied_index);
@@ -299,7 +299,7 @@ fn storage_wal_3_damage_that_the_checkpoint_covers_does_not_prevent_a_start() {
 }
 
 #[test]
-fn storage_wal_3_an_unreadable_end_of_the_log_is_not_taken_for_a_torn_write() {
+fn an_unreadable_wal_tail_is_not_mistaken_for_a_torn_write() {
     let mut single = Single::at_rest();
     single.put(b"acknowledged", b"value").unwrap();
     single.wait_ms(30);
@@ -314,7 +314,7 @@ fn storage_wal_3_an_unreadable_end_of_the_log_is_not_taken_for_a_torn_write() {
 }
 
 #[test]
-fn storage_wal_5_a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
+fn a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
     // Each start begins a segment. The checkpoints at rest cover the first one.
     let config = Config {
         storage: StorageOptions { is_log_retained: true, ..small_config().storage },
@@ -343,7 +343,7 @@ fn storage_wal_5_a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
 }
 
 #[test]
-fn storage_map_4_unreadable_meta_pages_are_not_called_a_lost_page_file() {
+fn unreadable_meta_pages_are_not_reported_as_a_lost_page_file() {
     let storage = Single::at_rest().member.kill();
     let opened = Shard::open(small_config(), &storage.wal, storage.pages, &[None, None], 0);
     let refusal = opened.err().expect("there is no checkpoint").to_string();

@@ -10,8 +10,8 @@ use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
-use shard::input::Door;
-use tests::sim::clients::binary::{SimClient, WatchSaid};
+use shard::input::ListenerKind;
+use tests::sim::clients::binary::{SimClient, WatchUpdate};
 
 use super::group::Group;
 
@@ -132,7 +132,7 @@ fn assert_reads(group: &mut Group, slot: usize, model: &Model) {
 }
 
 fn repairs(group: &mut Group, slot: usize) -> usize {
-    let complaints = &group.member(slot).complaints;
+    let complaints = &group.member(slot).warnings;
     complaints.iter().filter(|line| line.contains("a broken page was repaired")).count()
 }
 
@@ -146,7 +146,7 @@ fn assert_equal_pages(group: &mut Group) {
 }
 
 #[test]
-fn storage_map_4_a_read_waits_until_its_page_is_repaired_from_a_peer() {
+fn a_read_waits_until_its_page_is_repaired_from_a_peer() {
     let (mut group, model) = written(3);
     for slot in 0..3 {
         let whole = pages(&mut group, slot);
@@ -159,14 +159,14 @@ fn storage_map_4_a_read_waits_until_its_page_is_repaired_from_a_peer() {
         assert!(pages(&mut group, slot).bytes() == whole.bytes(), "repaired on the disk");
         let repaired = repairs(&mut group, slot);
         assert!(0 < repaired && repaired <= broken.len());
-        assert_eq!(group.member(slot).complaints.len(), repaired, "one line a page");
-        let written = group.member(slot).storage().side.bytes().len();
+        assert_eq!(group.member(slot).warnings.len(), repaired, "one line a page");
+        let written = group.member(slot).storage().staging.bytes().len();
         assert_eq!(written, 0, "nothing is left in the side file");
     }
 }
 
 #[test]
-fn storage_map_4_an_entry_that_meets_a_broken_page_is_applied_when_it_is_repaired() {
+fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
     let (mut group, mut model) = written(3);
     let leader = group.leader().unwrap();
     let follower = group.follower();
@@ -203,7 +203,7 @@ fn storage_map_4_an_entry_that_meets_a_broken_page_is_applied_when_it_is_repaire
 }
 
 #[test]
-fn storage_map_4_what_no_other_member_has_is_refused_and_the_rest_is_served() {
+fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
     let (mut group, model) = written(3);
     let leader = group.leader().unwrap();
     let whole = pages(&mut group, leader);
@@ -214,9 +214,9 @@ fn storage_map_4_what_no_other_member_has_is_refused_and_the_rest_is_served() {
     let mut client = group.connect(leader);
     let failure = group.call(leader, &mut client, &Request::Range(all())).unwrap_err();
     assert!(failure.message.contains("corrupt cluster"), "{failure:?}");
-    let complaints = &group.member(leader).complaints;
+    let complaints = &group.member(leader).warnings;
     assert!(complaints.iter().any(|line| line.contains("on no other member")), "{complaints:?}");
-    assert!(group.http_get(leader, Door::Client, "/health").contains("ALARM CORRUPT"));
+    assert!(group.http_get(leader, ListenerKind::Client, "/health").contains("ALARM CORRUPT"));
     let one = RangeRequest { key: b"key-0000", ..RangeRequest::default() };
     group.call(leader, &mut client, &Request::Range(one)).expect("that is on another page");
     // One member has it again: the others get it from there, when they ask again.
@@ -227,12 +227,12 @@ fn storage_map_4_what_no_other_member_has_is_refused_and_the_rest_is_served() {
         assert!(pages(&mut group, slot).bytes() == whole.bytes());
     }
     group.run_until("the alarm clears", |group| {
-        group.http_get(leader, Door::Client, "/health").contains("\"health\":\"true\"")
+        group.http_get(leader, ListenerKind::Client, "/health").contains("\"health\":\"true\"")
     });
 }
 
 #[test]
-fn storage_map_4_a_page_that_a_silent_member_may_have_is_not_called_lost() {
+fn a_page_that_an_unreachable_member_may_have_is_not_reported_lost() {
     let (mut group, model) = written(3);
     let follower = group.follower();
     let whole = pages(&mut group, follower);
@@ -254,7 +254,7 @@ fn storage_map_4_a_page_that_a_silent_member_may_have_is_not_called_lost() {
 }
 
 #[test]
-fn storage_map_4_a_start_that_needs_a_broken_page_waits_for_it_and_takes_no_part_before() {
+fn a_start_that_needs_a_corrupt_page_joins_raft_only_after_the_repair() {
     let (mut group, model) = written(3);
     let whole = pages(&mut group, 0);
     let count = whole.bytes().len() / PAGE_SIZE_BYTES;
@@ -282,7 +282,7 @@ fn storage_map_4_a_start_that_needs_a_broken_page_waits_for_it_and_takes_no_part
 }
 
 #[test]
-fn storage_map_4_pages_that_nobody_asks_for_are_repaired_after_a_start() {
+fn the_start_up_scrub_repairs_pages_that_no_request_reads() {
     let (mut group, _) = written(3);
     let follower = group.follower();
     let whole = pages(&mut group, follower);
@@ -300,7 +300,7 @@ fn storage_map_4_pages_that_nobody_asks_for_are_repaired_after_a_start() {
 }
 
 #[test]
-fn storage_map_1_a_write_is_looked_at_until_all_pages_were_read() {
+fn a_write_that_needs_a_corrupt_page_is_refused_before_it_is_proposed() {
     let (mut group, mut model) = written(1);
     let concerned = pages_that(&pages(&mut group, 0), breaks_reads);
     let broken = concerned[concerned.len() / 2];
@@ -308,7 +308,7 @@ fn storage_map_1_a_write_is_looked_at_until_all_pages_were_read() {
     group.start(0);
     group.run_until("it serves", |group| group.member(0).is_serving);
     group.advance(5_000_000);
-    let complaints = group.member(0).complaints.clone();
+    let complaints = group.member(0).warnings.clone();
     let said = complaints.iter().filter(|line| line.contains("could not be repaired"));
     assert_eq!(said.count(), 1, "{complaints:?}");
     // What needs the page is refused, not proposed: in the log it would end the member.
@@ -331,11 +331,11 @@ fn storage_map_1_a_write_is_looked_at_until_all_pages_were_read() {
     group.run_until("it serves", |group| group.member(0).is_serving);
     group.advance(5_000_000);
     assert_reads(&mut group, 0, &model);
-    assert_eq!(group.member(0).complaints, Vec::<String>::new());
+    assert_eq!(group.member(0).warnings, Vec::<String>::new());
 }
 
 #[test]
-fn replication_membership_4_births_that_the_wal_lost_are_told_and_noted_again() {
+fn lost_peer_records_are_reported_and_written_again() {
     let mut group = Group::serving(3);
     let follower = group.follower();
     group.advance(100_000);
@@ -346,8 +346,8 @@ fn replication_membership_4_births_that_the_wal_lost_are_told_and_noted_again() 
         let mut altered = whole.clone();
         altered.wal.flip(*offset as u64);
         recover(&altered.wal).is_ok_and(|recovered| {
-            let is_damaged = recovered.groups.values().any(|group| group.state.is_damaged);
-            recovered.has_lost_notes && !is_damaged
+            let is_damaged = recovered.groups.values().any(|group| group.state.is_corrupt);
+            recovered.has_lost_metadata && !is_damaged
         })
     };
     let offset = (0..1 << 20).step_by(128).find(loses_notes).expect("notes are in some frame");
@@ -356,10 +356,10 @@ fn replication_membership_4_births_that_the_wal_lost_are_told_and_noted_again() 
     group.restore(follower, altered);
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
-    let complaints = group.member(follower).complaints.clone();
+    let complaints = group.member(follower).warnings.clone();
     assert!(complaints.iter().any(|line| line.contains("births")), "{complaints:?}");
     group.advance(100_000);
-    let noted = recover(&group.member(follower).storage().wal).unwrap().notes;
+    let noted = recover(&group.member(follower).storage().wal).unwrap().metadata;
     assert_eq!(noted.len(), 2, "each of the others is noted again");
 }
 
@@ -385,7 +385,7 @@ fn left_without_pages(
     others.iter().for_each(|other| group.hold(follower, *other, false));
     group.advance(4_000_000);
     group.run_until("it is where the others are", |group| caught_up(group, [leader, follower]));
-    let complaints = &group.member(follower).complaints;
+    let complaints = &group.member(follower).warnings;
     assert!(complaints.iter().any(|line| line.contains("no entry is applied")), "{complaints:?}");
     assert_reads(&mut group, follower, &model);
     (group, model, [leader, follower])
@@ -397,7 +397,7 @@ fn caught_up(group: &mut Group, slots: [usize; 2]) -> bool {
 }
 
 #[test]
-fn storage_map_4_pages_that_no_member_has_any_more_are_replaced_by_a_newer_state() {
+fn pages_that_no_member_still_has_are_replaced_by_a_snapshot() {
     let (mut group, mut model, slots) = left_without_pages(|group, leader, client, model| {
         for round in 20..24 {
             put_all(group, leader, client, model, round);
@@ -415,8 +415,7 @@ fn storage_map_4_pages_that_no_member_has_any_more_are_replaced_by_a_newer_state
 }
 
 #[test]
-fn storage_map_4_a_state_is_taken_that_is_ahead_of_what_was_handed_out_and_of_a_change_of_members()
-{
+fn a_repair_snapshot_may_skip_unapplied_entries_and_a_membership_change() {
     // More bytes than Raft hands out while apply stands still.
     let long = vec![7; 120_000];
     let (mut group, mut model, slots) = left_without_pages(|group, leader, client, model| {
@@ -462,7 +461,7 @@ fn deleted(group: &mut Group, client: &mut SimClient, slot: usize, model: &mut M
 }
 
 #[test]
-fn storage_map_4_a_removal_over_broken_pages_is_done_when_they_are_repaired() {
+fn a_compaction_over_corrupt_pages_finishes_after_the_repair() {
     let (mut group, mut model) = written(3);
     let leader = group.leader().unwrap();
     let follower = group.follower();
@@ -483,7 +482,7 @@ fn storage_map_4_a_removal_over_broken_pages_is_done_when_they_are_repaired() {
 }
 
 #[test]
-fn storage_map_4_a_removal_over_broken_pages_does_not_end_a_single_member() {
+fn a_compaction_over_corrupt_pages_does_not_end_a_single_member() {
     let (mut group, mut model) = written(1);
     let mut client = group.connect(0);
     let revision = deleted(&mut group, &mut client, 0, &mut model);
@@ -493,16 +492,16 @@ fn storage_map_4_a_removal_over_broken_pages_does_not_end_a_single_member() {
     group.run_until("it serves", |group| group.member(0).is_serving);
     let mut client = group.connect(0);
     let compact = Request::Compact { revision, physical: true };
-    let asked = group.ask(0, &mut client, &compact);
+    let asked = group.send(0, &mut client, &compact);
     group.advance(5_000_000);
-    assert_eq!(group.answer(0, &mut client, asked), None, "it waits for the removal");
+    assert_eq!(group.response(0, &mut client, asked), None, "it waits for the removal");
     group.advance(5_000_000);
-    let given_up = group.answer(0, &mut client, asked).expect("but not for ever");
+    let given_up = group.response(0, &mut client, asked).expect("but not for ever");
     let message = given_up.expect_err("nothing was removed").message;
     assert_eq!(message, "etcdserver: request timed out");
     group.advance(20_000_000);
     assert_reads(&mut group, 0, &model);
-    let complaints = &group.member(0).complaints;
+    let complaints = &group.member(0).warnings;
     let said = complaints.iter().filter(|line| line.contains("is not removed")).count();
     assert!((2..=4).contains(&said), "{complaints:?}");
     // Neither at the next start.
@@ -513,7 +512,7 @@ fn storage_map_4_a_removal_over_broken_pages_does_not_end_a_single_member() {
 }
 
 #[test]
-fn storage_map_4_a_watch_over_broken_history_is_served_when_it_is_repaired() {
+fn a_watch_over_corrupt_history_is_served_after_the_repair() {
     for count in [3, 1] {
         let (mut group, _) = written(count);
         let slot = group.leader().unwrap();
@@ -527,15 +526,15 @@ fn storage_map_4_a_watch_over_broken_history_is_served_when_it_is_repaired() {
             start_revision: 2,
             ..WatchCreateRequest::default()
         };
-        let id = group.ask(slot, &mut client, &Request::WatchCreate(watch));
+        let id = group.send(slot, &mut client, &Request::WatchCreate(watch));
         let mut told = Vec::new();
         for _ in 0..3_000 {
             client.credit(id, 1 << 20);
             client.flush(group.member(slot));
             group.advance(10_000);
             client.fetch(group.member(slot));
-            for (_, said) in client.watched.drain(..) {
-                if let WatchSaid::Events(events) = said {
+            for (_, said) in client.watch_updates.drain(..) {
+                if let WatchUpdate::Events(events) = said {
                     told.extend(events.into_iter().map(|(_, _, revision)| revision));
                 }
             }
@@ -545,7 +544,7 @@ fn storage_map_4_a_watch_over_broken_history_is_served_when_it_is_repaired() {
         }
         if count == 1 {
             // Nobody else has the pages: the member goes on without, and says so.
-            let complaints = &group.member(slot).complaints;
+            let complaints = &group.member(slot).warnings;
             assert!(complaints.iter().any(|line| line.contains("not served")), "{complaints:?}");
             continue;
         }

@@ -3,10 +3,10 @@
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{PutRequest, RangeRequest};
 use raft::{ReplicaId, Role};
-use shard::config::Origin;
+use shard::config::MemberOrigin;
 use tests::sim::member::Storage;
 
-use super::group::{Group, founders, id_of, url_of};
+use super::group::{Group, id_of, initial_members, url_of};
 
 const SECOND_US: u64 = 1_000_000;
 const DETECTED: &str = "the data directory is older than a peer remembers";
@@ -45,14 +45,14 @@ fn cold_copy(group: &mut Group, slot: usize) -> Storage {
     copy
 }
 
-fn put_back(group: &mut Group, slot: usize, copy: &Storage) {
+fn roll_back(group: &mut Group, slot: usize, copy: &Storage) {
     group.kill(slot);
     group.restore(slot, copy.clone());
     start(group, slot);
 }
 
-fn has_said(group: &mut Group, slot: usize, text: &str) -> bool {
-    group.member(slot).complaints.iter().any(|line| line.contains(text))
+fn has_warned(group: &mut Group, slot: usize, text: &str) -> bool {
+    group.member(slot).warnings.iter().any(|line| line.contains(text))
 }
 
 /// Three members: the leader, a follower, the other follower.
@@ -63,7 +63,7 @@ fn three() -> (Group, [usize; 3]) {
 }
 
 #[test]
-fn a_follower_that_is_put_back_catches_up_under_the_same_leader() {
+fn a_rolled_back_follower_catches_up_under_the_same_leader() {
     for is_cold in [true, false] {
         let (mut group, [leader, follower, _]) = three();
         let copy = match is_cold {
@@ -73,10 +73,10 @@ fn a_follower_that_is_put_back_catches_up_under_the_same_leader() {
         put(&mut group, follower, b"later");
         group.advance(50_000);
         let term = group.member(leader).raft_status().term;
-        put_back(&mut group, follower, &copy);
+        roll_back(&mut group, follower, &copy);
         serve(&mut group, &[follower]);
         assert!(has_key(&mut group, follower, b"later"));
-        assert!(has_said(&mut group, follower, DETECTED), "cold: {is_cold}");
+        assert!(has_warned(&mut group, follower, DETECTED), "cold: {is_cold}");
         assert_eq!(group.member(leader).raft_status().term, term);
         // It votes again, and an ordinary restart is not taken for a rollback.
         group.advance(2 * SECOND_US);
@@ -84,7 +84,7 @@ fn a_follower_that_is_put_back_catches_up_under_the_same_leader() {
         group.kill(follower);
         start(&mut group, follower);
         serve(&mut group, &[follower]);
-        assert!(!has_said(&mut group, follower, DETECTED));
+        assert!(!has_warned(&mut group, follower, DETECTED));
     }
 }
 
@@ -98,11 +98,11 @@ fn a_member_that_forgot_a_write_elects_no_leader_without_it_however_often_it_res
     group.kill(leader);
     group.cut(other);
     group.isolate(other, false);
-    put_back(&mut group, follower, &copy);
+    roll_back(&mut group, follower, &copy);
     for _ in 0..4 {
         group.advance(6 * SECOND_US);
         assert_eq!(group.leader(), None, "the two members that lack the write formed a quorum");
-        assert!(has_said(&mut group, follower, "recovery waits for every other voter"));
+        assert!(has_warned(&mut group, follower, "recovery waits for every other voter"));
         group.kill(follower);
         start(&mut group, follower);
     }
@@ -118,9 +118,9 @@ fn a_recovery_goes_on_after_a_restart_without_its_only_witness() {
     let copy = group.member(follower).storage().clone();
     put(&mut group, leader, b"acknowledged");
     group.advance(2 * SECOND_US);
-    put_back(&mut group, follower, &copy);
+    roll_back(&mut group, follower, &copy);
     group.advance(SECOND_US);
-    assert!(has_said(&mut group, follower, DETECTED));
+    assert!(has_warned(&mut group, follower, DETECTED));
     group.kill(leader);
     group.kill(follower);
     start(&mut group, follower);
@@ -133,12 +133,12 @@ fn a_recovery_goes_on_after_a_restart_without_its_only_witness() {
 }
 
 #[test]
-fn a_member_that_is_put_back_takes_no_old_entry_for_its_own() {
+fn a_rolled_back_member_does_not_reuse_proposal_ids() {
     let (mut group, [leader, follower, _]) = three();
     let copy = cold_copy(&mut group, follower);
     put(&mut group, follower, b"earlier");
     let first = proposal_of_last_entry(&mut group, leader);
-    put_back(&mut group, follower, &copy);
+    roll_back(&mut group, follower, &copy);
     serve(&mut group, &[follower]);
     put(&mut group, follower, b"later");
     let second = proposal_of_last_entry(&mut group, leader);
@@ -154,7 +154,7 @@ fn proposal_of_last_entry(group: &mut Group, slot: usize) -> api::ProposalId {
 }
 
 #[test]
-fn a_cluster_whose_directories_are_all_put_back_recovers_in_any_order() {
+fn a_cluster_whose_members_are_all_rolled_back_recovers_in_any_order() {
     for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
         let mut group = Group::serving(3);
         let copies = [0, 1, 2].map(|slot| {
@@ -181,7 +181,7 @@ fn a_cluster_whose_directories_are_all_put_back_recovers_in_any_order() {
 }
 
 /// Copies of running members under load, a few writes apart: too close for any watermark to tell.
-fn put_back_close_copies(group: &mut Group, order: [usize; 3]) {
+fn roll_back_to_close_copies(group: &mut Group, order: [usize; 3]) {
     let copies = order.map(|slot| {
         put(group, slot, &[b'a' + slot as u8]);
         group.advance(30_000);
@@ -194,10 +194,10 @@ fn put_back_close_copies(group: &mut Group, order: [usize; 3]) {
 }
 
 #[test]
-fn of_copies_that_were_taken_moments_apart_the_newest_leads() {
+fn the_newest_of_several_close_copies_leads() {
     for order in [[0, 1, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0], [0, 2, 1], [1, 0, 2]] {
         let mut group = Group::serving(3);
-        put_back_close_copies(&mut group, order);
+        roll_back_to_close_copies(&mut group, order);
         (0..3).for_each(|slot| start(&mut group, slot));
         serve(&mut group, &[0, 1, 2]);
         for slot in 0..3 {
@@ -207,15 +207,16 @@ fn of_copies_that_were_taken_moments_apart_the_newest_leads() {
 }
 
 #[test]
-fn a_newer_copy_that_comes_after_the_others_went_on_ends_and_names_both_remedies() {
+fn a_newer_copy_that_starts_late_exits_and_names_both_remedies() {
     let mut group = Group::serving(3);
-    put_back_close_copies(&mut group, [0, 1, 2]);
+    roll_back_to_close_copies(&mut group, [0, 1, 2]);
     (0..2).for_each(|slot| start(&mut group, slot));
     serve(&mut group, &[0, 1]);
     start(&mut group, 2);
-    group.run_until("it ends", |group| group.member(2).is_over);
+    group.run_until("it ends", |group| group.member(2).has_exited);
     assert!(
-        has_said(&mut group, 2, "--force-new-cluster") && has_said(&mut group, 2, "add it again")
+        has_warned(&mut group, 2, "--force-new-cluster")
+            && has_warned(&mut group, 2, "add it again")
     );
     group.kill(2);
     put(&mut group, 0, b"the others go on");
@@ -232,26 +233,26 @@ fn a_copy_from_before_a_removal_does_not_wait_for_the_removed_member() {
     let remove = ClusterRequest::MemberRemove { id: id_of(removed) };
     group.call(leader, &mut client, &remove).expect("the member is removed");
     group.advance(2 * SECOND_US);
-    put_back(&mut group, follower, &copy);
+    roll_back(&mut group, follower, &copy);
     serve(&mut group, &[follower]);
-    assert!(has_said(&mut group, follower, DETECTED));
+    assert!(has_warned(&mut group, follower, DETECTED));
     assert_eq!(group.member(follower).raft_status().configuration.voters.len(), 3);
 }
 
 #[test]
-fn a_wiped_member_ends_and_names_the_remedy() {
+fn a_wiped_member_exits_and_names_the_remedy() {
     for is_joiner in [true, false] {
         let (mut group, [leader, follower, _]) = three();
         group.configs[follower].birth_id += 100;
         if is_joiner {
-            let mut members = founders(3);
+            let mut members = initial_members(3);
             members.remove(follower);
-            group.configs[follower].origin = Origin::Joiner { members };
+            group.configs[follower].origin = MemberOrigin::Joined { members };
         }
-        put_back(&mut group, follower, &Storage::default());
-        group.run_until("it ends", |group| group.member(follower).is_over);
+        roll_back(&mut group, follower, &Storage::default());
+        group.run_until("it ends", |group| group.member(follower).has_exited);
         let remedy = format!("etcdctl member remove {:x}", id_of(follower));
-        assert!(has_said(&mut group, follower, &remedy));
+        assert!(has_warned(&mut group, follower, &remedy));
         assert!(!group.member(follower).is_serving);
         put(&mut group, leader, b"the others go on");
     }
@@ -274,20 +275,20 @@ fn force_and_restart(group: &mut Group, slot: usize) {
     assert_eq!(status.configuration.learners, []);
     assert!(has_key(group, slot, b"forced"));
     group.advance(2 * SECOND_US);
-    assert!(!group.member(slot).is_over);
+    assert!(!group.member(slot).has_exited);
 }
 
 #[test]
 fn a_learner_can_be_forced() {
     let mut group = Group::new(2);
-    group.configs[0].origin = Origin::Founder { members: founders(1) };
+    group.configs[0].origin = MemberOrigin::Initial { members: initial_members(1) };
     start(&mut group, 0);
     serve(&mut group, &[0]);
     let (mut client, url) = (group.connect(0), url_of(1));
     let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
     let Ok((_, Answer::MemberAdd { id, .. })) = group.call(0, &mut client, &add) else { panic!() };
     group.configs[1].member_id = id;
-    group.configs[1].origin = Origin::Joiner { members: founders(1) };
+    group.configs[1].origin = MemberOrigin::Joined { members: initial_members(1) };
     start(&mut group, 1);
     serve(&mut group, &[1]);
     put(&mut group, 0, b"kept");
@@ -306,7 +307,7 @@ fn a_removed_member_can_be_forced() {
     let mut client = group.connect(leader);
     let remove = ClusterRequest::MemberRemove { id: id_of(leader) };
     group.call(leader, &mut client, &remove).expect("the member is removed");
-    group.run_until("it ends", |group| group.member(leader).is_over);
+    group.run_until("it ends", |group| group.member(leader).has_exited);
     for slot in [leader, follower, other] {
         group.kill(slot);
     }
@@ -326,8 +327,8 @@ fn a_member_that_waits_in_recovery_can_be_forced() {
     let copy = cold_copy(&mut group, follower);
     group.advance(2 * SECOND_US);
     group.kill(leader);
-    put_back(&mut group, follower, &copy);
-    group.run_until("it notices", |group| has_said(group, follower, DETECTED));
+    roll_back(&mut group, follower, &copy);
+    group.run_until("it notices", |group| has_warned(group, follower, DETECTED));
     group.kill(other);
     group.kill(follower);
     force_and_restart(&mut group, follower);

@@ -6,10 +6,10 @@ use api::{Command, ProposalId, PutRequest};
 use engine::command;
 use net::peer::PeerMessage;
 use raft::{Body, EntryId, ReplicaId, Role};
-use shard::input::Door;
+use shard::input::ListenerKind;
 use shard::limits::UNSENT_BYTES_MAX;
-use tests::model::watch::Interest;
-use tests::sim::clients::grpc::http2::{Event, Http2, Manners};
+use tests::model::watch::WatchSpec;
+use tests::sim::clients::grpc::http2::{Event, Http2, Http2Options};
 use tests::sim::clients::grpc::request;
 use tests::sim::member::{SimMember, Storage};
 
@@ -20,27 +20,27 @@ use super::scripted::{MEMBER, Scripted, append, heartbeat, hello_of, refuse_dial
 #[derive(Clone, Copy, Debug)]
 enum Redial {
     Refused,
-    SameLife,
-    LaterLife,
+    SameIncarnation,
+    LaterIncarnation,
     Silence,
 }
 
 /// Whether a follower that lost its connection with the leader asks for votes within `us`.
-fn asks_within(us: u64, redial: Redial) -> bool {
+fn campaigns_within(us: u64, redial: Redial) -> bool {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
     let mut other = Scripted::join(&mut member, 3);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1], 1));
-    leader.say(&mut member, 1, heartbeat(1));
-    other.heard(&mut member);
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
+    leader.send_raft(&mut member, 1, heartbeat(1));
+    other.received(&mut member);
     member.disconnect(leader.connection);
     member.settle();
     let mut hello = hello_of(2);
     match redial {
         Redial::Refused => refuse_dials(&mut member),
         Redial::Silence => {}
-        Redial::SameLife => drop(Scripted::accept(&mut member, &hello)),
-        Redial::LaterLife => {
+        Redial::SameIncarnation => drop(Scripted::accept(&mut member, &hello)),
+        Redial::LaterIncarnation => {
             hello.incarnation += 1;
             drop(Scripted::accept(&mut member, &hello));
         }
@@ -50,20 +50,20 @@ fn asks_within(us: u64, redial: Redial) -> bool {
         member.advance(10_000);
     }
     assert_eq!(member.raft_status().term, term, "a hint counts for no vote");
-    other.heard(&mut member).iter().any(|body| matches!(body, Body::PreVoteRequest { .. }))
+    other.received(&mut member).iter().any(|body| matches!(body, Body::PreVoteRequest { .. }))
 }
 
 #[test]
-fn replication_elections_1_a_process_that_is_gone_is_succeeded_at_once() {
-    assert!(asks_within(80_000, Redial::Refused));
-    assert!(asks_within(80_000, Redial::LaterLife));
+fn a_leader_whose_process_is_gone_is_replaced_at_once() {
+    assert!(campaigns_within(80_000, Redial::Refused));
+    assert!(campaigns_within(80_000, Redial::LaterIncarnation));
 }
 
 #[test]
-fn replication_elections_1_a_lost_connection_alone_ends_no_wait() {
-    assert!(!asks_within(800_000, Redial::SameLife));
-    assert!(!asks_within(800_000, Redial::Silence));
-    assert!(asks_within(1_400_000, Redial::Silence), "the election timeout does");
+fn a_lost_connection_alone_starts_no_election() {
+    assert!(!campaigns_within(800_000, Redial::SameIncarnation));
+    assert!(!campaigns_within(800_000, Redial::Silence));
+    assert!(campaigns_within(1_400_000, Redial::Silence), "the election timeout does");
 }
 
 fn put(key: &[u8]) -> Request<'_> {
@@ -71,25 +71,25 @@ fn put(key: &[u8]) -> Request<'_> {
 }
 
 #[test]
-fn replication_elections_2_a_leader_with_a_stuck_disk_hands_over() {
+fn a_leader_with_a_stuck_disk_transfers_leadership() {
     let mut group = Group::serving(3);
     group.advance(300_000);
     let old = group.leader().unwrap();
     let mut client = group.connect(old);
     group.member(old).hold_disk(true);
-    let id = group.ask(old, &mut client, &put(b"a"));
+    let id = group.send(old, &mut client, &put(b"a"));
     let us =
         group.run_until("another leads", |group| group.leader().is_some_and(|slot| slot != old));
     assert!((1_000_000..1_100_000).contains(&us), "it took {us} us, not an election timeout");
-    assert!(group.answer(old, &mut client, id).is_some(), "the others committed it");
+    assert!(group.response(old, &mut client, id).is_some(), "the others committed it");
     let new = group.leader().unwrap();
     let mut client = group.connect(new);
-    let id = group.ask(new, &mut client, &put(b"b"));
-    assert!(group.answer(new, &mut client, id).expect("nobody waits for that disk").is_ok());
+    let id = group.send(new, &mut client, &put(b"b"));
+    assert!(group.response(new, &mut client, id).expect("nobody waits for that disk").is_ok());
 }
 
 #[test]
-fn replication_elections_2_slow_syncs_neither_move_leadership_nor_hold_writes_up() {
+fn slow_syncs_neither_move_leadership_nor_delay_writes() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let term = group.member(leader).raft_status().term;
@@ -97,9 +97,9 @@ fn replication_elections_2_slow_syncs_neither_move_leadership_nor_hold_writes_up
     for _ in 0..10 {
         group.member(leader).hold_disk(true);
         for _ in 0..8 {
-            let id = group.ask(leader, &mut client, &put(b"a"));
+            let id = group.send(leader, &mut client, &put(b"a"));
             group.advance(100_000);
-            assert!(group.answer(leader, &mut client, id).is_some_and(|outcome| outcome.is_ok()));
+            assert!(group.response(leader, &mut client, id).is_some_and(|outcome| outcome.is_ok()));
         }
         group.member(leader).hold_disk(false);
         group.advance(2_000_000);
@@ -108,14 +108,14 @@ fn replication_elections_2_slow_syncs_neither_move_leadership_nor_hold_writes_up
 }
 
 #[test]
-fn replication_elections_2_leadership_pauses_between_two_moves() {
+fn leadership_transfers_are_rate_limited() {
     let mut group = Group::serving(3);
     let mut waits_us = Vec::new();
     for _ in 0..2 {
         let old = group.leader().unwrap();
         let mut client = group.connect(old);
         group.member(old).hold_disk(true);
-        group.ask(old, &mut client, &put(b"a"));
+        group.send(old, &mut client, &put(b"a"));
         let has_moved = |group: &mut Group| group.leader().is_some_and(|slot| slot != old);
         waits_us.push(group.run_until("another member leads", has_moved));
         group.member(old).hold_disk(false);
@@ -127,7 +127,7 @@ fn replication_elections_2_leadership_pauses_between_two_moves() {
 }
 
 #[test]
-fn replication_elections_2_with_nobody_better_the_leader_stays() {
+fn the_leader_stays_when_all_disks_are_stuck() {
     let mut group = Group::serving(3);
     group.advance(300_000);
     let leader = group.leader().unwrap();
@@ -136,11 +136,11 @@ fn replication_elections_2_with_nobody_better_the_leader_stays() {
     for slot in 0..3 {
         group.member(slot).hold_disk(true);
     }
-    let id = group.ask(leader, &mut client, &put(b"a"));
+    let id = group.send(leader, &mut client, &put(b"a"));
     group.advance(3_000_000);
     let status = group.member(leader).raft_status();
     assert_eq!((status.role, status.term, status.transfer_target), (Role::Leader, term, None));
-    assert_eq!(group.answer(leader, &mut client, id), None);
+    assert_eq!(group.response(leader, &mut client, id), None);
     for slot in 0..3 {
         group.member(slot).hold_disk(false);
     }
@@ -148,29 +148,29 @@ fn replication_elections_2_with_nobody_better_the_leader_stays() {
 }
 
 #[test]
-fn replication_elections_2_a_stuck_member_does_not_campaign() {
+fn a_member_with_a_stuck_disk_does_not_campaign() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
     let mut other = Scripted::join(&mut member, 3);
     member.hold_disk(true);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1], 1));
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
     let asks = |member: &mut SimMember, other: &mut Scripted| {
         (0..300).any(|_| {
             member.advance(10_000);
-            let heard = other.heard(member);
+            let heard = other.received(member);
             heard.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }))
         })
     };
     assert!(!asks(&mut member, &mut other));
     // Nor does it when it is told to.
-    leader.say(&mut member, 1, Body::TimeoutNow);
+    leader.send_raft(&mut member, 1, Body::TimeoutNow);
     assert_eq!(member.raft_status().role, Role::Follower);
     member.hold_disk(false);
     assert!(asks(&mut member, &mut other));
 }
 
 #[test]
-fn replication_elections_3_bytes_for_a_peer_that_does_not_read_are_bounded() {
+fn bytes_for_a_peer_that_does_not_read_are_bounded() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut reader = Scripted::join(&mut member, 3);
     reader.elect(&mut member);
@@ -202,10 +202,10 @@ fn replication_elections_3_bytes_for_a_peer_that_does_not_read_are_bounded() {
 /// etcdctl's watches and those of Kubernetes need a leader, and are not asked for again if there is none: they
 /// must not meet the moment in which one hands over to the next.
 #[test]
-fn a_watch_that_needs_a_leader_is_not_refused_between_two() {
+fn a_watch_that_requires_a_leader_is_not_refused_during_an_election() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
-    let manners = Manners {
+    let manners = Http2Options {
         uses_table: false,
         allows_table: false,
         window_bytes: 65_535,
@@ -215,7 +215,7 @@ fn a_watch_that_needs_a_leader_is_not_refused_between_two() {
     let watch = |group: &mut Group| {
         let mut http2 = Http2::new(manners.clone());
         let id = http2.open("/etcdserverpb.Watch/Watch", &[("hasleader", "true".to_string())]);
-        let interest = Interest {
+        let interest = WatchSpec {
             key: b"a".to_vec(),
             range_end: Vec::new(),
             wants_previous: false,
@@ -225,7 +225,7 @@ fn a_watch_that_needs_a_leader_is_not_refused_between_two() {
         let message = request::watch(&interest, 0, 0);
         let size = u32::try_from(message.len()).expect("a short message");
         http2.send(id, &[&[0][..], &size.to_be_bytes(), &message].concat(), false);
-        let connection = group.member(follower).connect(Door::Client);
+        let connection = group.member(follower).connect(ListenerKind::Client);
         group.member(follower).receive(connection, http2.take_output());
         group.pump();
         let sent = group.member(follower).take_sent(connection);
@@ -248,7 +248,7 @@ fn a_watch_that_needs_a_leader_is_not_refused_between_two() {
 }
 
 #[test]
-fn replication_elections_2_who_stops_asks_until_somebody_takes_over() {
+fn a_stopping_leader_retries_a_declined_transfer() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut other = Scripted::join(&mut member, 2);
     other.elect(&mut member);
@@ -256,7 +256,7 @@ fn replication_elections_2_who_stops_asks_until_somebody_takes_over() {
     let mut asked = 0;
     for _ in 0..50 {
         member.advance(10_000);
-        for (term, body) in other.heard_in_terms(&mut member) {
+        for (term, body) in other.received_with_terms(&mut member) {
             match body {
                 // It must not campaign now.
                 Body::TimeoutNow => {

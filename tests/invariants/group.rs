@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use api::wire::ClientRequest;
 use raft::Role;
-use shard::config::{Config, InitialMember, Origin, RaftOptions};
-use shard::input::{ConnectionId, DialFailure, Door};
+use shard::config::{Config, InitialMember, MemberOrigin, RaftOptions};
+use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{SimMember, Storage, config};
 
@@ -42,7 +42,7 @@ pub fn url_of(slot: usize) -> String {
     format!("http://m{slot}:2380")
 }
 
-pub fn founders(count: usize) -> Vec<InitialMember> {
+pub fn initial_members(count: usize) -> Vec<InitialMember> {
     let founder = |slot| InitialMember {
         id: id_of(slot),
         name: format!("m{slot}"),
@@ -52,11 +52,11 @@ pub fn founders(count: usize) -> Vec<InitialMember> {
 }
 
 /// The configuration of one of `count` founders.
-pub fn founder_config(slot: usize, count: usize) -> Config {
+pub fn initial_config(slot: usize, count: usize) -> Config {
     Config {
         member_id: id_of(slot),
         birth_id: 0xb0 + slot as u64,
-        origin: Origin::Founder { members: founders(count) },
+        origin: MemberOrigin::Initial { members: initial_members(count) },
         name: format!("m{slot}"),
         peer_urls: vec![url_of(slot)],
         client_urls: vec![format!("http://m{slot}:2379")],
@@ -73,7 +73,7 @@ impl Group {
         Group {
             members: (0..count).map(|_| None).collect(),
             storages: vec![Storage::default(); count],
-            configs: (0..count).map(|slot| founder_config(slot, count)).collect(),
+            configs: (0..count).map(|slot| initial_config(slot, count)).collect(),
             wires: Vec::new(),
             held: BTreeSet::new(),
             now_us: 1_000_000,
@@ -156,7 +156,7 @@ impl Group {
     }
 
     /// Bytes to a member wait (or not any more).
-    pub fn deafen(&mut self, slot: usize, is_held: bool) {
+    pub fn hold_inbound(&mut self, slot: usize, is_held: bool) {
         for other in (0..self.members.len()).filter(|other| *other != slot) {
             self.hold(other, slot, is_held);
         }
@@ -180,7 +180,7 @@ impl Group {
     /// Lets everything flow that may, without time passing.
     pub fn pump(&mut self) {
         loop {
-            let mut has_moved = self.answer_dials();
+            let mut has_moved = self.complete_dials();
             for wire in 0..self.wires.len() {
                 for side in 0..2 {
                     has_moved |= self.carry(wire, side);
@@ -200,7 +200,7 @@ impl Group {
     }
 
     /// Gives a member what waits for it, held or not, without letting it run.
-    pub fn hand_over(&mut self, to: usize) {
+    pub fn deliver_held(&mut self, to: usize) {
         let held = std::mem::take(&mut self.held);
         for wire in 0..self.wires.len() {
             for side in 0..2 {
@@ -212,7 +212,7 @@ impl Group {
         self.held = held;
     }
 
-    fn answer_dials(&mut self) -> bool {
+    fn complete_dials(&mut self) -> bool {
         let mut has_moved = false;
         for slot in self.slots() {
             for (dial, url) in std::mem::take(&mut self.member(slot).dials) {
@@ -227,7 +227,7 @@ impl Group {
                     self.member(slot).dial_failed(dial, DialFailure::Unreachable);
                     continue;
                 }
-                let accepted = self.member(target).connect(Door::Peer);
+                let accepted = self.member(target).connect(ListenerKind::Peer);
                 let dialed = self.member(slot).dialed(dial);
                 let (slots, ends) = ([slot, target], [dialed, accepted]);
                 self.wires.push(Wire { slots, ends, waiting: Default::default() });
@@ -323,7 +323,7 @@ impl Group {
     }
 
     /// Sends a request by `client` to its member and lets everything flow.
-    pub fn ask(
+    pub fn send(
         &mut self,
         slot: usize,
         client: &mut SimClient,
@@ -336,7 +336,7 @@ impl Group {
     }
 
     /// The answer, if it came.
-    pub fn answer(&mut self, slot: usize, client: &mut SimClient, id: u64) -> Option<Outcome> {
+    pub fn response(&mut self, slot: usize, client: &mut SimClient, id: u64) -> Option<Outcome> {
         client.fetch(self.member(slot));
         client.outcome(id)
     }
@@ -348,13 +348,13 @@ impl Group {
         client: &mut SimClient,
         request: &impl ClientRequest,
     ) -> Outcome {
-        let id = self.ask(slot, client, request);
+        let id = self.send(slot, client, request);
         self.wait(slot, client, id)
     }
 
     pub fn wait(&mut self, slot: usize, client: &mut SimClient, id: u64) -> Outcome {
         for _ in 0..10_000_000 / SLICE_US {
-            if let Some(outcome) = self.answer(slot, client, id) {
+            if let Some(outcome) = self.response(slot, client, id) {
                 return outcome;
             }
             self.advance(SLICE_US);
@@ -363,16 +363,16 @@ impl Group {
     }
 
     /// The answer to a GET on a connection of its own.
-    pub fn http_get(&mut self, slot: usize, door: Door, path: &str) -> String {
+    pub fn http_get(&mut self, slot: usize, door: ListenerKind, path: &str) -> String {
         self.http(slot, door, &format!("GET {path}"), "")
     }
 
     /// The answer to a question in JSON.
     pub fn http_post(&mut self, slot: usize, path: &str, body: &str) -> String {
-        self.http(slot, Door::Client, &format!("POST {path}"), body)
+        self.http(slot, ListenerKind::Client, &format!("POST {path}"), body)
     }
 
-    fn http(&mut self, slot: usize, door: Door, request: &str, body: &str) -> String {
+    fn http(&mut self, slot: usize, door: ListenerKind, request: &str, body: &str) -> String {
         let connection = self.member(slot).connect(door);
         let size = body.len();
         let request =

@@ -6,13 +6,13 @@
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Member, PutRequest, RangeRequest};
 use net::peer::{Hello, PeerConnection};
-use shard::config::{Config, Origin};
-use shard::input::{CoreId, Door};
+use shard::config::{Config, MemberOrigin};
+use shard::input::{CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
 use tests::sim::clients::binary::Failure;
 use tests::sim::random::Random;
 
-use super::group::{Group, founders, id_of, url_of};
+use super::group::{Group, id_of, initial_members, url_of};
 use super::scripted::hello_of;
 
 const DEFAULT: CoreId = CoreId(0);
@@ -22,10 +22,10 @@ const SLICE_US: u64 = 2_000;
 const SOON_US: u64 = 3_000_000;
 /// Of the test that leaves it to chance: runs, and what happens in each.
 const SEEDS: u64 = 5;
-const STRIKES: u64 = 15;
+const FAULTS: u64 = 15;
 
 /// The two groups of the same members.
-struct Twins {
+struct TwoKeyspaces {
     default: Group,
     events: Group,
     /// The members that run, or will again.
@@ -36,38 +36,39 @@ struct Twins {
 
 fn config_on(core: CoreId, config: &Config) -> Config {
     let cluster_id = config.cluster_id;
-    let keyspaces = vec![Keyspace::of_cluster(cluster_id), Keyspace::named("events", cluster_id)];
+    let keyspaces = vec![Keyspace::default_of(cluster_id), Keyspace::named("events", cluster_id)];
     Config { cores: 2, keyspaces, ..config.clone() }.on_core(core)
 }
 
-impl Twins {
+impl TwoKeyspaces {
     /// `count` founders that were never started, and one more place for who joins.
-    fn new(count: usize) -> Twins {
+    fn new(count: usize) -> TwoKeyspaces {
         let [default, events] = [Group::new(count + 1), Group::new(count + 1)];
-        let mut twins = Twins { default, events, present: (0..count).collect(), syncs: None };
+        let mut twins =
+            TwoKeyspaces { default, events, present: (0..count).collect(), syncs: None };
         for (core, group) in [(DEFAULT, &mut twins.default), (EVENTS, &mut twins.events)] {
             for config in &mut group.configs {
-                config.origin = Origin::Founder { members: founders(count) };
+                config.origin = MemberOrigin::Initial { members: initial_members(count) };
                 *config = config_on(core, config);
             }
-            group.configs[count].origin = Origin::Joiner { members: founders(count) };
+            group.configs[count].origin = MemberOrigin::Joined { members: initial_members(count) };
         }
         twins
     }
 
     /// The same, started, and serving.
-    fn serving(count: usize) -> Twins {
-        Twins::new(count).started(count)
+    fn serving(count: usize) -> TwoKeyspaces {
+        TwoKeyspaces::new(count).started(count)
     }
 
     /// The same, on disks that take their time.
-    fn serving_slowly(count: usize, random: &mut Random) -> Twins {
-        let mut twins = Twins::new(count);
+    fn serving_slowly(count: usize, random: &mut Random) -> TwoKeyspaces {
+        let mut twins = TwoKeyspaces::new(count);
         twins.syncs = Some(random.fork());
         twins.started(count)
     }
 
-    fn started(mut self, count: usize) -> Twins {
+    fn started(mut self, count: usize) -> TwoKeyspaces {
         (0..count).for_each(|slot| self.start(slot));
         self.run_until("all serve in both", |twins| {
             serve(&mut twins.default, count) && serve(&mut twins.events, count)
@@ -90,14 +91,14 @@ impl Twins {
             let slots = group.slots();
             if !slots.is_empty() && group.member(*random.pick(&slots)).sync_one() {
                 group.pump();
-                self.cross();
+                self.forward_between_cores();
             }
         }
         self.syncs = Some(random);
     }
 
     /// What one core of a member said to the other is heard.
-    fn cross(&mut self) {
+    fn forward_between_cores(&mut self) {
         loop {
             let mut has_moved = false;
             for slot in self.default.slots() {
@@ -110,12 +111,12 @@ impl Twins {
                 let events = self.events.member(slot);
                 for (to, message) in std::mem::take(&mut default.forwarded) {
                     assert_eq!(to, EVENTS);
-                    events.hear(DEFAULT, message);
+                    events.receive_from_core(DEFAULT, message);
                     has_moved = true;
                 }
                 for (to, message) in std::mem::take(&mut events.forwarded) {
                     assert_eq!(to, DEFAULT);
-                    default.hear(EVENTS, message);
+                    default.receive_from_core(EVENTS, message);
                     has_moved = true;
                 }
             }
@@ -131,12 +132,12 @@ impl Twins {
         for _ in 0..us / SLICE_US {
             self.default.advance(SLICE_US);
             self.events.advance(SLICE_US);
-            self.cross();
+            self.forward_between_cores();
             self.sync_some();
         }
     }
 
-    fn run_until(&mut self, what: &str, holds: impl Fn(&mut Twins) -> bool) {
+    fn run_until(&mut self, what: &str, holds: impl Fn(&mut TwoKeyspaces) -> bool) {
         let until_us = self.default.now_us + 10_000_000;
         while !holds(self) {
             assert!(self.default.now_us < until_us, "it never came: {what}");
@@ -163,9 +164,9 @@ impl Twins {
     fn try_to_change(&mut self, request: &ClusterRequest<'_>) -> Result<Answer, Failure> {
         let leader = self.default.leader().expect("there is one");
         let mut client = self.default.connect(leader);
-        let id = self.default.ask(leader, &mut client, request);
+        let id = self.default.send(leader, &mut client, request);
         loop {
-            if let Some(outcome) = self.default.answer(leader, &mut client, id) {
+            if let Some(outcome) = self.default.response(leader, &mut client, id) {
                 return outcome.map(|(_, answer)| answer);
             }
             self.advance(SLICE_US);
@@ -183,16 +184,16 @@ impl Twins {
     }
 
     /// Things that happen to a cluster, with some time between them.
-    fn suffer(&mut self, random: &mut Random) {
+    fn inject_faults(&mut self, random: &mut Random) {
         let syncs = random.chance(500).then(|| random.fork());
         self.slow_down(syncs);
-        for number in 0..STRIKES {
-            self.strike(random, number);
+        for number in 0..FAULTS {
+            self.inject_fault(random, number);
             self.advance(random.between(0, 400_000));
         }
     }
 
-    fn strike(&mut self, random: &mut Random, number: u64) {
+    fn inject_fault(&mut self, random: &mut Random, number: u64) {
         let slot = *random.pick(&self.present);
         let is_running = self.default.slots().contains(&slot);
         let is_held = random.chance(500);
@@ -209,7 +210,7 @@ impl Twins {
                 self.default.lose_power(slot);
                 self.events.lose_power(slot);
             }
-            _ => self.ask_for_change(slot, random, number),
+            _ => self.request_change(slot, random, number),
         }
     }
 
@@ -246,7 +247,7 @@ impl Twins {
 
     /// A change that nobody waits for: a member has another address, or another one leads the keyspace that
     /// follows.
-    fn ask_for_change(&mut self, slot: usize, random: &mut Random, number: u64) {
+    fn request_change(&mut self, slot: usize, random: &mut Random, number: u64) {
         if !self.default.slots().contains(&slot) {
             return;
         }
@@ -254,14 +255,14 @@ impl Twins {
         let id = self.default.configs[of].member_id;
         if random.chance(300) {
             let mut client = self.events.connect(slot);
-            self.events.ask(slot, &mut client, &ClusterRequest::MoveLeader { target_id: id });
+            self.events.send(slot, &mut client, &ClusterRequest::MoveLeader { target_id: id });
             return;
         }
         // One by which it can be reached stays.
         let (reached, other) = (url_of(of), format!("http://{number}:2380"));
         let mut client = self.default.connect(slot);
         let request = ClusterRequest::MemberUpdate { id, peer_urls: vec![&reached, &other] };
-        self.default.ask(slot, &mut client, &request);
+        self.default.send(slot, &mut client, &request);
     }
 }
 
@@ -284,8 +285,8 @@ fn voters(group: &mut Group, slot: usize) -> usize {
 }
 
 #[test]
-fn replication_membership_3_the_other_keyspaces_follow_whoever_comes_and_goes() {
-    let mut twins = Twins::serving(3);
+fn other_keyspaces_mirror_additions_promotions_and_removals() {
+    let mut twins = TwoKeyspaces::serving(3);
     let id = twins.add(3, true);
     twins.advance(SOON_US);
     let leader = twins.events.leader().unwrap();
@@ -293,7 +294,7 @@ fn replication_membership_3_the_other_keyspaces_follow_whoever_comes_and_goes() 
     twins.start(3);
     let is_there = |group: &mut Group| group.member(3).is_serving;
     let is_in_both =
-        |twins: &mut Twins| is_there(&mut twins.default) && is_there(&mut twins.events);
+        |twins: &mut TwoKeyspaces| is_there(&mut twins.default) && is_there(&mut twins.events);
     twins.run_until("it serves in both", is_in_both);
     assert_eq!(voters(&mut twins.events, 3), 3, "it learns there as well");
     twins.change(&ClusterRequest::MemberPromote { id });
@@ -310,8 +311,8 @@ fn replication_membership_3_the_other_keyspaces_follow_whoever_comes_and_goes() 
 /// The default keyspace elects its first leader after the other one, whose leader asks who belongs to the cluster
 /// before it has written that down.
 #[test]
-fn replication_membership_3_nobody_is_removed_because_the_default_keyspace_has_no_members_yet() {
-    let mut twins = Twins::new(3);
+fn an_empty_default_member_list_removes_no_member() {
+    let mut twins = TwoKeyspaces::new(3);
     (0..3).for_each(|slot| twins.events.start(slot));
     while !serve(&mut twins.events, 3) {
         twins.events.advance(SLICE_US);
@@ -326,7 +327,7 @@ fn replication_membership_3_nobody_is_removed_because_the_default_keyspace_has_n
         for slot in 0..3 {
             twins.default.member(slot).sync_one();
             twins.default.pump();
-            twins.cross();
+            twins.forward_between_cores();
         }
     }
     (0..3).for_each(|slot| twins.default.member(slot).hold_disk(false));
@@ -340,17 +341,17 @@ fn replication_membership_3_nobody_is_removed_because_the_default_keyspace_has_n
 /// Two members: the one that is removed has a vote that the other one needs, until the last keyspace has
 /// let it go.
 #[test]
-fn replication_membership_3_who_is_removed_stays_until_every_keyspace_has_let_it_go() {
-    let mut twins = Twins::serving(2);
+fn a_removed_member_runs_until_every_keyspace_has_removed_it() {
+    let mut twins = TwoKeyspaces::serving(2);
     let (stays, goes) = (0, 1);
     twins.events.isolate(goes, true);
     twins.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
     twins.advance(SOON_US);
     assert_eq!(voters(&mut twins.default, stays), 1);
     assert_eq!(voters(&mut twins.events, stays), 2, "a quorum takes both");
-    assert!(!twins.default.member(goes).is_over, "its process has to go on");
+    assert!(!twins.default.member(goes).has_exited, "its process has to go on");
     twins.events.isolate(goes, false);
-    twins.run_until("the process ends", |twins| twins.default.member(1).is_over);
+    twins.run_until("the process ends", |twins| twins.default.member(1).has_exited);
     let mut client = twins.events.connect(stays);
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
     twins.events.call(stays, &mut client, &put).expect("one is a quorum of one");
@@ -358,8 +359,8 @@ fn replication_membership_3_who_is_removed_stays_until_every_keyspace_has_let_it
 
 /// A keyspace that only one member has so far: it takes its data with it.
 #[test]
-fn replication_membership_3_nobody_is_removed_whom_another_keyspace_cannot_do_without() {
-    let mut twins = Twins::serving(1);
+fn a_member_that_another_keyspace_needs_is_not_removed() {
+    let mut twins = TwoKeyspaces::serving(1);
     // The first one to be added never comes, and holds nobody up.
     let absent = "http://absent:2380";
     let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![absent] };
@@ -375,14 +376,14 @@ fn replication_membership_3_nobody_is_removed_whom_another_keyspace_cannot_do_wi
     twins.run_until("it serves there too", |twins| twins.events.member(1).is_serving);
     twins.advance(SOON_US);
     twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
     assert_eq!(voters(&mut twins.events, 1), 1);
 }
 
 /// The same after a start, before that keyspace has said who has it.
 #[test]
-fn replication_membership_3_nobody_is_removed_before_all_keyspaces_were_heard() {
-    let mut twins = Twins::serving(1);
+fn no_member_is_removed_before_all_keyspaces_have_reported() {
+    let mut twins = TwoKeyspaces::serving(1);
     twins.add(1, false);
     twins.default.start(1);
     twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
@@ -400,13 +401,13 @@ fn replication_membership_3_nobody_is_removed_before_all_keyspaces_were_heard() 
     twins.run_until("both vote there", |twins| voters(&mut twins.events, 1) == 2);
     twins.advance(SOON_US);
     twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
 }
 
 /// It votes in the default keyspace as soon as it is asked to; the other one may be large.
 #[test]
-fn replication_membership_3_a_keyspace_is_left_to_nobody_who_has_nothing_of_it_yet() {
-    let mut twins = Twins::serving(1);
+fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
+    let mut twins = TwoKeyspaces::serving(1);
     twins.add(1, false);
     twins.start(1);
     twins.events.member(1).hold_disk(true);
@@ -425,29 +426,29 @@ fn replication_membership_3_a_keyspace_is_left_to_nobody_who_has_nothing_of_it_y
     twins.run_until("it votes there too", |twins| voters(&mut twins.events, 0) == 2);
     twins.advance(SOON_US);
     twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).is_over);
+    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
     assert_eq!(voters(&mut twins.events, 1), 1);
 }
 
 /// Its replica there has nobody to tell it that it was removed.
 #[test]
-fn replication_membership_3_who_never_came_into_a_keyspace_ends_all_the_same() {
-    let mut twins = Twins::serving(2);
+fn a_removed_member_that_never_joined_a_keyspace_still_exits() {
+    let mut twins = TwoKeyspaces::serving(2);
     let id = twins.add(2, false);
     twins.events.isolate(2, true);
     twins.start(2);
     twins.run_until("it serves", |twins| twins.default.member(2).is_serving);
     twins.change(&ClusterRequest::MemberRemove { id });
     twins.advance(SOON_US);
-    assert!(!twins.default.member(2).is_over, "somebody may be about to add it there");
+    assert!(!twins.default.member(2).has_exited, "somebody may be about to add it there");
     twins.advance(4 * SOON_US);
-    assert!(twins.default.member(2).is_over);
+    assert!(twins.default.member(2).has_exited);
 }
 
 /// Who leads there may know an older list of the default keyspace than its predecessor did.
 #[test]
-fn replication_membership_3_a_leader_that_lags_in_the_default_keyspace_does_not_go_back() {
-    let mut twins = Twins::serving(3);
+fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
+    let mut twins = TwoKeyspaces::serving(3);
     let first = twins.events.leader().unwrap();
     let lagging = (0..3).find(|slot| ![Some(first), twins.default.leader()].contains(&Some(*slot)));
     let lagging = lagging.expect("three members");
@@ -474,23 +475,23 @@ fn replication_membership_3_a_leader_that_lags_in_the_default_keyspace_does_not_
 /// Whatever is cut off, killed or changed meanwhile, also while a member is being replaced: in the end they
 /// agree.
 #[test]
-fn replication_membership_3_all_keyspaces_have_the_same_members_in_the_end() {
+fn all_keyspaces_converge_on_the_same_members() {
     for seed in 1..=SEEDS {
         let mut random = Random::new(seed);
         let mut twins = match random.chance(500) {
-            true => Twins::serving_slowly(3, &mut random),
-            false => Twins::serving(3),
+            true => TwoKeyspaces::serving_slowly(3, &mut random),
+            false => TwoKeyspaces::serving(3),
         };
-        twins.suffer(&mut random);
+        twins.inject_faults(&mut random);
         twins.recover();
         twins.assert_equal_soon();
 
         let gone = random.slot(3);
         twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
         // Its process ends when both keyspaces have let it go, whatever comes between.
-        twins.suffer(&mut random);
+        twins.inject_faults(&mut random);
         twins.recover();
-        twins.run_until("the removed one ends", |twins| twins.default.member(gone).is_over);
+        twins.run_until("the removed one ends", |twins| twins.default.member(gone).has_exited);
         twins.default.kill(gone);
         twins.events.kill(gone);
         twins.present.retain(|slot| *slot != gone);
@@ -499,15 +500,15 @@ fn replication_membership_3_all_keyspaces_have_the_same_members_in_the_end() {
         twins.add(3, false);
         twins.present.push(3);
         twins.start(3);
-        twins.suffer(&mut random);
+        twins.inject_faults(&mut random);
         twins.recover();
         twins.assert_equal_soon();
     }
 }
 
 #[test]
-fn replication_membership_3_members_are_changed_in_the_default_keyspace_alone() {
-    let mut twins = Twins::serving(1);
+fn members_are_changed_only_in_the_default_keyspace() {
+    let mut twins = TwoKeyspaces::serving(1);
     let mut client = twins.events.connect(0);
     let add = ClusterRequest::MemberAdd { is_learner: false, peer_urls: vec!["http://x:2380"] };
     let refused = twins.events.call(0, &mut client, &add).expect_err("it follows");
@@ -523,30 +524,30 @@ fn replication_membership_3_members_are_changed_in_the_default_keyspace_alone() 
 
 /// What it lacks in the default keyspace others have; an empty cluster in its place would look like a loss.
 #[test]
-fn replication_membership_3_a_forced_member_founds_the_keyspaces_that_it_never_got_and_no_cluster()
-{
+fn a_forced_member_bootstraps_missing_keyspaces_but_not_the_default_one() {
     for (core, is_founded) in [(DEFAULT, false), (EVENTS, true)] {
         let mut group = Group::new(1);
-        group.configs[0].origin = Origin::Joiner { members: founders(3)[1..].to_vec() };
+        group.configs[0].origin =
+            MemberOrigin::Joined { members: initial_members(3)[1..].to_vec() };
         group.configs[0].raft.is_force_new_cluster = true;
         group.configs[0] = config_on(core, &group.configs[0]);
         group.start(0);
         group.advance(SOON_US);
         assert_eq!(group.member(0).is_serving, is_founded, "{core:?}");
-        assert_eq!(group.member(0).is_over, !is_founded, "{core:?}");
+        assert_eq!(group.member(0).has_exited, !is_founded, "{core:?}");
     }
 }
 
 /// All keyspaces share the peers' port: who dials says which one it means.
 #[test]
-fn replication_membership_3_a_dialer_for_another_keyspace_is_handed_on_whole() {
-    let mut twins = Twins::serving(1);
+fn a_peer_connection_for_another_keyspace_is_handed_to_its_core() {
+    let mut twins = TwoKeyspaces::serving(1);
     let cluster_id = Keyspace::named("events", 0xcd).cluster_id;
     let mut dialer = PeerConnection::dialer(&Hello { cluster_id, ..hello_of(2) });
     let hello = dialer.take_frame(Vec::new()).expect("it is there at once");
     for cut in [1, 9, 40, 55, 56, hello.len() - 1, hello.len()] {
         let member = twins.default.member(0);
-        let connection = member.connect(Door::Peer);
+        let connection = member.connect(ListenerKind::Peer);
         member.receive(connection, hello[..cut].to_vec());
         member.receive(connection, hello[cut..].to_vec());
         member.settle();

@@ -105,7 +105,7 @@ fn a_renewal_is_acknowledged_only_when_it_is_durable_and_in_its_order() {
     let mut client = group.connect(0);
     group.member(0).hold_disk(true);
     let ids =
-        [LEASE, LEASE + 1].map(|id| group.ask(0, &mut client, &Request::LeaseKeepAlive { id }));
+        [LEASE, LEASE + 1].map(|id| group.send(0, &mut client, &Request::LeaseKeepAlive { id }));
     group.advance(500_000);
     client.fetch(group.member(0));
     assert_eq!(client.outcomes, []);

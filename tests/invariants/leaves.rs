@@ -6,7 +6,7 @@ use api::{PutRequest, RangeRequest};
 use engine::wal::limits::FRAME_PAYLOAD_BYTES_TARGET;
 use net::peer::Refusal;
 use raft::{Body, EntryId, Role, Term, Verdict};
-use tests::sim::member::{Deed, SimMember, Storage};
+use tests::sim::member::{DiskOp, SimMember, Storage};
 
 use super::group::Group;
 use super::scripted::{
@@ -17,50 +17,50 @@ use super::scripted::{
 const START_US: u64 = 1_000_000;
 
 fn granted() -> Body {
-    Body::VoteAnswer { verdict: Verdict::Granted, committed: EntryId::default() }
+    Body::VoteResponse { verdict: Verdict::Granted, committed: EntryId::default() }
 }
 
-fn granted_before() -> Body {
-    Body::PreVoteAnswer { verdict: Verdict::Granted, committed: EntryId::default() }
+fn pre_vote_granted() -> Body {
+    Body::PreVoteResponse { verdict: Verdict::Granted, committed: EntryId::default() }
 }
 
 fn is_vote(body: &Body) -> bool {
-    matches!(body, Body::VoteAnswer { .. } | Body::PreVoteAnswer { .. })
+    matches!(body, Body::VoteResponse { .. } | Body::PreVoteResponse { .. })
 }
 
-fn asks_for_votes(body: &Body) -> bool {
+fn is_vote_request(body: &Body) -> bool {
     matches!(body, Body::VoteRequest { .. })
 }
 
 #[test]
-fn replication_leaves_1_votes_and_append_answers_wait_for_the_disk() {
+fn votes_and_append_responses_wait_for_the_disk() {
     let mut member = start(Storage::default(), START_US);
     let mut other = Scripted::join(&mut member, 2);
     member.hold_disk(true);
-    let said = other.say(&mut member, 5, vote_request(entry_id(0, 0)));
+    let said = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
     assert!(said.is_empty(), "{said:?}");
     let pre_vote = Body::PreVoteRequest { last: entry_id(9, 9), committed: EntryId::default() };
-    let said = other.say(&mut member, 9, pre_vote);
+    let said = other.send_raft(&mut member, 9, pre_vote);
     assert!(said.is_empty(), "an answer claims a term that is not durable: {said:?}");
     member.hold_disk(false);
     member.settle();
-    let said = other.heard(&mut member);
+    let said = other.received(&mut member);
     assert!(said.iter().any(|body| *body == granted()), "{said:?}");
     // It leads now, and its entries are acknowledged when they are durable, heartbeats at once.
     member.hold_disk(true);
-    let said = other.say(&mut member, 5, append(EntryId::default(), &[5], 0));
+    let said = other.send_raft(&mut member, 5, append(EntryId::default(), &[5], 0));
     assert!(said.is_empty(), "{said:?}");
-    let said = other.say(&mut member, 5, heartbeat(1));
-    assert!(matches!(said[..], [Body::HeartbeatAnswer { round: 1, .. }]), "{said:?}");
+    let said = other.send_raft(&mut member, 5, heartbeat(1));
+    assert!(matches!(said[..], [Body::HeartbeatResponse { round: 1, .. }]), "{said:?}");
     member.hold_disk(false);
     member.settle();
-    assert!(other.heard(&mut member).iter().any(|body| acknowledges(body, 1)));
+    assert!(other.received(&mut member).iter().any(|body| acknowledges(body, 1)));
 }
 
 /// Lets time pass until the member asks `other` for something.
 fn wait_for(member: &mut SimMember, other: &mut Scripted, wanted: fn(&Body) -> bool) -> Vec<Body> {
     for _ in 0..300 {
-        let heard = other.heard(member);
+        let heard = other.received(member);
         if heard.iter().any(wanted) {
             return heard;
         }
@@ -70,53 +70,53 @@ fn wait_for(member: &mut SimMember, other: &mut Scripted, wanted: fn(&Body) -> b
 }
 
 #[test]
-fn replication_leaves_1_a_candidacy_waits_for_the_disk() {
+fn a_candidacy_waits_for_the_disk() {
     let mut member = start(Storage::default(), START_US);
     let mut other = Scripted::join(&mut member, 2);
     wait_for(&mut member, &mut other, |body| matches!(body, Body::PreVoteRequest { .. }));
     member.hold_disk(true);
-    let said = other.say(&mut member, 1, granted_before());
-    assert!(!said.iter().any(asks_for_votes), "its own vote is not durable: {said:?}");
+    let said = other.send_raft(&mut member, 1, pre_vote_granted());
+    assert!(!said.iter().any(is_vote_request), "its own vote is not durable: {said:?}");
     assert_eq!(member.raft_status().role, Role::Candidate);
     member.hold_disk(false);
     member.settle();
-    assert!(other.heard(&mut member).iter().any(asks_for_votes));
+    assert!(other.received(&mut member).iter().any(is_vote_request));
     // Nobody leads a term that is not durable: nothing is left to lose, it leads.
-    other.say(&mut member, 1, granted());
+    other.send_raft(&mut member, 1, granted());
     assert_eq!(member.raft_status().role, Role::Leader);
 }
 
 #[test]
-fn replication_leaves_1_the_candidacy_of_a_timeout_now_waits_too() {
+fn a_candidacy_after_timeout_now_waits_for_the_disk() {
     let mut member = start(Storage::default(), START_US);
     let mut other = Scripted::join(&mut member, 2);
-    other.say(&mut member, 3, append(EntryId::default(), &[3], 1));
+    other.send_raft(&mut member, 3, append(EntryId::default(), &[3], 1));
     member.hold_disk(true);
-    let said = other.say(&mut member, 3, Body::TimeoutNow);
+    let said = other.send_raft(&mut member, 3, Body::TimeoutNow);
     assert!(said.is_empty(), "{said:?}");
     assert_eq!(member.raft_status().term, Term(4));
     member.hold_disk(false);
     member.settle();
-    assert!(other.heard(&mut member).iter().any(asks_for_votes));
+    assert!(other.received(&mut member).iter().any(is_vote_request));
 }
 
 #[test]
-fn replication_leaves_1_a_leader_sends_what_its_own_disk_has_not() {
+fn a_leader_sends_entries_before_its_own_sync() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     group.member(leader).hold_disk(true);
     let request = Request::Put(PutRequest { key: b"a", value: b"1", ..PutRequest::default() });
-    let id = group.ask(leader, &mut client, &request);
+    let id = group.send(leader, &mut client, &request);
     // The followers are a quorum without it, and an answer needs nothing of this disk.
-    assert!(group.answer(leader, &mut client, id).expect("committed by the others").is_ok());
+    assert!(group.response(leader, &mut client, id).expect("committed by the others").is_ok());
     assert!(
         group.member(leader).raft_status().persisted < group.member(leader).raft_status().commit
     );
 }
 
 #[test]
-fn replication_leaves_2_each_start_has_a_higher_incarnation() {
+fn each_start_has_a_higher_incarnation() {
     let mut storage = Storage::default();
     let mut last = 0;
     for life in 0..6 {
@@ -131,7 +131,7 @@ fn replication_leaves_2_each_start_has_a_higher_incarnation() {
 
 /// The next start could have the same number, and would take the answer for one of its own calls.
 #[test]
-fn replication_leaves_2_nothing_is_asked_for_in_a_start_that_is_not_written_down() {
+fn nothing_is_proposed_before_the_incarnation_is_durable() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     group.kill(follower);
@@ -139,16 +139,16 @@ fn replication_leaves_2_nothing_is_asked_for_in_a_start_that_is_not_written_down
     group.run_until("it serves", |group| group.member(follower).is_serving);
     let mut client = group.connect(follower);
     let put = PutRequest { key: b"a", value: b"v", ..PutRequest::default() };
-    let asked = group.ask(follower, &mut client, &Request::Put(put));
+    let asked = group.send(follower, &mut client, &Request::Put(put));
     group.advance(300_000);
     assert_eq!(own_value(&mut group, leader, b"a"), None);
-    assert_eq!(group.answer(follower, &mut client, asked), None);
+    assert_eq!(group.response(follower, &mut client, asked), None);
     group.member(follower).hold_disk(false);
     group.wait(follower, &mut client, asked).expect("it is now");
 }
 
 #[test]
-fn replication_leaves_2_what_an_earlier_life_sends_is_not_heard() {
+fn messages_of_an_earlier_incarnation_are_dropped() {
     let mut member = start(Storage::default(), START_US);
     let mut earlier = Scripted::join(&mut member, 2);
     let mut hello = hello_of(2);
@@ -159,7 +159,7 @@ fn replication_leaves_2_what_an_earlier_life_sends_is_not_heard() {
     earlier.flush(&mut member);
     member.settle();
     assert_eq!(member.raft_status().term, Term(0), "what was on its way is thrown away");
-    assert!(later.heard(&mut member).iter().all(|body| !is_vote(body)));
+    assert!(later.received(&mut member).iter().all(|body| !is_vote(body)));
     assert!(!member.is_connected(earlier.connection));
     // And an earlier life that comes back is refused while the later one is connected.
     let again = Scripted::dial(&mut member, &hello_of(2));
@@ -188,24 +188,24 @@ fn own_value(group: &mut Group, slot: usize, key: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn replication_leaves_3_what_is_committed_is_shown_unsynced_but_no_meta_page_is_written() {
+fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     group.advance(500_000);
     group.member(follower).hold_disk(true);
-    group.member(follower).deeds.clear();
+    group.member(follower).disk_ops.clear();
     puts(&mut group, leader, 80);
     // It may be one that hears a little later.
     group.advance(10_000);
     assert_eq!(own_value(&mut group, follower, b"key-0009"), Some(vec![9; 900]));
     group.advance(500_000);
-    let deeds = group.member(follower).deeds.clone();
-    assert!(deeds.contains(&Deed::PageSync), "a whole interval was applied");
-    let is_meta = |deed: &Deed| matches!(deed, Deed::MetaWrite { .. });
+    let deeds = group.member(follower).disk_ops.clone();
+    assert!(deeds.contains(&DiskOp::PageSync), "a whole interval was applied");
+    let is_meta = |deed: &DiskOp| matches!(deed, DiskOp::MetaWrite { .. });
     assert!(!deeds.iter().any(is_meta), "its boundary is beyond the synced WAL");
     group.member(follower).hold_disk(false);
     group.advance(500_000);
-    assert!(group.member(follower).deeds.iter().any(is_meta));
+    assert!(group.member(follower).disk_ops.iter().any(is_meta));
     // A restart goes on behind the checkpoint: an entry applied twice would change revisions.
     let before = group.member(follower).raft_status().applied;
     group.kill(follower);
@@ -229,23 +229,23 @@ fn hash(group: &mut Group, slot: usize) -> (i64, i64) {
 }
 
 #[test]
-fn replication_leaves_4_the_sync_of_a_replaced_entry_confirms_nothing() {
+fn the_sync_of_a_replaced_entry_confirms_nothing() {
     let mut member = start(Storage::default(), START_US);
     let mut first = Scripted::join(&mut member, 2);
     let mut second = Scripted::join(&mut member, 3);
     member.hold_disk(true);
-    first.say(&mut member, 1, append(EntryId::default(), &[1, 1], 0));
-    second.say(&mut member, 2, append(EntryId::default(), &[2], 0));
+    first.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 0));
+    second.send_raft(&mut member, 2, append(EntryId::default(), &[2], 0));
     // The write with the entries of term 1 ends, that with entry (1, 2) begins.
     assert!(member.sync_one());
     member.settle();
-    let said = second.heard(&mut member);
+    let said = second.received(&mut member);
     assert!(!said.iter().any(|body| acknowledges(body, 1)), "{said:?}");
     assert_eq!(member.raft_status().persisted.0, 0);
     while member.sync_one() {
         member.settle();
     }
-    assert!(second.heard(&mut member).iter().any(|body| acknowledges(body, 1)));
+    assert!(second.received(&mut member).iter().any(|body| acknowledges(body, 1)));
 }
 
 /// An empty entry of more than a frame, so that what is appended before it goes to the disk before it.
@@ -259,13 +259,13 @@ fn large(previous: EntryId, term: u64, commit: u64) -> Body {
 /// A commit index says that the entries up to it are committed: beside the entries that a leader replaces it
 /// would say so of them.
 #[test]
-fn replication_leaves_4_no_commit_index_is_durable_before_the_entries_that_it_counts() {
+fn no_commit_index_is_durable_before_its_entries() {
     let mut member = start(Storage::default(), START_US);
     let mut first = Scripted::join(&mut member, 2);
     let mut second = Scripted::join(&mut member, 3);
-    first.say(&mut member, 1, append(EntryId::default(), &[1, 1], 1));
+    first.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 1));
     member.hold_disk(true);
-    second.say(&mut member, 2, large(entry_id(1, 1), 2, 2));
+    second.send_raft(&mut member, 2, large(entry_id(1, 1), 2, 2));
     // The process ends between two writes, at each place.
     let mut commits = Vec::new();
     loop {
@@ -286,17 +286,17 @@ fn replication_leaves_4_no_commit_index_is_durable_before_the_entries_that_it_co
 }
 
 #[test]
-fn replication_leaves_1_an_answer_waits_for_its_own_entries_and_not_for_later_ones() {
+fn an_append_response_waits_only_for_its_own_entries() {
     let mut member = start(Storage::default(), START_US);
     let mut leader = Scripted::join(&mut member, 2);
     member.hold_disk(true);
     for index in 0..4 {
-        leader.say(&mut member, 1, large(entry_id(index, index.min(1)), 1, 0));
+        leader.send_raft(&mut member, 1, large(entry_id(index, index.min(1)), 1, 0));
     }
     let mut acknowledged = Vec::new();
     while member.sync_one() {
         member.settle();
-        let heard = leader.heard(&mut member);
+        let heard = leader.received(&mut member);
         let up_to = (1..=4).rev().find(|index| heard.iter().any(|it| acknowledges(it, *index)));
         acknowledged.push(up_to.unwrap_or(0));
     }
@@ -305,12 +305,12 @@ fn replication_leaves_1_an_answer_waits_for_its_own_entries_and_not_for_later_on
 }
 
 #[test]
-fn replication_leaves_5_messages_come_before_ticks_and_a_jump_is_one_tick() {
+fn messages_come_before_ticks_and_a_time_jump_is_one_tick() {
     let mut member = start(Storage::default(), START_US);
     let mut leader = Scripted::join(&mut member, 2);
     let mut other = Scripted::join(&mut member, 3);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1], 0));
-    other.heard(&mut member);
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 0));
+    other.received(&mut member);
     // A process that stood still for an hour wakes up: its leader's words count first.
     for round in 1..20 {
         leader.queue(1, heartbeat(round));
@@ -318,13 +318,13 @@ fn replication_leaves_5_messages_come_before_ticks_and_a_jump_is_one_tick() {
         member.advance(3_600_000_000);
         refuse_dials(&mut member);
     }
-    assert!(other.heard(&mut member).is_empty());
+    assert!(other.received(&mut member).is_empty());
     // And without a word the hour is one tick of a hundred.
     member.advance(3_600_000_000);
-    assert!(other.heard(&mut member).is_empty(), "an hour is no election timeout");
+    assert!(other.received(&mut member).is_empty(), "an hour is no election timeout");
     for _ in 0..140 {
         member.advance(10_000);
     }
-    let asked = other.heard(&mut member);
+    let asked = other.received(&mut member);
     assert!(asked.iter().any(|body| matches!(body, Body::PreVoteRequest { .. })));
 }

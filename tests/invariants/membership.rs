@@ -5,12 +5,12 @@ use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};
 use net::peer::{NotAppended, PeerMessage, Purpose, Refusal};
 use raft::{Body, EntryId, ReplicaId, Role, Term, Verdict};
-use shard::config::Origin;
-use shard::input::Door;
-use tests::sim::clients::binary::WatchSaid;
+use shard::config::MemberOrigin;
+use shard::input::ListenerKind;
+use tests::sim::clients::binary::WatchUpdate;
 use tests::sim::member::{SimMember, Storage};
 
-use super::group::{Group, founders, id_of, url_of};
+use super::group::{Group, id_of, initial_members, url_of};
 use super::scripted::{
     MEMBER, Scripted, accepted, append, entry_id, hello_of, start, vote_request,
 };
@@ -31,7 +31,7 @@ fn voters(group: &mut Group, slot: usize) -> usize {
 
 fn verdict(said: &[Body]) -> Option<Verdict> {
     said.iter().find_map(|body| match body {
-        Body::VoteAnswer { verdict, .. } => Some(*verdict),
+        Body::VoteResponse { verdict, .. } => Some(*verdict),
         _ => None,
     })
 }
@@ -40,16 +40,16 @@ fn verdict(said: &[Body]) -> Option<Verdict> {
 fn three_and_a_joiner() -> Group {
     let mut group = Group::new(4);
     for slot in 0..3 {
-        group.configs[slot].origin = Origin::Founder { members: founders(3) };
+        group.configs[slot].origin = MemberOrigin::Initial { members: initial_members(3) };
         group.start(slot);
     }
-    group.configs[3].origin = Origin::Joiner { members: founders(3) };
+    group.configs[3].origin = MemberOrigin::Joined { members: initial_members(3) };
     group.run_until("three serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
     group
 }
 
 #[test]
-fn replication_membership_1_a_change_counts_once_it_is_applied_and_a_refused_one_not_at_all() {
+fn a_change_takes_effect_when_applied_and_a_refused_one_never() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
@@ -57,9 +57,9 @@ fn replication_membership_1_a_change_counts_once_it_is_applied_and_a_refused_one
     // Two of three carry the change; from its apply on it takes three of four.
     group.call(leader, &mut client, &add("http://elsewhere:2380")).expect("the change is made");
     assert_eq!(voters(&mut group, leader), 4);
-    let waits = group.ask(leader, &mut client, &put(b"a"));
+    let waits = group.send(leader, &mut client, &put(b"a"));
     group.advance(300_000);
-    assert_eq!(group.answer(leader, &mut client, waits), None, "two are no quorum of four");
+    assert_eq!(group.response(leader, &mut client, waits), None, "two are no quorum of four");
     group.isolate(follower, false);
     assert!(group.wait(leader, &mut client, waits).is_ok());
     let refused = group.call(leader, &mut client, &add("http://elsewhere:2380"));
@@ -73,7 +73,7 @@ fn replication_membership_1_a_change_counts_once_it_is_applied_and_a_refused_one
 }
 
 #[test]
-fn replication_membership_1_a_change_that_can_never_be_is_refused_at_once_and_blocks_nobody() {
+fn an_impossible_change_is_refused_at_once_and_blocks_no_write() {
     let mut group = Group::new(3);
     (0..3).for_each(|slot| group.configs[slot].raft.learners_max = 100);
     (0..3).for_each(|slot| group.start(slot));
@@ -93,20 +93,20 @@ fn replication_membership_1_a_change_that_can_never_be_is_refused_at_once_and_bl
     for slot in [leader, follower] {
         for (change, text) in &cases {
             let client = &mut clients[slot];
-            let change = group.ask(slot, client, change);
-            let behind = group.ask(slot, client, &put(b"a"));
+            let change = group.send(slot, client, change);
+            let behind = group.send(slot, client, &put(b"a"));
             group.advance(100_000);
-            let refused = group.answer(slot, client, change).expect("an answer at once");
+            let refused = group.response(slot, client, change).expect("an answer at once");
             let message = refused.expect_err("it cannot be").message;
             assert!(message.starts_with("etcdserver: ") && message.contains(text), "{message}");
-            let written = group.answer(slot, client, behind);
+            let written = group.response(slot, client, behind);
             assert!(written.is_some_and(|written| written.is_ok()), "nothing waits behind it");
         }
     }
 }
 
 #[test]
-fn replication_membership_1_a_member_is_added_behind_a_checkpoint_that_it_can_be_sent() {
+fn a_member_is_added_only_after_a_checkpoint_that_it_can_be_sent() {
     for asked_leads in [true, false] {
         let mut group = three_and_a_joiner();
         let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -114,8 +114,8 @@ fn replication_membership_1_a_member_is_added_behind_a_checkpoint_that_it_can_be
         let mut client = group.connect(asked);
         // So early that nobody has a checkpoint; a write that comes later does not wait with it.
         assert_eq!(group.member(leader).storage().pages.bytes().len(), 0);
-        let addition = group.ask(asked, &mut client, &add(&url_of(3)));
-        let behind = group.ask(asked, &mut client, &put(b"a"));
+        let addition = group.send(asked, &mut client, &add(&url_of(3)));
+        let behind = group.send(asked, &mut client, &put(b"a"));
         assert!(group.wait(asked, &mut client, behind).is_ok());
         let added = group.wait(asked, &mut client, addition).expect("it is added");
         let (_, Answer::MemberAdd { id, .. }) = added else { panic!("{added:?}") };
@@ -130,24 +130,24 @@ fn replication_membership_1_a_member_is_added_behind_a_checkpoint_that_it_can_be
 }
 
 #[test]
-fn replication_membership_1_the_last_voter_is_not_removed_and_nobody_waits_for_it() {
+fn removing_the_last_voter_is_refused_and_blocks_no_write() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
-    let change = group.ask(0, &mut client, &remove);
-    let behind = group.ask(0, &mut client, &put(b"a"));
+    let change = group.send(0, &mut client, &remove);
+    let behind = group.send(0, &mut client, &put(b"a"));
     group.advance(100_000);
-    let refused = group.answer(0, &mut client, change).expect("an answer at once");
+    let refused = group.response(0, &mut client, change).expect("an answer at once");
     assert_eq!(
         refused.expect_err("nobody would be left").message,
         "etcdserver: re-configuration failed due to not enough started members"
     );
-    assert!(group.answer(0, &mut client, behind).is_some_and(|written| written.is_ok()));
+    assert!(group.response(0, &mut client, behind).is_some_and(|written| written.is_ok()));
     assert_eq!(voters(&mut group, 0), 1);
 }
 
 #[test]
-fn replication_membership_2_the_handshake_refuses_who_does_not_belong() {
+fn the_handshake_refuses_a_wrong_cluster_directory_or_target() {
     let mut member = start(Storage::default(), START_US);
     Scripted::join(&mut member, 2);
     let mut other_cluster = hello_of(3);
@@ -156,35 +156,35 @@ fn replication_membership_2_the_handshake_refuses_who_does_not_belong() {
     assert_eq!(refusal, Some(Refusal::Cluster { cluster_id: 0xcd }));
     let mut other_birth = hello_of(2);
     other_birth.birth_id = 99;
-    assert_eq!(Scripted::dial(&mut member, &other_birth).refusal, Some(Refusal::Birth));
+    assert_eq!(Scripted::dial(&mut member, &other_birth).refusal, Some(Refusal::DataDirectory));
     let mut misled = hello_of(3);
     misled.to_member = 17;
     let refusal = Scripted::dial(&mut member, &misled).refusal;
-    assert_eq!(refusal, Some(Refusal::NotMe { member_id: MEMBER }));
-    assert_eq!(member.complaints.len(), 3, "each with a clear line: {:?}", member.complaints);
+    assert_eq!(refusal, Some(Refusal::WrongMember { member_id: MEMBER }));
+    assert_eq!(member.warnings.len(), 3, "each with a clear line: {:?}", member.warnings);
 }
 
 #[test]
-fn replication_membership_2_who_is_refused_again_and_again_fills_no_log() {
+fn handshake_refusals_are_logged_at_a_limited_rate() {
     let mut member = start(Storage::default(), START_US);
     for id in 100..150 {
         let mut stranger = hello_of(3);
         (stranger.from_member, stranger.cluster_id) = (id, 0xee);
         assert!(Scripted::dial(&mut member, &stranger).refusal.is_some());
     }
-    assert_eq!(member.complaints.len(), 10, "{:?}", member.complaints);
+    assert_eq!(member.warnings.len(), 10, "{:?}", member.warnings);
     member.advance(1_000_000);
     let mut other_cluster = hello_of(3);
     other_cluster.cluster_id = 0xee;
     Scripted::dial(&mut member, &other_cluster);
-    assert!(member.complaints[10].contains(r#"("left-out", "40")"#), "{:?}", member.complaints);
+    assert!(member.warnings[10].contains(r#"("left-out", "40")"#), "{:?}", member.warnings);
 }
 
 #[test]
-fn replication_membership_2_a_connection_is_for_what_its_hello_said() {
+fn a_connection_serves_only_the_purpose_in_its_hello() {
     let mut member = start(Storage::default(), START_US);
     let mut transfers = hello_of(2);
-    transfers.purpose = Purpose::Transfer;
+    transfers.purpose = Purpose::Snapshot;
     let vote = Body::VoteRequest {
         last: entry_id(3, 3),
         committed: EntryId::default(),
@@ -205,15 +205,15 @@ fn replication_membership_2_a_connection_is_for_what_its_hello_said() {
     voter.exchange(&mut member);
     assert_eq!(member.raft_status().term, term);
     assert!(!member.is_connected(voter.connection));
-    assert_eq!(member.complaints.len(), 2, "{:?}", member.complaints);
+    assert_eq!(member.warnings.len(), 2, "{:?}", member.warnings);
 }
 
 #[test]
-fn replication_membership_2_nothing_of_an_earlier_start_stays_open() {
+fn connections_of_an_earlier_incarnation_are_closed() {
     let mut member = start(Storage::default(), START_US);
     let voter = Scripted::join(&mut member, 2);
     let mut transfers = hello_of(2);
-    transfers.purpose = Purpose::Transfer;
+    transfers.purpose = Purpose::Snapshot;
     let transfer = Scripted::dial(&mut member, &transfers);
     let bystander = Scripted::join(&mut member, 3);
     let mut later = hello_of(2);
@@ -226,7 +226,7 @@ fn replication_membership_2_nothing_of_an_earlier_start_stays_open() {
 }
 
 #[test]
-fn replication_membership_2_who_was_removed_takes_no_strangers_place() {
+fn removed_members_do_not_count_against_the_limit_of_unknown_peers() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
     for number in 0..20 {
@@ -243,7 +243,7 @@ fn replication_membership_2_who_was_removed_takes_no_strangers_place() {
 }
 
 #[test]
-fn replication_damage_1_whoever_asks_for_a_log_is_told_so_much_in_a_tick() {
+fn requests_for_log_entries_are_rate_limited() {
     let mut member = start(Storage::default(), START_US);
     let mut asker = Scripted::join(&mut member, 2);
     let (first, last) = (raft::Index(1), raft::Index(9));
@@ -253,12 +253,12 @@ fn replication_damage_1_whoever_asks_for_a_log_is_told_so_much_in_a_tick() {
     }
     asker.exchange(&mut member);
     let is_answer = |said: &PeerMessage| matches!(said, PeerMessage::Entries { .. });
-    assert_eq!(asker.heard_all(&mut member).iter().filter(|said| is_answer(said)).count(), 512);
+    assert_eq!(asker.received_all(&mut member).iter().filter(|said| is_answer(said)).count(), 512);
     member.advance(200_000);
-    asker.heard_all(&mut member);
+    asker.received_all(&mut member);
     asker.send(&PeerMessage::EntriesRequest { sequence: 700, first, last });
     asker.exchange(&mut member);
-    assert!(asker.heard_all(&mut member).iter().any(is_answer));
+    assert!(asker.received_all(&mut member).iter().any(is_answer));
 }
 
 /// A group of two, who leads it and who follows: the follower has the entry that removes the other
@@ -267,18 +267,18 @@ fn a_leader_that_removed_itself() -> (Group, usize, usize) {
     let mut group = Group::serving(2);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
-    group.deafen(leader, true);
+    group.hold_inbound(leader, true);
     let remove = ClusterRequest::MemberRemove { id: id_of(leader) };
-    group.ask(leader, &mut client, &remove);
+    group.send(leader, &mut client, &remove);
     group.pump();
     group.hold(leader, follower, true);
-    group.deafen(leader, false);
+    group.hold_inbound(leader, false);
     group.pump();
     (group, leader, follower)
 }
 
 #[test]
-fn replication_membership_5_a_leader_that_removed_itself_stays_until_somebody_else_knows() {
+fn a_leader_that_removed_itself_runs_until_another_member_knows() {
     let (mut group, leader, follower) = a_leader_that_removed_itself();
     let voters = |group: &mut Group, slot| group.member(slot).raft_status().configuration.voters;
     assert_eq!(voters(&mut group, leader), [ReplicaId(id_of(follower))]);
@@ -287,7 +287,7 @@ fn replication_membership_5_a_leader_that_removed_itself_stays_until_somebody_el
     // Longer than who was removed stays otherwise.
     group.advance(5_000_000);
     assert_eq!(voters(&mut group, follower).len(), 2, "it needs the other's vote");
-    assert!(!group.member(leader).is_over);
+    assert!(!group.member(leader).has_exited);
     // It is there for its peers only: its state is not the cluster's any more.
     let mut late = group.connect(leader);
     let local = RangeRequest { key: b"k", serializable: true, ..RangeRequest::default() };
@@ -296,10 +296,12 @@ fn replication_membership_5_a_leader_that_removed_itself_stays_until_somebody_el
     let watch = WatchCreateRequest { key: b"k", credit_bytes: 1 << 20, ..Default::default() };
     late.send(&Request::WatchCreate(watch));
     late.exchange(group.member(leader));
-    let stopped = WatchSaid::Canceled(0, "etcdserver: server stopped".to_string());
-    assert_eq!(late.watched.pop().map(|(_, said)| said), Some(stopped));
-    let probes =
-        [(Door::Client, "/health", "NO LEADER"), (Door::Peer, "/members", "server stopped")];
+    let stopped = WatchUpdate::Canceled(0, "etcdserver: server stopped".to_string());
+    assert_eq!(late.watch_updates.pop().map(|(_, said)| said), Some(stopped));
+    let probes = [
+        (ListenerKind::Client, "/health", "NO LEADER"),
+        (ListenerKind::Peer, "/members", "server stopped"),
+    ];
     for (door, path, why) in probes {
         let answered = group.http_get(leader, door, path);
         assert!(answered.starts_with("HTTP/1.1 503 ") && answered.contains(why), "{answered}");
@@ -308,11 +310,11 @@ fn replication_membership_5_a_leader_that_removed_itself_stays_until_somebody_el
     group.run_until("the follower leads alone", |group| {
         group.leader() == Some(follower) && voters(group, follower).len() == 1
     });
-    group.run_until("who was removed ends", |group| group.member(leader).is_over);
+    group.run_until("who was removed ends", |group| group.member(leader).has_exited);
 }
 
 #[test]
-fn replication_membership_5_who_was_removed_is_told_by_nobody_who_may_forget_it() {
+fn a_removal_is_announced_only_once_it_is_durable() {
     let (mut group, leader, follower) = a_leader_that_removed_itself();
     // The follower hears that it is committed, and cannot write that down.
     group.member(follower).hold_disk(true);
@@ -320,41 +322,41 @@ fn replication_membership_5_who_was_removed_is_told_by_nobody_who_may_forget_it(
     group.pump();
     assert_eq!(voters(&mut group, follower), 1);
     group.advance(5_000_000);
-    assert!(!group.member(leader).is_over, "nobody could tell it");
+    assert!(!group.member(leader).has_exited, "nobody could tell it");
     group.lose_power(follower);
     group.start(follower);
     group.run_until("the follower leads alone", |group| {
         group.leader() == Some(follower) && voters(group, follower) == 1
     });
-    group.run_until("who was removed ends", |group| group.member(leader).is_over);
+    group.run_until("who was removed ends", |group| group.member(leader).has_exited);
 }
 
 #[test]
-fn replication_membership_2_a_removed_member_is_not_let_in_again() {
+fn a_removed_member_cannot_rejoin() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
     let storage = group.member(follower).storage().clone();
     let remove = ClusterRequest::MemberRemove { id: id_of(follower) };
     group.call(leader, &mut client, &remove).expect("the removal is made");
-    group.run_until("it ends", |group| group.member(follower).is_over);
+    group.run_until("it ends", |group| group.member(follower).has_exited);
     // Its disk as it was before it heard of that: the others tell it.
     group.kill(follower);
     group.restore(follower, storage);
     group.start(follower);
-    group.run_until("it ends again", |group| group.member(follower).is_over);
+    group.run_until("it ends again", |group| group.member(follower).has_exited);
     assert_eq!(voters(&mut group, leader), 2);
-    let complaints = group.member(follower).complaints.join("\n");
+    let complaints = group.member(follower).warnings.join("\n");
     assert!(complaints.contains("removed"), "{complaints}");
 }
 
 #[test]
-fn replication_membership_2_who_lagged_when_it_was_removed_hears_of_it() {
+fn a_lagging_member_learns_of_its_removal() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
     // It is sent as much as may be under way, and the entry of its removal is not in it.
-    group.deafen(follower, true);
+    group.hold_inbound(follower, true);
     let value = vec![b'v'; 1 << 20];
     let is_behind = |group: &mut Group| {
         let status = group.member(leader).raft_status();
@@ -373,12 +375,12 @@ fn replication_membership_2_who_lagged_when_it_was_removed_hears_of_it() {
     assert!(is_behind(&mut group), "the window has no end");
     let remove = ClusterRequest::MemberRemove { id: id_of(follower) };
     group.call(leader, &mut client, &remove).expect("the removal is made");
-    group.deafen(follower, false);
-    group.run_until("it ends", |group| group.member(follower).is_over);
+    group.hold_inbound(follower, false);
+    group.run_until("it ends", |group| group.member(follower).has_exited);
 }
 
 #[test]
-fn replication_membership_1_a_follower_does_not_judge_how_far_a_learner_is() {
+fn a_promotion_through_a_follower_is_decided_by_the_leader() {
     let mut group = three_and_a_joiner();
     let follower = group.follower();
     let mut client = group.connect(follower);
@@ -400,12 +402,12 @@ fn replication_membership_1_a_follower_does_not_judge_how_far_a_learner_is() {
 }
 
 #[test]
-fn replication_membership_2_a_stranger_gets_votes_and_answers_and_counts_nowhere() {
+fn an_unknown_peer_gets_responses_but_counts_in_no_quorum() {
     let mut member = start(Storage::default(), START_US);
     let mut stranger = Scripted::join(&mut member, 9);
-    let said = stranger.say(&mut member, 4, vote_request(entry_id(3, 3)));
+    let said = stranger.send_raft(&mut member, 4, vote_request(entry_id(3, 3)));
     assert_eq!(verdict(&said), Some(Verdict::Granted));
-    let said = stranger.say(&mut member, 4, append(EntryId::default(), &[4], 0));
+    let said = stranger.send_raft(&mut member, 4, append(EntryId::default(), &[4], 0));
     assert!(said.iter().any(|body| super::scripted::acknowledges(body, 1)), "{said:?}");
     // As a leader it counts those that its configuration names.
     let mut member = start(Storage::default(), START_US);
@@ -423,12 +425,12 @@ fn replication_membership_2_a_stranger_gets_votes_and_answers_and_counts_nowhere
     stranger.exchange(&mut member);
     let last = member.raft_status().last;
     assert!(status.last.index < last.index);
-    stranger.say(&mut member, status.term.0, accepted(last.index.0));
+    stranger.send_raft(&mut member, status.term.0, accepted(last.index.0));
     assert!(member.raft_status().commit < last.index);
 }
 
 #[test]
-fn replication_membership_4_nothing_of_a_member_counts_before_its_birth_is_durable() {
+fn a_peer_is_accepted_only_once_its_directory_id_is_durable() {
     let mut member = start(Storage::default(), START_US);
     for _ in 0..200 {
         member.advance(10_000);
@@ -443,11 +445,11 @@ fn replication_membership_4_nothing_of_a_member_counts_before_its_birth_is_durab
     reborn.birth_id += 1;
     assert!(Scripted::dial(&mut member, &reborn).hello.is_some());
     voter = Scripted::dial(&mut member, &hello_of(2));
-    assert_eq!(voter.refusal, Some(Refusal::Birth));
+    assert_eq!(voter.refusal, Some(Refusal::DataDirectory));
 }
 
 #[test]
-fn replication_membership_4_births_and_lives_are_remembered_over_power_cuts() {
+fn directory_ids_and_incarnations_of_peers_survive_power_cuts() {
     let mut member = start(Storage::default(), START_US);
     let mut hello = hello_of(2);
     hello.incarnation = 5;
@@ -455,7 +457,7 @@ fn replication_membership_4_births_and_lives_are_remembered_over_power_cuts() {
     let mut member = start(member.lose_power(|| false), START_US);
     let mut wiped = hello_of(2);
     (wiped.birth_id, wiped.incarnation) = (7, 6);
-    assert_eq!(Scripted::dial(&mut member, &wiped).refusal, Some(Refusal::Birth));
+    assert_eq!(Scripted::dial(&mut member, &wiped).refusal, Some(Refusal::DataDirectory));
     hello.incarnation = 4;
     let old_release = net::peer::Hello { cluster_version_max: 1, ..hello.clone() };
     let refusal = Scripted::dial(&mut member, &old_release).refusal;
@@ -467,7 +469,7 @@ fn replication_membership_4_births_and_lives_are_remembered_over_power_cuts() {
     }
     Scripted::dial(&mut member, &wiped);
     Scripted::dial(&mut member, &wiped);
-    assert_eq!(member.complaints.len(), 1, "{:?}", member.complaints);
+    assert_eq!(member.warnings.len(), 1, "{:?}", member.warnings);
     hello.incarnation = 6;
     assert!(Scripted::dial(&mut member, &hello).hello.is_some());
 }
@@ -482,19 +484,19 @@ fn has_key(group: &mut Group, slot: usize, key: &[u8]) -> bool {
 }
 
 #[test]
-fn replication_membership_5_a_forced_cluster_keeps_the_whole_log_and_its_own_epoch() {
+fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     group.call(leader, &mut client, &put(b"acknowledged")).expect("the put succeeds");
     // What one member has and nobody knows to be committed may have been acknowledged as well.
-    group.deafen(leader, true);
-    group.ask(leader, &mut client, &put(b"uncertain"));
+    group.hold_inbound(leader, true);
+    group.send(leader, &mut client, &put(b"uncertain"));
     let term = group.member(leader).raft_status().term;
     for slot in 0..3 {
         group.kill(slot);
     }
-    group.deafen(leader, false);
+    group.hold_inbound(leader, false);
     group.configs[leader].raft.is_force_new_cluster = true;
     group.configs[leader].epoch = 1;
     group.start(leader);
@@ -520,14 +522,14 @@ fn replication_membership_5_a_forced_cluster_keeps_the_whole_log_and_its_own_epo
     }
     group.advance(3_000_000);
     for slot in others {
-        let complaints = group.member(slot).complaints.join("\n");
+        let complaints = group.member(slot).warnings.join("\n");
         assert!(complaints.contains("Epoch"), "{complaints}");
         assert!(group.member(slot).raft_status().term < status.term);
     }
 }
 
 #[test]
-fn replication_membership_5_a_lone_voter_starts_behind_a_change_of_members() {
+fn a_lone_voter_restarts_after_a_membership_change() {
     // A change that is committed, and that no checkpoint covers yet: a learner, which asks for no
     // quorum, and a voter, without which nothing can be committed until it has joined.
     for is_learner in [true, false] {
@@ -562,7 +564,7 @@ fn replication_membership_5_a_lone_voter_starts_behind_a_change_of_members() {
 }
 
 #[test]
-fn replication_membership_6_what_this_version_cannot_read_is_not_let_into_the_log() {
+fn an_undecodable_proposal_is_not_appended() {
     let mut member = start(Storage::default(), START_US);
     let mut other = Scripted::join(&mut member, 2);
     other.elect(&mut member);
@@ -570,22 +572,22 @@ fn replication_membership_6_what_this_version_cannot_read_is_not_let_into_the_lo
     let sequence = other.next_sequence();
     other.send(&PeerMessage::Propose { sequence, term: None, command: vec![0xff; 40].into() });
     other.exchange(&mut member);
-    let said = other.heard_all(&mut member);
+    let said = other.received_all(&mut member);
     let refused = PeerMessage::NotAppended { sequence, reason: NotAppended::Full };
     assert!(said.contains(&refused), "{said:?}");
     assert_eq!(member.raft_status().last, last);
 }
 
 #[test]
-fn replication_damage_1_a_torn_tail_costs_no_vote() {
+fn a_torn_wal_tail_loses_no_vote() {
     for coin in 0..20_u64 {
         let mut member = start(Storage::default(), START_US);
         let mut other = Scripted::join(&mut member, 2);
-        let said = other.say(&mut member, 5, vote_request(entry_id(0, 0)));
+        let said = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
         assert_eq!(verdict(&said), Some(Verdict::Granted));
         // The vote is synced; what follows it is cut anywhere.
         member.hold_disk(true);
-        other.say(&mut member, 5, append(EntryId::default(), &[5; 200], 0));
+        other.send_raft(&mut member, 5, append(EntryId::default(), &[5; 200], 0));
         let mut state = coin;
         let storage = member.lose_power(|| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(coin);
@@ -594,14 +596,14 @@ fn replication_damage_1_a_torn_tail_costs_no_vote() {
         let mut member = start(storage, START_US);
         assert_eq!(member.raft_status().vote, Some(ReplicaId(2)));
         let mut other = Scripted::join(&mut member, 3);
-        let said = other.say(&mut member, 5, vote_request(entry_id(9, 4)));
+        let said = other.send_raft(&mut member, 5, vote_request(entry_id(9, 4)));
         assert_eq!(verdict(&said), Some(Verdict::Refused), "one vote a term");
     }
 }
 
 #[test]
-fn replication_cores_the_handshake_tells_the_cores_of_both_sides() {
-    let mut config = super::group::founder_config(0, 3);
+fn the_handshake_carries_core_counts_that_may_differ() {
+    let mut config = super::group::initial_config(0, 3);
     config.cores = 3;
     let mut member = SimMember::start(config, Storage::default(), START_US).expect("it starts");
     // Another number of cores is no reason to be turned away.

@@ -6,25 +6,25 @@ use api::wire::{Answer, ClusterRequest, Request};
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
 use engine::wal::writer::SegmentSizes;
-use shard::config::Origin;
+use shard::config::MemberOrigin;
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::SimMember;
 
-use super::group::{Group, founders, id_of, url_of};
+use super::group::{Group, id_of, initial_members, url_of};
 use super::scripted::refuse_dials;
-use super::start_over::{with_a_hole, with_a_hole_behind};
+use super::start_over::{with_a_gap, with_a_gap_after};
 use super::transfer::puts;
 
 const GROUP: GroupId = GroupId(1);
 
 /// `founded` members that serve, and others that are going to be added to them.
-fn founded(founded: usize, count: usize) -> Group {
+fn bootstrapped(founded: usize, count: usize) -> Group {
     let mut group = Group::new(count);
     for slot in 0..count {
-        let members = founders(founded);
+        let members = initial_members(founded);
         group.configs[slot].origin = match slot < founded {
-            true => Origin::Founder { members },
-            false => Origin::Joiner { members },
+            true => MemberOrigin::Initial { members },
+            false => MemberOrigin::Joined { members },
         };
     }
     (0..founded).for_each(|slot| group.start(slot));
@@ -46,7 +46,7 @@ fn add(group: &mut Group, asked: usize, client: &mut SimClient, slot: usize) {
 /// says who the members are now, and without it there is no quorum to make one.
 fn loses_entries(group: &mut Group, slot: usize, other: usize) {
     group.kill(slot);
-    let altered = with_a_hole(group.stored(slot));
+    let altered = with_a_gap(group.stored(slot));
     group.restore(slot, altered);
     group.start(slot);
     group.run_until("its log is whole", |group| {
@@ -58,8 +58,8 @@ fn loses_entries(group: &mut Group, slot: usize, other: usize) {
 }
 
 #[test]
-fn replication_damage_1_a_hole_is_filled_by_a_member_that_the_checkpoint_does_not_know() {
-    let mut group = founded(3, 4);
+fn a_wal_gap_is_filled_by_a_member_added_after_the_checkpoint() {
+    let mut group = bootstrapped(3, 4);
     let leader = group.leader().expect("they serve");
     let mut client = group.connect(leader);
     add(&mut group, leader, &mut client, 3);
@@ -74,8 +74,8 @@ fn replication_damage_1_a_hole_is_filled_by_a_member_that_the_checkpoint_does_no
 }
 
 #[test]
-fn replication_damage_1_who_was_alone_at_its_checkpoint_asks_those_who_joined_since() {
-    let mut group = founded(1, 2);
+fn a_member_that_was_alone_at_its_checkpoint_repairs_from_later_members() {
+    let mut group = bootstrapped(1, 2);
     let mut client = group.connect(0);
     add(&mut group, 0, &mut client, 1);
     puts(&mut group, 0, &mut client, 1);
@@ -86,7 +86,7 @@ fn replication_damage_1_who_was_alone_at_its_checkpoint_asks_those_who_joined_si
 /// writes: a process that ends between two of them must not take the part that is there for its log, since it
 /// would vote against entries that it had acknowledged.
 #[test]
-fn replication_damage_1_a_log_that_was_being_replaced_is_no_whole_log() {
+fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
     let mut group = Group::new(3);
     for config in &mut group.configs {
         config.storage.interval_bytes_max = 64 << 20;
@@ -104,11 +104,11 @@ fn replication_damage_1_a_log_that_was_being_replaced_is_no_whole_log() {
     let committed = group.member(damaged).raft_status().commit.0;
     group.isolate(damaged, true);
     for _ in 0..3 {
-        group.ask(damaged, &mut client, &Request::Put(small));
+        group.send(damaged, &mut client, &Request::Put(small));
         group.advance(5_000);
     }
     group.kill(damaged);
-    let altered = with_a_hole_behind(group.stored(damaged), committed);
+    let altered = with_a_gap_after(group.stored(damaged), committed);
     group.restore(damaged, altered);
     let other = group.next_leader(damaged);
     let mut client = group.connect(other);
@@ -134,7 +134,7 @@ fn replication_damage_1_a_log_that_was_being_replaced_is_no_whole_log() {
         let mut restarted = SimMember::start(config, storage, 1).expect("it starts");
         refuse_dials(&mut restarted);
         let is_whole = end <= restarted.raft_status().last.index.0;
-        let is_told = restarted.complaints.iter().any(|line| line.contains("the WAL is damaged"));
+        let is_told = restarted.warnings.iter().any(|line| line.contains("the WAL is damaged"));
         assert!(is_whole || is_told, "a part of the log is taken for all of it");
         partial += usize::from(is_told && written.groups[&GROUP].missing.is_empty());
         group.pump();

@@ -7,7 +7,7 @@ use engine::command;
 use net::peer::{NotAppended, PeerMessage};
 use raft::{EntryId, ReplicaId};
 use shard::config::AutoCompaction;
-use tests::sim::member::{Deed, Storage};
+use tests::sim::member::{DiskOp, Storage};
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, append, start};
@@ -36,14 +36,14 @@ fn read(group: &mut Group, slot: usize, key: &[u8]) -> Option<(i64, i64)> {
 }
 
 #[test]
-fn replication_proposals_1_what_was_not_sent_waits_for_the_next_leader() {
+fn an_unsent_proposal_waits_for_the_next_leader() {
     let mut group = Group::serving(3);
     let (old, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(follower);
     group.kill(old);
     // The follower knows at once that the leader is gone; the next one is some time away.
-    let id = group.ask(follower, &mut client, &put(b"a", b"1"));
-    assert_eq!(group.answer(follower, &mut client, id), None);
+    let id = group.send(follower, &mut client, &put(b"a", b"1"));
+    assert_eq!(group.response(follower, &mut client, id), None);
     assert_eq!(group.leader(), None);
     let outcome = group.wait(follower, &mut client, id);
     assert!(outcome.is_ok(), "a pause, not an error: {outcome:?}");
@@ -51,12 +51,12 @@ fn replication_proposals_1_what_was_not_sent_waits_for_the_next_leader() {
 }
 
 #[test]
-fn replication_proposals_1_what_was_lost_with_its_leader_goes_to_the_next_one() {
+fn a_proposal_lost_with_its_leader_is_sent_to_the_next_one() {
     let mut group = Group::serving(3);
     let (old, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(follower);
     group.hold(follower, old, true);
-    let id = group.ask(follower, &mut client, &put(b"a", b"1"));
+    let id = group.send(follower, &mut client, &put(b"a", b"1"));
     // It is on the wire, and the wire breaks together with the leader.
     group.kill(old);
     group.hold(follower, old, false);
@@ -67,12 +67,12 @@ fn replication_proposals_1_what_was_lost_with_its_leader_goes_to_the_next_one() 
 }
 
 #[test]
-fn replication_proposals_1_a_copy_that_comes_late_is_not_appended_in_another_term() {
+fn a_late_copy_of_a_proposal_is_not_appended_in_another_term() {
     let mut group = Group::serving(3);
     let (old, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(follower);
     group.hold(follower, old, true);
-    let id = group.ask(follower, &mut client, &put(b"a", b"1"));
+    let id = group.send(follower, &mut client, &put(b"a", b"1"));
     let other = 3 - old - follower;
     lead(&mut group, old, other);
     group.wait(follower, &mut client, id).expect("the next leader appends it");
@@ -85,23 +85,23 @@ fn replication_proposals_1_a_copy_that_comes_late_is_not_appended_in_another_ter
 }
 
 #[test]
-fn replication_proposals_1_what_may_be_in_a_received_state_is_not_sent_again() {
+fn a_proposal_that_a_snapshot_may_contain_is_not_sent_again() {
     let mut group = Group::serving(3);
     let (old, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(follower);
-    group.deafen(follower, true);
-    let id = group.ask(follower, &mut client, &put(b"a", b"1"));
+    group.hold_inbound(follower, true);
+    let id = group.send(follower, &mut client, &put(b"a", b"1"));
     group.cut(follower);
     let mut busy = group.connect(old);
     puts(&mut group, old, &mut busy, 70);
-    group.deafen(follower, false);
+    group.hold_inbound(follower, false);
     group.run_until("the follower has the state", |group| {
-        let deeds = &group.member(follower).deeds;
-        deeds.contains(&Deed::PagesInstall)
+        let deeds = &group.member(follower).disk_ops;
+        deeds.contains(&DiskOp::PagesInstall)
             && group.member(follower).raft_status().applied
                 == group.member(old).raft_status().applied
     });
-    assert_eq!(group.answer(follower, &mut client, id), None, "its entry was not seen");
+    assert_eq!(group.response(follower, &mut client, id), None, "its entry was not seen");
     group.kill(old);
     let new = group.next_leader(old);
     let outcome = group.wait(follower, &mut client, id);
@@ -111,7 +111,7 @@ fn replication_proposals_1_what_may_be_in_a_received_state_is_not_sent_again() {
 }
 
 #[test]
-fn replication_proposals_2_an_entry_of_an_earlier_life_answers_nobody() {
+fn an_entry_of_an_earlier_incarnation_completes_no_request() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     group.kill(follower);
@@ -120,14 +120,14 @@ fn replication_proposals_2_an_entry_of_an_earlier_life_answers_nobody() {
     let mut client = group.connect(follower);
     // The first proposal of this life is appended, and its author dies without having seen it.
     group.hold(leader, follower, true);
-    group.ask(follower, &mut client, &put(b"old", b"1"));
+    group.send(follower, &mut client, &put(b"old", b"1"));
     group.kill(follower);
     group.start(follower);
     let old = read(&mut group, leader, b"old").expect("it was appended").1;
     // The first one of the next life waits when the entry with that number is applied here.
     let mut client = group.connect(follower);
-    let id = group.ask(follower, &mut client, &put(b"new", b"2"));
-    assert_eq!(group.answer(follower, &mut client, id), None);
+    let id = group.send(follower, &mut client, &put(b"new", b"2"));
+    assert_eq!(group.response(follower, &mut client, id), None);
     group.hold(leader, follower, false);
     let (header, _) = group.wait(follower, &mut client, id).expect("the put succeeds");
     assert_eq!(header.revision, old + 1, "the answer is that of its own entry");
@@ -135,29 +135,29 @@ fn replication_proposals_2_an_entry_of_an_earlier_life_answers_nobody() {
 }
 
 #[test]
-fn replication_proposals_2_a_follower_answers_not_appended_and_hands_nothing_on() {
+fn a_follower_rejects_a_forwarded_proposal_and_does_not_forward_it() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
     let mut other = Scripted::join(&mut member, 3);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1], 1));
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
     let mut bytes = Vec::new();
     let request = PutRequest { key: b"a", value: b"1", ..PutRequest::default() };
     let id = ProposalId { member_id: 3, incarnation: 1, counter: 1 };
     command::encode(&Command::Put(request), id, &mut bytes);
-    other.heard_all(&mut member);
-    leader.heard_all(&mut member);
+    other.received_all(&mut member);
+    leader.received_all(&mut member);
     let sequence = other.next_sequence();
     other.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
     other.exchange(&mut member);
     let reason = NotAppended::NotLeader { leader: Some(ReplicaId(2)) };
-    let said = other.heard_all(&mut member);
+    let said = other.received_all(&mut member);
     assert_eq!(said, [PeerMessage::NotAppended { sequence: 1, reason }]);
-    let said = leader.heard_all(&mut member);
+    let said = leader.received_all(&mut member);
     assert!(!said.iter().any(|message| matches!(message, PeerMessage::Propose { .. })), "{said:?}");
 }
 
 #[test]
-fn replication_proposals_3_apply_does_not_see_what_members_differ_in() {
+fn apply_does_not_depend_on_local_configuration() {
     let mut group = Group::new(3);
     for slot in 0..3 {
         let config = &mut group.configs[slot];
@@ -173,7 +173,7 @@ fn replication_proposals_3_apply_does_not_see_what_members_differ_in() {
             AutoCompaction::Periodic { retention_us: 2_000_000 },
         ][slot];
         config.clients.watch_progress_interval_us = [600_000_000, 1_000_000, 7_000_000][slot];
-        config.clients.answer_budget_bytes = [256 << 20, 1 << 20, 4 << 20][slot];
+        config.clients.response_memory_bytes = [256 << 20, 1 << 20, 4 << 20][slot];
     }
     for slot in 0..3 {
         group.start(slot);

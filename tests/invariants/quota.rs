@@ -2,7 +2,7 @@
 
 use api::wire::Request;
 use api::{DeleteRangeRequest, PutRequest};
-use shard::input::Door;
+use shard::input::ListenerKind;
 
 use super::group::{Group, id_of};
 
@@ -31,7 +31,7 @@ fn a_members_quota_holds_for_writes_through_the_others() {
         let delete = DeleteRangeRequest { key: b"k\0", ..DeleteRangeRequest::default() };
         group.call(through, &mut client, &Request::DeleteRange(delete)).expect("it is deleted");
         group.advance(100_000);
-        let health = group.http_get(small, Door::Client, "/health");
+        let health = group.http_get(small, ListenerKind::Client, "/health");
         assert!(health.contains(r#""health":"true""#), "{health}");
     }
 }

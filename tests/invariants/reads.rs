@@ -3,7 +3,7 @@
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
 use raft::{Body, DiskHealth, EntryId, Index, LeaseReads, Role};
-use shard::input::Door;
+use shard::input::ListenerKind;
 use shard::limits::{READS_LOCAL_RESERVED, READS_MAX};
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::Storage;
@@ -16,42 +16,48 @@ fn get() -> Request<'static> {
 }
 
 #[test]
-fn replication_reads_1_a_read_joins_no_round_that_was_sent_before_it() {
+fn a_read_joins_no_round_that_was_sent_before_it() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
-    group.deafen(leader, true);
-    let first = group.ask(leader, &mut client, &get());
-    assert_eq!(group.answer(leader, &mut client, first), None);
+    group.hold_inbound(leader, true);
+    let first = group.send(leader, &mut client, &get());
+    assert_eq!(group.response(leader, &mut client, first), None);
     // One drain holds the answers to the first round and a read that came after it was sent.
     let second = client.send(&get());
     client.flush(group.member(leader));
-    group.hand_over(leader);
+    group.deliver_held(leader);
     group.pump();
-    assert!(group.answer(leader, &mut client, first).is_some());
-    assert_eq!(group.answer(leader, &mut client, second), None, "those answers are too old for it");
-    group.deafen(leader, false);
+    assert!(group.response(leader, &mut client, first).is_some());
+    assert_eq!(
+        group.response(leader, &mut client, second),
+        None,
+        "those answers are too old for it"
+    );
+    group.hold_inbound(leader, false);
     group.pump();
-    assert!(group.answer(leader, &mut client, second).expect("confirmed by its own round").is_ok());
+    assert!(
+        group.response(leader, &mut client, second).expect("confirmed by its own round").is_ok()
+    );
 }
 
 #[test]
-fn replication_reads_1_a_serializable_read_waits_for_no_quorum_and_for_nobody_who_does() {
+fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1], 1));
-    leader.say(&mut member, 1, heartbeat(LeaseReads::NotServed));
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
+    leader.send_raft(&mut member, 1, heartbeat(LeaseReads::NotServed));
     let mut client = SimClient::connect(&mut member);
     let mut linearizable = vec![client.send(&get())];
     client.flush(&mut member);
     leader.exchange(&mut member);
-    let round = leader.heard(&mut member).into_iter().find_map(|body| match body {
+    let round = leader.received(&mut member).into_iter().find_map(|body| match body {
         Body::ReadIndexRequest { round } => Some(round),
         _ => None,
     });
     let round = round.expect("the member asks its leader");
     // Confirmed at an entry that never comes: the leader is gone, and so is the quorum.
-    leader.say(&mut member, 1, Body::ReadIndexAnswer { round, index: Index(9) });
+    leader.send_raft(&mut member, 1, Body::ReadIndexResponse { round, index: Index(9) });
     linearizable.extend((0..100).map(|_| client.send(&get())));
     client.flush(&mut member);
     member.disconnect(leader.connection);
@@ -76,10 +82,10 @@ fn replication_reads_1_a_serializable_read_waits_for_no_quorum_and_for_nobody_wh
 const CALLS_OF_ONE: usize = 4_096;
 
 #[test]
-fn replication_reads_1_reads_that_wait_are_bounded_and_health_says_that_there_are_too_many() {
+fn waiting_reads_are_bounded_and_health_reports_the_overload() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
-    group.deafen(leader, true);
+    group.hold_inbound(leader, true);
     // None of them is answered without the others.
     let room = READS_MAX - READS_LOCAL_RESERVED;
     let mut clients: Vec<_> = (0..=room / CALLS_OF_ONE).map(|_| group.connect(leader)).collect();
@@ -100,18 +106,18 @@ fn replication_reads_1_reads_that_wait_are_bounded_and_health_says_that_there_ar
         }
     }
     assert_eq!(refused, clients.len() * CALLS_OF_ONE - room);
-    let health = group.http_get(leader, Door::Client, "/health");
+    let health = group.http_get(leader, ListenerKind::Client, "/health");
     assert!(health.contains("RANGE ERROR:etcdserver: too many requests"), "{health}");
-    let members = group.http_get(leader, Door::Peer, "/members");
+    let members = group.http_get(leader, ListenerKind::Peer, "/members");
     assert!(members.starts_with("HTTP/1.1 200 "), "what this member tells by itself has room");
-    group.deafen(leader, false);
+    group.hold_inbound(leader, false);
     group.advance(1_000_000);
-    let health = group.http_get(leader, Door::Client, "/health?serializable=true");
+    let health = group.http_get(leader, ListenerKind::Client, "/health?serializable=true");
     assert!(health.contains("\"health\":\"true\""), "{health}");
 }
 
 #[test]
-fn replication_reads_1_who_has_no_leader_says_so_at_once_and_hashes_what_it_has() {
+fn a_member_without_a_leader_reports_it_at_once_and_still_hashes() {
     let mut group = Group::serving(3);
     let mut client = group.connect(0);
     let put = PutRequest { key: b"k", value: b"v", ..PutRequest::default() };
@@ -126,11 +132,11 @@ fn replication_reads_1_who_has_no_leader_says_so_at_once_and_hashes_what_it_has(
     assert!(before.contains("\"hash\":"), "{before}");
     group.isolate(lone, true);
     group.advance(5_000_000);
-    let health = group.http_get(lone, Door::Client, "/health");
+    let health = group.http_get(lone, ListenerKind::Client, "/health");
     assert!(health.contains("RAFT NO LEADER"), "{health}");
-    let local = group.http_get(lone, Door::Client, "/health?serializable=true");
+    let local = group.http_get(lone, ListenerKind::Client, "/health?serializable=true");
     assert!(local.contains("\"health\":\"true\""), "{local}");
-    assert_eq!(group.http_get(lone, Door::Client, "/readyz"), "", "it waits for a leader");
+    assert_eq!(group.http_get(lone, ListenerKind::Client, "/readyz"), "", "it waits for a leader");
     let hash_of = |said: &str| said.split_once("\"hash\":").map(|(_, rest)| rest.to_owned());
     assert_eq!(hash_of(&hash(&mut group, 2)), hash_of(&before));
     let future = hash(&mut group, 3);
@@ -157,17 +163,17 @@ fn has_key(group: &mut Group, slot: usize) -> bool {
 }
 
 #[test]
-fn replication_reads_2_a_renewal_waits_for_a_round_and_runs_from_there() {
+fn a_renewal_waits_for_a_quorum_and_its_ttl_starts_then() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     let id = lease(&mut group, leader, &mut client);
     group.advance(1_000_000);
-    group.deafen(leader, true);
-    let renewal = group.ask(leader, &mut client, &Request::LeaseKeepAlive { id });
+    group.hold_inbound(leader, true);
+    let renewal = group.send(leader, &mut client, &Request::LeaseKeepAlive { id });
     group.advance(600_000);
-    assert_eq!(group.answer(leader, &mut client, renewal), None, "another leader may be there");
-    group.deafen(leader, false);
+    assert_eq!(group.response(leader, &mut client, renewal), None, "another leader may be there");
+    group.hold_inbound(leader, false);
     let renewed = group.wait(leader, &mut client, renewal);
     assert!(matches!(renewed, Ok((_, Answer::LeaseKeepAlive { ttl_s: 2, .. }))), "{renewed:?}");
     group.advance(1_900_000);
@@ -177,7 +183,7 @@ fn replication_reads_2_a_renewal_waits_for_a_round_and_runs_from_there() {
 }
 
 #[test]
-fn replication_reads_2_a_new_leader_keeps_no_lease_before_its_first_entry() {
+fn a_new_leader_handles_no_lease_before_its_first_entry_commits() {
     let mut group = Group::serving(3);
     let old = group.leader().unwrap();
     let mut client = group.connect(old);
@@ -198,21 +204,21 @@ fn replication_reads_2_a_new_leader_keeps_no_lease_before_its_first_entry() {
             break;
         }
         if role != Role::Follower {
-            group.hand_over(new);
+            group.deliver_held(new);
         }
         group.advance(2_000);
     }
     let status = group.member(new).raft_status();
     assert_eq!((status.role, status.commit < status.last.index), (Role::Leader, true));
     let mut client = group.connect(new);
-    let asked = group.ask(new, &mut client, &Request::LeaseKeepAlive { id });
+    let asked = group.send(new, &mut client, &Request::LeaseKeepAlive { id });
     group.advance(700_000);
     let waits = group.member(new).raft_status();
     assert_eq!(
         waits.last, status.last,
         "the lease ran out by its own clock, and it proposes nothing"
     );
-    assert_eq!(group.answer(new, &mut client, asked), None);
+    assert_eq!(group.response(new, &mut client, asked), None);
     group.hold(other, new, false);
     let renewed = group.wait(new, &mut client, asked);
     assert!(matches!(renewed, Ok((_, Answer::LeaseKeepAlive { ttl_s: 2, .. }))), "{renewed:?}");
@@ -223,7 +229,7 @@ fn replication_reads_2_a_new_leader_keeps_no_lease_before_its_first_entry() {
 }
 
 #[test]
-fn replication_reads_2_an_expiry_dies_with_its_term() {
+fn an_uncommitted_expiry_is_dropped_with_its_term() {
     let mut group = Group::serving(3);
     let old = group.leader().unwrap();
     let mut client = group.connect(old);
@@ -251,13 +257,13 @@ fn heartbeat(lease: LeaseReads) -> Body {
 }
 
 #[test]
-fn replication_reads_3_who_heard_of_lease_reads_ignores_the_hint() {
+fn a_follower_does_not_campaign_early_if_its_leader_serves_lease_reads() {
     for (lease, is_heeded) in [(LeaseReads::NotServed, true), (LeaseReads::Served, false)] {
         let mut member = start(Storage::default(), 1_000_000);
         let mut leader = Scripted::join(&mut member, 2);
         let mut other = Scripted::join(&mut member, 3);
-        leader.say(&mut member, 1, append(EntryId::default(), &[1], 0));
-        leader.say(&mut member, 1, heartbeat(lease));
+        leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 0));
+        leader.send_raft(&mut member, 1, heartbeat(lease));
         member.disconnect(leader.connection);
         member.settle();
         refuse_dials(&mut member);
@@ -266,7 +272,7 @@ fn replication_reads_3_who_heard_of_lease_reads_ignores_the_hint() {
             refuse_dials(&mut member);
             member.advance(10_000);
         }
-        let asked = other.heard(&mut member);
+        let asked = other.received(&mut member);
         let asks = asked.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }));
         assert_eq!(asks, is_heeded, "{lease:?}: {asked:?}");
     }
@@ -281,16 +287,16 @@ fn corrupt_alarm(group: &mut Group, slot: usize, action: &str) {
 
 /// Its keys are there until then, and who takes it for gone would put his own beside them.
 #[test]
-fn replication_reads_2_a_lease_is_said_to_be_gone_when_it_is() {
+fn a_lease_is_reported_expired_only_once_its_keys_are_deleted() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
     let id = lease(&mut group, 0, &mut client);
     group.advance(1_500_000);
     group.member(0).hold_disk(true);
     group.advance(1_500_000);
-    let renewal = group.ask(0, &mut client, &Request::LeaseKeepAlive { id });
+    let renewal = group.send(0, &mut client, &Request::LeaseKeepAlive { id });
     group.advance(1_000_000);
-    assert_eq!(group.answer(0, &mut client, renewal), None);
+    assert_eq!(group.response(0, &mut client, renewal), None);
     assert!(has_key(&mut group, 0));
     group.member(0).hold_disk(false);
     let renewed = group.wait(0, &mut client, renewal);
@@ -299,7 +305,7 @@ fn replication_reads_2_a_lease_is_said_to_be_gone_when_it_is() {
 }
 
 #[test]
-fn replication_reads_2_a_lease_that_runs_out_while_nothing_may_change_is_revoked_afterwards() {
+fn a_lease_that_expires_during_a_corrupt_alarm_is_revoked_afterwards() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);

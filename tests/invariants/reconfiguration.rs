@@ -2,7 +2,7 @@
 //! that cannot write.
 
 use api::wire::{Answer, ClusterRequest};
-use engine::wal::limits::NOTES_MAX;
+use engine::wal::limits::METADATA_RECORDS_MAX;
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, hello_of};
@@ -31,7 +31,7 @@ fn add() -> ClusterRequest<'static> {
 }
 
 #[test]
-fn replication_membership_1_a_group_grows_only_while_it_can_bear_a_member_that_never_comes() {
+fn a_voter_is_added_only_if_the_quorum_holds_without_it() {
     let mut group = strict(3);
     assert_eq!(refusal(&mut group, &add()).as_deref(), Some(UNHEALTHY), "they met just now");
     group.advance(CONNECTED_US);
@@ -47,7 +47,7 @@ fn replication_membership_1_a_group_grows_only_while_it_can_bear_a_member_that_n
 }
 
 #[test]
-fn replication_membership_1_who_is_there_is_not_removed_while_others_are_away() {
+fn a_connected_member_is_not_removed_while_another_is_down() {
     let mut group = strict(3);
     let remove = |slot| ClusterRequest::MemberRemove { id: id_of(slot) };
     let away = group.follower();
@@ -63,7 +63,7 @@ fn replication_membership_1_who_is_there_is_not_removed_while_others_are_away() 
 
 /// Tools know by etcd's text that a member is there whose answer they lost.
 #[test]
-fn replication_membership_1_a_learner_that_is_there_is_known_before_learners_are_counted() {
+fn a_duplicate_learner_is_reported_before_the_learner_limit() {
     let mut group = strict(3);
     let learner = |url| ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![url] };
     let (there, elsewhere) = (learner("http://there:2380"), learner("http://elsewhere:2380"));
@@ -83,7 +83,7 @@ fn replication_membership_1_a_learner_that_is_there_is_known_before_learners_are
 
 /// Each of those who are asked sees that there is none yet; the leader sees them one after the other.
 #[test]
-fn replication_membership_1_learners_are_counted_whoever_is_asked() {
+fn the_learner_limit_holds_for_concurrent_additions() {
     let mut group = strict(3);
     group.advance(CONNECTED_US);
     let mut clients: Vec<_> = (0..3).map(|slot| group.connect(slot)).collect();
@@ -103,10 +103,10 @@ fn replication_membership_1_learners_are_counted_whoever_is_asked() {
 
 /// The log holds a bounded number of notes of members.
 #[test]
-fn replication_membership_4_who_was_removed_makes_room_for_others() {
+fn removing_a_member_frees_its_wal_metadata_record() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
-    for number in 0..NOTES_MAX + 10 {
+    for number in 0..METADATA_RECORDS_MAX + 10 {
         let url = format!("http://elsewhere-{number}:2380");
         let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
         let added = group.call(0, &mut client, &add).expect("it is added");

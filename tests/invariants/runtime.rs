@@ -5,7 +5,7 @@ use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
 use shard::config::ClientOptions;
 use shard::io_policy::IoHint;
 use tests::sim::clients::binary::{Outcome, SimClient};
-use tests::sim::member::{Deed, SimMember, Storage, config};
+use tests::sim::member::{DiskOp, SimMember, Storage, config};
 
 /// A member with that many keys.
 fn filled(config: shard::config::Config, keys: usize, value: &[u8]) -> (SimMember, SimClient) {
@@ -33,7 +33,7 @@ fn all() -> Request<'static> {
 }
 
 #[test]
-fn runtime_step_1_a_long_list_lets_others_pass() {
+fn a_long_range_does_not_block_other_requests() {
     let (mut member, mut client) = filled(config(), 24_000, &[7; 640]);
     let mut other = SimClient::connect(&mut member);
     let everything = RangeRequest {
@@ -69,7 +69,7 @@ fn step_until(member: &mut SimMember, client: &mut SimClient, id: u64) -> Outcom
 }
 
 #[test]
-fn runtime_step_1_writes_pass_the_long_ranges_of_a_transaction_compactions_do_not() {
+fn writes_overtake_the_long_ranges_of_a_transaction_but_compactions_wait() {
     let (mut member, mut client) = filled(config(), 24_000, &[7; 640]);
     let mut other = SimClient::connect(&mut member);
     let put = |value| PutRequest { key: b"key-000000", value, ..PutRequest::default() };
@@ -99,13 +99,13 @@ fn runtime_step_1_writes_pass_the_long_ranges_of_a_transaction_compactions_do_no
 }
 
 #[test]
-fn runtime_step_1_a_removal_has_the_log_synced_with_others_writes() {
+fn compaction_steps_share_the_wal_syncs_of_other_writes() {
     let (mut member, mut client) = filled(config(), 12_000, &[7; 100]);
     fill(&mut member, &mut client, 12_000, &[8; 100]);
     let mut other = SimClient::connect(&mut member);
     let compact = other.send(&Request::Compact { revision: 241, physical: true });
     other.flush(&mut member);
-    member.deeds.clear();
+    member.disk_ops.clear();
     let mut puts = 0;
     while other.outcome(compact).is_none() {
         let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
@@ -114,15 +114,15 @@ fn runtime_step_1_a_removal_has_the_log_synced_with_others_writes() {
         other.fetch(&mut member);
         puts += 1;
     }
-    let writes = member.deeds.iter().filter(|deed| **deed == Deed::WalWrite).count();
+    let writes = member.disk_ops.iter().filter(|deed| **deed == DiskOp::WalWrite).count();
     assert!(10 < puts, "it was over after {puts} puts");
     assert!(writes <= puts + puts / 10 + 2, "{writes} writes for {puts} puts");
 }
 
 #[test]
-fn runtime_memory_1_a_list_beyond_the_whole_budget_is_refused_and_others_are_not() {
+fn a_range_beyond_the_response_budget_is_refused() {
     let config = shard::config::Config {
-        clients: ClientOptions { answer_budget_bytes: 300_000, ..config().clients },
+        clients: ClientOptions { response_memory_bytes: 300_000, ..config().clients },
         ..config()
     };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
@@ -135,9 +135,9 @@ fn runtime_memory_1_a_list_beyond_the_whole_budget_is_refused_and_others_are_not
 }
 
 #[test]
-fn runtime_memory_1_lists_in_a_transaction_count_as_others() {
+fn ranges_in_a_transaction_count_against_the_response_budget() {
     let config = shard::config::Config {
-        clients: ClientOptions { answer_budget_bytes: 3_000_000, ..config().clients },
+        clients: ClientOptions { response_memory_bytes: 3_000_000, ..config().clients },
         ..config()
     };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
@@ -161,9 +161,9 @@ fn runtime_memory_1_lists_in_a_transaction_count_as_others() {
 }
 
 #[test]
-fn runtime_memory_1_lists_that_nobody_takes_leave_room_for_others_small_answers_alone() {
+fn unread_responses_leave_capacity_for_small_responses_only() {
     let config = shard::config::Config {
-        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        clients: ClientOptions { response_memory_bytes: 1_000_000, ..config().clients },
         ..config()
     };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
@@ -188,9 +188,9 @@ fn runtime_memory_1_lists_that_nobody_takes_leave_room_for_others_small_answers_
 }
 
 #[test]
-fn runtime_memory_1_what_a_write_reads_counts_too() {
+fn ranges_in_a_write_count_against_the_response_budget() {
     let config = shard::config::Config {
-        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        clients: ClientOptions { response_memory_bytes: 1_000_000, ..config().clients },
         ..config()
     };
     let (mut member, mut client) = filled(config, 1_000, &[7; 1_000]);
@@ -242,9 +242,9 @@ fn leased(config: shard::config::Config, leases: usize) -> (SimMember, SimClient
 }
 
 #[test]
-fn runtime_memory_1_lists_of_leases_count_as_others() {
+fn lease_lists_count_against_the_response_budget() {
     let config = shard::config::Config {
-        clients: ClientOptions { answer_budget_bytes: 1_000_000, ..config().clients },
+        clients: ClientOptions { response_memory_bytes: 1_000_000, ..config().clients },
         ..config()
     };
     let (mut member, mut client) = leased(config, 24_000);
@@ -276,7 +276,7 @@ fn runtime_memory_1_lists_of_leases_count_as_others() {
 
 /// The disk works while entries are applied, and nobody's answer waits for more than one step.
 #[test]
-fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
+fn the_next_wal_write_starts_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
     for (batch, is_read_beside, way) in [
         (63, false, None),
@@ -304,7 +304,7 @@ fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
         let second = send(&mut member, &mut client);
         assert!(member.sync_one());
         let at_once = answered(&mut member, &mut client, &first);
-        assert_eq!(member.deeds.last(), Some(&Deed::WalWrite));
+        assert_eq!(member.disk_ops.last(), Some(&DiskOp::WalWrite));
         let Some(way) = way else {
             assert_eq!(at_once, batch);
             continue;
@@ -318,7 +318,7 @@ fn runtime_step_1_the_next_write_leaves_before_a_long_apply() {
 }
 
 #[test]
-fn runtime_step_1_lists_of_a_leases_keys_let_others_pass() {
+fn listing_the_keys_of_a_lease_does_not_block_other_requests() {
     let (mut member, mut client) = filled(config(), 0, b"");
     client.call(&mut member, &Request::LeaseGrant { id: 7, ttl_s: 600 }).expect("granted");
     for first in (0..30_000).step_by(100) {

@@ -5,10 +5,10 @@ use raft::{
     AppendOutcome, Body, Entry, EntryId, EntryKind, Index, LeaseReads, Message, ReplicaId, Role,
     Term, Verdict,
 };
-use shard::input::{ConnectionId, DialFailure, Door};
+use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use tests::sim::member::{SimMember, Storage};
 
-use super::group::{founder_config, url_of};
+use super::group::{initial_config, url_of};
 
 /// The shipped member of a scene: slot 0 of three founders.
 pub const MEMBER: u64 = 1;
@@ -17,7 +17,7 @@ const GROUP: u64 = 1;
 /// The member that the others are played for.
 pub fn start(storage: Storage, now_us: u64) -> SimMember {
     let mut member =
-        SimMember::start(founder_config(0, 3), storage, now_us).expect("the member starts");
+        SimMember::start(initial_config(0, 3), storage, now_us).expect("the member starts");
     refuse_dials(&mut member);
     member
 }
@@ -69,7 +69,7 @@ impl Scripted {
     }
 
     pub fn dial(member: &mut SimMember, hello: &Hello) -> Scripted {
-        let connection = member.connect(Door::Peer);
+        let connection = member.connect(ListenerKind::Peer);
         let mut scripted = Scripted::of(connection, PeerConnection::dialer(hello), hello);
         scripted.exchange(member);
         scripted
@@ -129,7 +129,7 @@ impl Scripted {
     pub fn follow(&mut self, member: &mut SimMember) {
         self.exchange(member);
         loop {
-            let heard = self.heard_in_terms(member);
+            let heard = self.received_with_terms(member);
             if heard.is_empty() {
                 return;
             }
@@ -144,13 +144,13 @@ impl Scripted {
     pub fn acknowledge(&mut self, term: u64, body: Body) {
         let (verdict, committed) = (Verdict::Granted, EntryId::default());
         let answer = match body {
-            Body::PreVoteRequest { .. } => Body::PreVoteAnswer { verdict, committed },
-            Body::VoteRequest { .. } => Body::VoteAnswer { verdict, committed },
+            Body::PreVoteRequest { .. } => Body::PreVoteResponse { verdict, committed },
+            Body::VoteRequest { .. } => Body::VoteResponse { verdict, committed },
             Body::Append { previous, entries, .. } => {
                 accepted(previous.index.0 + entries.len() as u64)
             }
             Body::Heartbeat { round, .. } => {
-                Body::HeartbeatAnswer { round, disk: Default::default() }
+                Body::HeartbeatResponse { round, disk: Default::default() }
             }
             _ => return,
         };
@@ -190,28 +190,28 @@ impl Scripted {
     }
 
     /// Says something and gives back what the member says to it at once.
-    pub fn say(&mut self, member: &mut SimMember, term: u64, body: Body) -> Vec<Body> {
+    pub fn send_raft(&mut self, member: &mut SimMember, term: u64, body: Body) -> Vec<Body> {
         self.fetch(member);
         self.inbox.clear();
         self.queue(term, body);
         self.exchange(member);
-        self.heard(member)
+        self.received(member)
     }
 
     /// What the member said of Raft since the last time.
-    pub fn heard(&mut self, member: &mut SimMember) -> Vec<Body> {
-        self.heard_in_terms(member).into_iter().map(|(_, body)| body).collect()
+    pub fn received(&mut self, member: &mut SimMember) -> Vec<Body> {
+        self.received_with_terms(member).into_iter().map(|(_, body)| body).collect()
     }
 
-    pub fn heard_in_terms(&mut self, member: &mut SimMember) -> Vec<(u64, Body)> {
-        let raft = self.heard_all(member).into_iter().filter_map(|message| match message {
+    pub fn received_with_terms(&mut self, member: &mut SimMember) -> Vec<(u64, Body)> {
+        let raft = self.received_all(member).into_iter().filter_map(|message| match message {
             PeerMessage::Raft(message) => Some((message.term.0, message.body)),
             _ => None,
         });
         raft.collect()
     }
 
-    pub fn heard_all(&mut self, member: &mut SimMember) -> Vec<PeerMessage> {
+    pub fn received_all(&mut self, member: &mut SimMember) -> Vec<PeerMessage> {
         self.fetch(member);
         std::mem::take(&mut self.inbox)
     }
@@ -250,12 +250,12 @@ pub fn vote_request(last: EntryId) -> Body {
 
 pub fn accepted(matched: u64) -> Body {
     let outcome = AppendOutcome::Accepted { matched: Index(matched) };
-    Body::AppendAnswer { outcome, disk: Default::default() }
+    Body::AppendResponse { outcome, disk: Default::default() }
 }
 
 /// Whether an append up to `index` is acknowledged.
 pub fn acknowledges(body: &Body, index: u64) -> bool {
-    let Body::AppendAnswer { outcome: AppendOutcome::Accepted { matched }, .. } = body else {
+    let Body::AppendResponse { outcome: AppendOutcome::Accepted { matched }, .. } = body else {
         return false;
     };
     index <= matched.0

@@ -7,7 +7,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
 use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{Deed, Storage};
+use tests::sim::member::{DiskOp, Storage};
 
 use super::group::Group;
 use super::transfer::puts;
@@ -33,16 +33,16 @@ fn has_caught_up(group: &mut Group, slots: [usize; 2]) -> bool {
 }
 
 /// The bits of a frame change so that entries are lost, and it is known which.
-pub fn with_a_hole(whole: &Storage) -> Storage {
-    with_a_hole_behind(whole, applied_of(whole))
+pub fn with_a_gap(whole: &Storage) -> Storage {
+    with_a_gap_after(whole, applied_of(whole))
 }
 
 /// The same, and the hole reaches behind the entry at `index`.
-pub fn with_a_hole_behind(whole: &Storage, index: u64) -> Storage {
+pub fn with_a_gap_after(whole: &Storage, index: u64) -> Storage {
     let mut altered = whole.clone();
     for offset in (0..1 << 20).step_by(512) {
         altered.wal.flip(offset);
-        if has_hole_behind(&altered, index) {
+        if has_gap_after(&altered, index) {
             return altered;
         }
         altered.wal.flip(offset);
@@ -55,10 +55,10 @@ fn applied_of(storage: &Storage) -> u64 {
     choose_meta(&first, &second).unwrap().unwrap().applied_index
 }
 
-fn has_hole_behind(storage: &Storage, applied: u64) -> bool {
+fn has_gap_after(storage: &Storage, applied: u64) -> bool {
     let Ok(recovered) = recover(&storage.wal) else { return false };
     let group = &recovered.groups[&GROUP];
-    group.missing.iter().any(|(_, last)| applied < *last) && !group.state.is_damaged
+    group.missing.iter().any(|(_, last)| applied < *last) && !group.state.is_corrupt
 }
 
 /// Pages without which the store does not open are broken.
@@ -87,15 +87,15 @@ enum Crash {
     PagesLost,
 }
 
-fn starts_over(storage: impl Fn(&Storage) -> Storage) {
+fn reseeds(storage: impl Fn(&Storage) -> Storage) {
     for crash in [Crash::Copying, Crash::Copied, Crash::PagesLost] {
-        starts_over_after(&storage, crash);
+        reseeds_after(&storage, crash);
     }
 }
 
 /// The follower starts with `storage` when the others have long dropped what it lacks; its first
 /// start ends in the middle, and in the end it is a member like any other.
-fn starts_over_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
+fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     let (mut group, [leader, follower], _) = written();
     let altered = storage(group.stored(follower));
     group.restore(follower, altered);
@@ -115,8 +115,8 @@ fn starts_over_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     group.run_until("its pages are being replaced", |group| {
         let member = group.member(follower);
         match crash {
-            Crash::Copying | Crash::Copied => member.deeds.contains(&Deed::PagesInstall),
-            Crash::PagesLost => member.complaints.iter().any(|line| line.contains("repairing it")),
+            Crash::Copying | Crash::Copied => member.disk_ops.contains(&DiskOp::PagesInstall),
+            Crash::PagesLost => member.warnings.iter().any(|line| line.contains("repairing it")),
         }
     });
     group.kill(follower);
@@ -136,21 +136,21 @@ fn starts_over_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     group.kill(follower);
     group.start(follower);
     group.run_until("it is back", |group| has_caught_up(group, slots));
-    let complaints = group.member(follower).complaints.clone();
+    let complaints = group.member(follower).warnings.clone();
     assert!(complaints.is_empty(), "{complaints:?}");
-    group.hand_over(follower);
+    group.deliver_held(follower);
     let mut client = group.connect(follower);
     puts(&mut group, follower, &mut client, 1);
 }
 
 #[test]
-fn replication_damage_1_a_hole_that_nobody_fills_any_more_is_replaced_by_a_state() {
-    starts_over(with_a_hole);
+fn a_wal_gap_that_no_member_can_fill_is_replaced_by_a_snapshot() {
+    reseeds(with_a_gap);
 }
 
 #[test]
-fn replication_damage_3_a_member_whose_meta_pages_are_broken_is_given_a_state() {
-    starts_over(|storage| {
+fn a_member_with_corrupt_meta_pages_receives_a_snapshot() {
+    reseeds(|storage| {
         let mut storage = storage.clone();
         for slot in 0..2 {
             storage.pages.bytes_mut()[slot * PAGE_SIZE_BYTES + 8] ^= 1;
@@ -160,12 +160,12 @@ fn replication_damage_3_a_member_whose_meta_pages_are_broken_is_given_a_state() 
 }
 
 #[test]
-fn replication_damage_3_a_member_whose_page_file_is_gone_is_given_a_state() {
-    starts_over(|storage| Storage { pages: HeapPages::default(), ..storage.clone() });
+fn a_member_without_its_page_file_receives_a_snapshot() {
+    reseeds(|storage| Storage { pages: HeapPages::default(), ..storage.clone() });
 }
 
 #[test]
-fn replication_damage_3_a_store_is_given_again_while_nobody_writes() {
+fn a_member_is_reseeded_repeatedly_in_an_idle_cluster() {
     let (mut group, [leader, follower], _) = written();
     group.start(follower);
     let slots = [leader, follower];
@@ -183,6 +183,6 @@ fn replication_damage_3_a_store_is_given_again_while_nobody_writes() {
 }
 
 #[test]
-fn replication_damage_3_a_start_whose_pages_nobody_has_any_more_is_given_a_state() {
-    starts_over(|storage| without_roots(storage.clone()));
+fn a_member_whose_root_pages_no_peer_still_has_receives_a_snapshot() {
+    reseeds(|storage| without_roots(storage.clone()));
 }

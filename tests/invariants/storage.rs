@@ -7,7 +7,7 @@ use engine::wal::writer::SegmentSizes;
 use shard::StartError;
 use shard::config::{AutoCompaction, Config, StorageOptions};
 use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{Deed, SimMember, Storage, config};
+use tests::sim::member::{DiskOp, SimMember, Storage, config};
 
 use super::group::Group;
 
@@ -26,12 +26,12 @@ fn puts(member: &mut SimMember, client: &mut SimClient, count: usize, size_bytes
     }
 }
 
-fn count(member: &SimMember, wanted: impl Fn(&Deed) -> bool) -> usize {
-    member.deeds.iter().filter(|deed| wanted(deed)).count()
+fn count(member: &SimMember, wanted: impl Fn(&DiskOp) -> bool) -> usize {
+    member.disk_ops.iter().filter(|deed| wanted(deed)).count()
 }
 
 #[test]
-fn storage_wal_3_the_last_frame_is_covered_after_ten_milliseconds_and_then_rests() {
+fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     let (mut member, mut client) = started(Storage::default());
     // At rest: no checkpoint is due any more.
     member.advance(5_000_000);
@@ -39,11 +39,11 @@ fn storage_wal_3_the_last_frame_is_covered_after_ten_milliseconds_and_then_rests
         member.advance(10_000);
     }
     puts(&mut member, &mut client, 1, 10);
-    member.deeds.clear();
+    member.disk_ops.clear();
     for _ in 0..9 {
         member.advance(1_000);
     }
-    let writes = |member: &SimMember| count(member, |deed| *deed == Deed::WalWrite);
+    let writes = |member: &SimMember| count(member, |deed| *deed == DiskOp::WalWrite);
     assert_eq!(writes(&member), 0);
     member.advance(2_000);
     assert_eq!(writes(&member), 1, "what was acknowledged is told from a torn tail now");
@@ -60,7 +60,7 @@ fn storage_wal_3_the_last_frame_is_covered_after_ten_milliseconds_and_then_rests
 }
 
 #[test]
-fn storage_wal_5_a_log_that_begins_behind_the_checkpoint_refuses_the_start() {
+fn a_gap_between_checkpoint_and_wal_prevents_a_start() {
     let (mut member, mut client) = started(Storage::default());
     puts(&mut member, &mut client, 400, 900);
     member.advance(3_000_000);
@@ -73,18 +73,18 @@ fn storage_wal_5_a_log_that_begins_behind_the_checkpoint_refuses_the_start() {
 }
 
 #[test]
-fn storage_pages_1_a_clean_stop_makes_no_checkpoint_of_its_own() {
+fn a_clean_stop_writes_no_checkpoint() {
     let (mut member, mut client) = started(Storage::default());
     puts(&mut member, &mut client, 5, 100);
-    member.deeds.clear();
+    member.disk_ops.clear();
     member.shut_down();
     member.settle();
     for _ in 0..500 {
         member.advance(10_000);
     }
     assert!(member.is_stopped);
-    let pages = count(&member, |deed| !matches!(deed, Deed::WalWrite | Deed::WalSynced));
-    assert_eq!(pages, 0, "it would be a boundary of one member: {:?}", member.deeds);
+    let pages = count(&member, |deed| !matches!(deed, DiskOp::WalWrite | DiskOp::WalSynced));
+    assert_eq!(pages, 0, "it would be a boundary of one member: {:?}", member.disk_ops);
     let (mut member, mut client) = started(member.kill());
     let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
     let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
@@ -92,17 +92,18 @@ fn storage_pages_1_a_clean_stop_makes_no_checkpoint_of_its_own() {
 }
 
 #[test]
-fn storage_pages_3_pages_are_synced_before_the_meta_page_and_meta_pages_take_turns() {
+fn pages_are_synced_before_the_meta_page_and_meta_slots_alternate() {
     let (mut member, mut client) = started(Storage::default());
     puts(&mut member, &mut client, 600, 900);
     member.advance(1_000_000);
-    let deeds = member.deeds.iter().filter(|d| !matches!(d, Deed::WalWrite | Deed::WalSynced));
+    let deeds =
+        member.disk_ops.iter().filter(|d| !matches!(d, DiskOp::WalWrite | DiskOp::WalSynced));
     let (mut unsynced, mut metas) = (0, Vec::new());
     for deed in deeds {
         match deed {
-            Deed::PageWrite => unsynced += 1,
-            Deed::PageSync => unsynced = 0,
-            Deed::MetaWrite { slot } => {
+            DiskOp::PageWrite => unsynced += 1,
+            DiskOp::PageSync => unsynced = 0,
+            DiskOp::MetaWrite { slot } => {
                 assert_eq!(unsynced, 0, "it would name pages that a power cut loses");
                 metas.push(*slot);
             }
@@ -114,10 +115,10 @@ fn storage_pages_3_pages_are_synced_before_the_meta_page_and_meta_pages_take_tur
 }
 
 #[test]
-fn storage_pages_3_a_first_meta_page_that_was_torn_costs_nothing_while_the_log_is_whole() {
+fn a_torn_first_meta_page_loses_nothing_while_the_wal_is_complete() {
     let (mut member, mut client) = started(Storage::default());
     let mut written = 0;
-    while count(&member, |deed| matches!(deed, Deed::MetaWrite { .. })) == 0 {
+    while count(&member, |deed| matches!(deed, DiskOp::MetaWrite { .. })) == 0 {
         let (key, value) = (format!("key-{written}"), [5; 2_000]);
         let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
         client.call(&mut member, &Request::Put(put)).expect("the put succeeds");
@@ -139,13 +140,13 @@ fn storage_pages_3_a_first_meta_page_that_was_torn_costs_nothing_while_the_log_i
 }
 
 #[test]
-fn storage_pages_1_a_store_is_idle_by_what_is_applied_whoever_was_asked() {
+fn idle_checkpoints_depend_only_on_applied_entries() {
     let mut group = Group::serving(3);
     group.advance(5_000_000);
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
     let mut client = group.connect(follower);
     let metas = |group: &mut Group, slot: usize| {
-        count(group.member(slot), |deed| matches!(deed, Deed::MetaWrite { .. }))
+        count(group.member(slot), |deed| matches!(deed, DiskOp::MetaWrite { .. }))
     };
     let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
     let before = metas(&mut group, leader);
@@ -171,7 +172,7 @@ fn all_keys() -> Request<'static> {
 }
 
 #[test]
-fn storage_pages_6_every_member_gives_freed_space_back_at_rest() {
+fn every_member_releases_freed_space_when_idle() {
     let mut group = Group::serving(3);
     let leader = group.leader().expect("it serves");
     let mut client = group.connect(leader);
@@ -188,12 +189,12 @@ fn storage_pages_6_every_member_gives_freed_space_back_at_rest() {
     let compact = Request::Compact { revision: header.revision, physical: true };
     group.call(leader, &mut client, &compact).expect("compacted");
     for slot in 0..3 {
-        group.member(slot).deeds.clear();
+        group.member(slot).disk_ops.clear();
     }
     group.advance(15_000_000);
     for slot in 0..3 {
-        let given_back = group.member(slot).deeds.iter().map(|deed| match deed {
-            Deed::PunchHole { pages } => *pages,
+        let given_back = group.member(slot).disk_ops.iter().map(|deed| match deed {
+            DiskOp::PunchHole { pages } => *pages,
             _ => 0,
         });
         let pages: u64 = given_back.sum();
@@ -202,14 +203,14 @@ fn storage_pages_6_every_member_gives_freed_space_back_at_rest() {
 }
 
 #[test]
-fn storage_pages_7_a_full_disk_is_foreseen_by_any_member_and_told_to_all() {
+fn a_nearly_full_disk_on_any_member_stops_writes_on_all() {
     let mut group = Group::serving(3);
     let leader = group.leader().expect("it serves");
     let follower = (leader + 1) % 3;
     let put = Request::Put(PutRequest { key: b"key-1", value: b"v", ..PutRequest::default() });
     let mut clients: Vec<_> = (0..3).map(|slot| group.connect(slot)).collect();
     group.call(follower, &mut clients[follower], &put).expect("there is room");
-    group.member(follower).tell_space(true);
+    group.member(follower).set_disk_full(true);
     group.advance(100_000);
     for (slot, client) in clients.iter_mut().enumerate() {
         let refused = group.call(slot, client, &put).expect_err("no room");
@@ -217,7 +218,7 @@ fn storage_pages_7_a_full_disk_is_foreseen_by_any_member_and_told_to_all() {
         group.call(slot, client, &all_keys()).expect("what makes room is done");
     }
     // Room alone changes nothing: somebody has to say that it stays.
-    group.member(follower).tell_space(false);
+    group.member(follower).set_disk_full(false);
     group.advance(100_000);
     group.call(leader, &mut clients[leader], &put).expect_err("the alarm is up");
 }
@@ -245,7 +246,7 @@ fn most_segments(group: &mut Group) -> usize {
 /// A write alone takes a block of the log and more, however small it is: an interval full of such writes would
 /// hold more segments than are kept.
 #[test]
-fn storage_wal_6_small_writes_by_themselves_do_not_fill_the_log() {
+fn small_unbatched_writes_do_not_fill_the_wal() {
     let mut group = with_small_segments();
     let leader = group.leader().expect("it serves");
     let mut client = group.connect(leader);
@@ -261,7 +262,7 @@ fn storage_wal_6_small_writes_by_themselves_do_not_fill_the_log() {
 
 /// Writes that a full disk refuses are in the log all the same, and what is held back for it is a few segments.
 #[test]
-fn storage_wal_6_refused_writes_do_not_fill_the_log_of_a_full_disk() {
+fn refused_writes_do_not_fill_the_wal_of_a_full_disk() {
     let mut group = with_small_segments();
     let leader = group.leader().expect("it serves");
     let mut client = group.connect(leader);
@@ -271,7 +272,7 @@ fn storage_wal_6_refused_writes_do_not_fill_the_log_of_a_full_disk() {
         group.advance(24_000);
     }
     let before = most_segments(&mut group);
-    group.member((leader + 1) % 3).tell_space(true);
+    group.member((leader + 1) % 3).set_disk_full(true);
     group.advance(100_000);
     let mut most = 0;
     for _ in 0..1_500 {
@@ -284,7 +285,7 @@ fn storage_wal_6_refused_writes_do_not_fill_the_log_of_a_full_disk() {
 
 /// Each start begins a segment, and a member without a quorum makes no checkpoint that would let one go.
 #[test]
-fn storage_wal_6_a_member_alone_may_start_any_number_of_times() {
+fn restarts_without_a_quorum_do_not_fill_the_wal() {
     let mut group = Group::serving(3);
     let leader = group.leader().expect("it serves");
     let mut client = group.connect(leader);
@@ -322,7 +323,7 @@ fn sizes(group: &mut Group, slot: usize) -> (u64, u64) {
 }
 
 #[test]
-fn storage_pages_6_who_asks_for_defragmentation_gets_space_back_from_a_store_that_never_rests() {
+fn defragmentation_releases_space_of_a_busy_store() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
     let mut fill = |group: &mut Group, count: usize, value: &[u8]| {
@@ -351,7 +352,7 @@ fn storage_pages_6_who_asks_for_defragmentation_gets_space_back_from_a_store_tha
 }
 
 #[test]
-fn storage_pages_6_who_asks_for_defragmentation_gets_single_pages_back_too() {
+fn defragmentation_releases_single_pages() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
     let keys = (0..4_000).map(|n| format!("key-{n:04}")).collect::<Vec<_>>();

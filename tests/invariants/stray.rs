@@ -79,7 +79,7 @@ fn read(storage: Storage, model: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<(usize, 
 }
 
 #[test]
-fn storage_map_1_a_lost_or_misplaced_write_is_told_by_a_single_member_and_never_served() {
+fn a_lost_or_misdirected_write_is_reported_and_never_served() {
     let old = written(Storage::default(), 1..4);
     let new = written(old.clone(), 4..6);
     let mut model = BTreeMap::new();
@@ -101,7 +101,7 @@ fn storage_map_1_a_lost_or_misplaced_write_is_told_by_a_single_member_and_never_
         let target = changed[(slot + 1) % changed.len()];
         set_page(&mut misplaced.pages, target, &page(&new.pages, *number));
         let mut unreadable = new.clone();
-        unreadable.pages.break_page(PageNumber(*number as u64));
+        unreadable.pages.make_unreadable(PageNumber(*number as u64));
         for storage in [lost, misplaced, unreadable] {
             match read(storage, &model) {
                 Some((0, _)) => {}

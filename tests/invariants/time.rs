@@ -8,7 +8,7 @@ use raft::{Body, Role};
 use shard::config::{Config, RaftOptions};
 use tests::sim::member::{SimMember, Storage};
 
-use super::group::{Group, founder_config, id_of, url_of};
+use super::group::{Group, id_of, initial_config, url_of};
 use super::scripted::{Scripted, refuse_dials};
 
 fn put() -> Request<'static> {
@@ -17,7 +17,7 @@ fn put() -> Request<'static> {
 
 /// Two that always wait equally long stay rivals for ever.
 #[test]
-fn short_election_timeouts_have_many_lengths_too() {
+fn short_election_timeouts_are_randomized() {
     let mut waits = BTreeSet::new();
     for seed in 0..30 {
         let config = Config {
@@ -25,16 +25,16 @@ fn short_election_timeouts_have_many_lengths_too() {
             raft: RaftOptions {
                 heartbeat_interval_us: 10_000,
                 election_timeout_us: 50_000,
-                ..founder_config(0, 3).raft
+                ..initial_config(0, 3).raft
             },
-            ..founder_config(0, 3)
+            ..initial_config(0, 3)
         };
         let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
         refuse_dials(&mut member);
         let mut other = Scripted::join(&mut member, 2);
         let begin_us = member.now_us();
         let asks = |body: &Body| matches!(body, Body::PreVoteRequest { .. });
-        while !other.heard(&mut member).iter().any(asks) {
+        while !other.received(&mut member).iter().any(asks) {
             assert!(member.now_us() < begin_us + 200_000);
             member.advance(500);
         }
@@ -45,14 +45,14 @@ fn short_election_timeouts_have_many_lengths_too() {
 
 /// What waited for the disk while nothing ran at all says nothing of the disk.
 #[test]
-fn a_process_that_was_stopped_for_a_moment_goes_on_leading() {
+fn a_briefly_paused_leader_keeps_leading() {
     let mut group = Group::serving(3);
     group.advance(300_000);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     group.member(leader).hold_disk(true);
-    let first = group.ask(leader, &mut client, &put());
-    let second = group.ask(leader, &mut client, &put());
+    let first = group.send(leader, &mut client, &put());
+    let second = group.send(leader, &mut client, &put());
     // Nothing is heard of for 80 ms; the write in flight ended long ago, the next one never began.
     assert!(group.member(leader).sync_one());
     group.member(leader).advance(80_000);
@@ -95,11 +95,11 @@ fn a_lease_is_revoked_once_however_long_that_takes() {
     others.iter().for_each(|slot| group.member(*slot).hold_disk(true));
     group.advance(3_000_000);
     // It is to be had again as soon as the revocation is applied.
-    let again = group.ask(leader, &mut client, &Request::LeaseGrant { id: ID, ttl_s: 60 });
+    let again = group.send(leader, &mut client, &Request::LeaseGrant { id: ID, ttl_s: 60 });
     group.advance(8_000_000);
     others.iter().for_each(|slot| group.member(*slot).hold_disk(false));
     group.advance(2_000_000);
-    assert!(group.answer(leader, &mut client, again).is_some(), "it was told that nobody knows");
+    assert!(group.response(leader, &mut client, again).is_some(), "it was told that nobody knows");
     let ask = Request::LeaseTimeToLive { id: ID, keys: false };
     let lease = group.call(leader, &mut client, &ask).expect("it is told");
     let (_, Answer::LeaseTimeToLive(lease)) = lease else { panic!("{lease:?}") };

@@ -7,7 +7,7 @@ use engine::page::meta::{check_meta, choose_meta};
 use net::peer::{Hello, PeerMessage, Purpose};
 use raft::{Body, Configuration, EntryId, Index, ReplicaId, Snapshot, Term};
 use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{Deed, Storage};
+use tests::sim::member::{DiskOp, Storage};
 
 use super::group::Group;
 use super::scripted::{Scripted, acknowledges, append, hello_of, start};
@@ -44,7 +44,7 @@ fn with_one_behind() -> (Group, [usize; 2], SimClient) {
 }
 
 #[test]
-fn storage_transfer_2_a_member_that_lags_gets_pages_and_then_the_entries_written_meanwhile() {
+fn a_lagging_member_receives_a_snapshot_and_then_the_entries_written_meanwhile() {
     let (mut group, [leader, follower], mut client) = with_one_behind();
     // Writes go on while the pages travel.
     puts(&mut group, leader, &mut client, 10);
@@ -52,7 +52,7 @@ fn storage_transfer_2_a_member_that_lags_gets_pages_and_then_the_entries_written
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
     };
     group.run_until("it has caught up", caught_up);
-    assert!(group.member(follower).deeds.contains(&Deed::PagesInstall), "by entries alone");
+    assert!(group.member(follower).disk_ops.contains(&DiskOp::PagesInstall), "by entries alone");
     puts(&mut group, leader, &mut client, 1);
     group.advance(6_000_000);
     group.run_until("it follows", caught_up);
@@ -61,7 +61,7 @@ fn storage_transfer_2_a_member_that_lags_gets_pages_and_then_the_entries_written
 }
 
 #[test]
-fn storage_transfer_1_the_meta_page_from_before_an_install_is_never_chosen() {
+fn the_meta_page_from_before_an_install_is_never_chosen() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
@@ -71,9 +71,9 @@ fn storage_transfer_1_the_meta_page_from_before_an_install_is_never_chosen() {
     puts(&mut group, leader, &mut client, 70);
     group.start(follower);
     group.run_until("it is installed", |group| {
-        let deeds = &group.member(follower).deeds;
-        let installed = deeds.iter().position(|deed| *deed == Deed::PagesInstall);
-        installed.is_some_and(|at| matches!(deeds[at..], [_, Deed::MetaWrite { .. }, ..]))
+        let deeds = &group.member(follower).disk_ops;
+        let installed = deeds.iter().position(|deed| *deed == DiskOp::PagesInstall);
+        installed.is_some_and(|at| matches!(deeds[at..], [_, DiskOp::MetaWrite { .. }, ..]))
     });
     group.kill(follower);
     let mut storage = group.stored(follower).clone();
@@ -91,27 +91,27 @@ fn storage_transfer_1_the_meta_page_from_before_an_install_is_never_chosen() {
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
     };
     group.run_until("it has caught up", caught_up);
-    let complaints = &group.member(follower).complaints;
+    let complaints = &group.member(follower).warnings;
     assert!(complaints[0].contains("the store is lost"), "{complaints:?}");
     assert!(complaints[0].contains("the WAL begins at entry"), "{complaints:?}");
 }
 
 #[test]
-fn storage_transfer_2_a_state_that_is_known_already_is_answered_for() {
+fn an_offer_of_an_already_committed_snapshot_is_acknowledged() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
-    leader.say(&mut member, 1, append(EntryId::default(), &[1, 1], 2));
+    leader.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 2));
     assert_eq!(member.raft_status().commit, Index(2));
     // Its answer to the state, or to these entries, was lost: the leader offers what it has.
     let last = EntryId { index: Index(2), term: Term(1) };
     let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
     let offer = Body::Snapshot { snapshot: Snapshot { last, configuration } };
-    let said = leader.say(&mut member, 1, offer);
+    let said = leader.send_raft(&mut member, 1, offer);
     assert!(said.iter().any(|body| acknowledges(body, 2)), "{said:?}");
 }
 
 #[test]
-fn storage_transfer_1_what_was_copied_and_is_not_there_is_copied_once_more() {
+fn an_install_that_the_disk_lost_is_repeated() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
@@ -125,15 +125,15 @@ fn storage_transfer_1_what_was_copied_and_is_not_there_is_copied_once_more() {
     };
     group.run_until("it has caught up", caught_up);
     let member = group.member(follower);
-    let installs = member.deeds.iter().filter(|deed| **deed == Deed::PagesInstall).count();
-    assert_eq!((installs, member.is_over), (2, false));
-    assert!(member.complaints[0].contains("copying it again"), "{:?}", member.complaints);
+    let installs = member.disk_ops.iter().filter(|deed| **deed == DiskOp::PagesInstall).count();
+    assert_eq!((installs, member.has_exited), (2, false));
+    assert!(member.warnings[0].contains("copying it again"), "{:?}", member.warnings);
 }
 
 /// A second copy does not help where it is lost too, or where the first one landed on a page that the
 /// member kept from its own store.
 #[test]
-fn storage_transfer_1_a_state_that_a_second_copy_leaves_corrupt_is_repaired_from_the_others() {
+fn a_snapshot_still_corrupt_after_a_second_install_is_repaired_from_peers() {
     for is_misdirected in [true, false] {
         let mut group = Group::serving(3);
         let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -150,14 +150,14 @@ fn storage_transfer_1_a_state_that_a_second_copy_leaves_corrupt_is_repaired_from
             false => group.member(follower).lose_installs(2),
         }
         let caught_up = |group: &mut Group| {
-            assert!(!group.member(follower).is_over, "{:?}", group.member(follower).complaints);
+            assert!(!group.member(follower).has_exited, "{:?}", group.member(follower).warnings);
             let applied = [follower, leader].map(|slot| group.member(slot).raft_status().applied);
             group.member(follower).is_serving && applied[0] == applied[1]
         };
         group.run_until("it has caught up", caught_up);
         puts(&mut group, leader, &mut client, 1);
         group.run_until("it follows", caught_up);
-        let complaints = group.member(follower).complaints.join("\n");
+        let complaints = group.member(follower).warnings.join("\n");
         assert!(complaints.contains("repairing it from other members"), "{complaints}");
         let mut client = group.connect(follower);
         puts(&mut group, follower, &mut client, 1);
@@ -166,7 +166,7 @@ fn storage_transfer_1_a_state_that_a_second_copy_leaves_corrupt_is_repaired_from
 
 /// What is free in the store that goes may be in use in the one that comes.
 #[test]
-fn storage_transfer_1_no_space_is_given_back_while_a_state_takes_its_place() {
+fn no_hole_is_punched_during_an_install() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
@@ -187,28 +187,28 @@ fn storage_transfer_1_no_space_is_given_back_while_a_state_takes_its_place() {
     group.start(follower);
     group.member(follower).stick_installs();
     group.run_until("it is being installed", |group| {
-        group.member(follower).deeds.last() == Some(&Deed::PagesInstall)
+        group.member(follower).disk_ops.last() == Some(&DiskOp::PagesInstall)
     });
     let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
     assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
     group.advance(1_000_000);
-    let deeds = &group.member(follower).deeds;
-    let begun = deeds.iter().rposition(|deed| *deed == Deed::PagesInstall).expect("just seen");
-    let is_hole = |deed: &Deed| matches!(deed, Deed::PunchHole { .. });
+    let deeds = &group.member(follower).disk_ops;
+    let begun = deeds.iter().rposition(|deed| *deed == DiskOp::PagesInstall).expect("just seen");
+    let is_hole = |deed: &DiskOp| matches!(deed, DiskOp::PunchHole { .. });
     assert!(!deeds[begun..].iter().any(is_hole), "{:?}", &deeds[begun..]);
 }
 
 /// It votes as before, and what it was sent takes no space; once there is room it catches up.
 #[test]
-fn storage_transfer_1_a_state_that_the_disk_has_no_room_for_is_fetched_again_later() {
+fn a_snapshot_that_does_not_fit_on_the_disk_is_fetched_again_later() {
     let (mut group, [leader, follower], _) = with_one_behind();
-    group.member(follower).shorten_side(true);
+    group.member(follower).set_staging_full(true);
     group.advance(30_000_000);
     let is_told = |line: &&String| line.contains("the disk has no room for the state");
     let member = group.member(follower);
-    assert!(!member.is_over && !member.deeds.contains(&Deed::PagesInstall));
-    assert_eq!(member.complaints.iter().filter(is_told).count(), 1, "{:?}", member.complaints);
-    member.shorten_side(false);
+    assert!(!member.has_exited && !member.disk_ops.contains(&DiskOp::PagesInstall));
+    assert_eq!(member.warnings.iter().filter(is_told).count(), 1, "{:?}", member.warnings);
+    member.set_staging_full(false);
     group.advance(35_000_000);
     let caught_up = |group: &mut Group| {
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
@@ -217,26 +217,26 @@ fn storage_transfer_1_a_state_that_the_disk_has_no_room_for_is_fetched_again_lat
 }
 
 #[test]
-fn storage_transfer_1_a_connection_that_comes_too_late_for_its_attempt_is_closed() {
+fn a_snapshot_connection_that_opens_too_late_is_closed() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
     let last = EntryId { index: Index(9), term: Term(1) };
     let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
-    leader.say(&mut member, 1, Body::Snapshot { snapshot: Snapshot { last, configuration } });
+    leader.send_raft(&mut member, 1, Body::Snapshot { snapshot: Snapshot { last, configuration } });
     let url = &hello_of(2).peer_urls[0];
     assert!(member.dials.iter().any(|(_, dialed)| dialed == url), "{:?}", member.dials);
     member.advance(6_000_000);
-    let late = Hello { purpose: Purpose::Transfer, ..hello_of(2) };
+    let late = Hello { purpose: Purpose::Snapshot, ..hello_of(2) };
     let late = Scripted::accept(&mut member, &late);
     assert!(!member.is_connected(late.connection));
 }
 
 /// Raft speaks by the same connection.
 #[test]
-fn storage_transfer_2_who_repairs_a_page_beside_many_transfers_keeps_its_connection() {
+fn a_page_repair_keeps_its_connection_while_snapshot_requests_are_at_their_limit() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut repairs = Scripted::join(&mut member, 2);
-    let transfers = Hello { purpose: Purpose::Transfer, ..hello_of(3) };
+    let transfers = Hello { purpose: Purpose::Snapshot, ..hello_of(3) };
     let mut transfer = Scripted::dial(&mut member, &transfers);
     let request = |sequence| PeerMessage::PageRequest { sequence, pages: Vec::new() };
     (0..64).for_each(|sequence| transfer.send(&request(sequence)));

@@ -15,7 +15,7 @@ fn old_release(id: u64) -> Hello {
 }
 
 /// The cluster version in the response, or the text of the refusal.
-fn ask(
+fn request_version(
     member: &mut SimMember,
     peer: &mut Scripted,
     request: VersionRequest,
@@ -35,7 +35,7 @@ fn ask(
 fn a_new_cluster_starts_at_the_newest_version() {
     let mut group = Group::serving(3);
     for slot in 0..3 {
-        let body = group.http_get(slot, shard::input::Door::Client, "/version");
+        let body = group.http_get(slot, shard::input::ListenerKind::Client, "/version");
         assert!(body.ends_with(r#""clusterVersion":2,"clusterVersionMax":2}}"#), "{body}");
     }
 }
@@ -48,23 +48,23 @@ fn the_version_rises_only_when_every_member_supports_it() {
     peer.elect(&mut member);
     assert!(member.is_serving);
     assert_eq!(
-        ask(&mut member, &mut peer, VersionRequest::Get),
+        request_version(&mut member, &mut peer, VersionRequest::Get),
         Ok(1),
         "founded with an old member"
     );
-    let refusal = ask(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
+    let refusal = request_version(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
     assert!(refusal.contains("member 3 runs an older release"), "{refusal}");
     member.disconnect(old.connection);
-    let refusal = ask(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
+    let refusal = request_version(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
     assert!(refusal.contains("member 3 is not connected"), "{refusal}");
-    assert_eq!(ask(&mut member, &mut peer, VersionRequest::Get), Ok(1));
+    assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Get), Ok(1));
 
     let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
     for _ in 0..2 {
-        assert_eq!(ask(&mut member, &mut peer, VersionRequest::Upgrade), Ok(2));
+        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(2));
     }
     member.disconnect(upgraded.connection);
     let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..old_release(3) });
     assert!(matches!(gone_back.refusal, Some(Refusal::Version { .. })), "{:?}", gone_back.refusal);
-    assert!(member.complaints.concat().contains("upgrade the member"), "{:?}", member.complaints);
+    assert!(member.warnings.concat().contains("upgrade the member"), "{:?}", member.warnings);
 }

@@ -19,7 +19,7 @@ pub struct Kv {
 /// The answer of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct RangeAnswer {
+pub struct RangeResponse {
     pub kvs: KvList,
     pub is_more: bool,
     pub count: i64,
@@ -28,21 +28,21 @@ pub struct RangeAnswer {
 /// The answer of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum OpAnswer {
-    Range { revision: i64, range: RangeAnswer },
+pub enum OpResponse {
+    Range { revision: i64, range: RangeResponse },
     Put { revision: i64, previous: KvList },
     Delete { revision: i64, deleted: i64, previous: KvList },
-    Txn { is_success: bool, answers: Vec<OpAnswer> },
+    Txn { is_success: bool, responses: Vec<OpResponse> },
 }
 
 /// The answer of a request; its revision stands beside it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Answer {
-    Range(RangeAnswer),
+pub enum Response {
+    Range(RangeResponse),
     Put { previous: KvList },
     Delete { deleted: i64, previous: KvList },
-    Txn { is_success: bool, answers: Vec<OpAnswer> },
+    Txn { is_success: bool, responses: Vec<OpResponse> },
     Compact,
     LeaseGrant { id: i64, ttl_s: i64 },
     LeaseRevoke,
@@ -53,7 +53,7 @@ pub enum Answer {
 
 impl Kv {
     /// As it is told.
-    pub fn told(&self) -> KeyValue<'_> {
+    pub fn as_key_value(&self) -> KeyValue<'_> {
         KeyValue {
             key: &self.key,
             value: &self.value,
@@ -77,55 +77,57 @@ impl Kv {
     }
 }
 
-impl RangeAnswer {
-    fn of(range: api::RangeResponse) -> RangeAnswer {
-        RangeAnswer { kvs: range.kvs, is_more: range.more, count: range.count }
+impl RangeResponse {
+    fn of(range: api::RangeResponse) -> RangeResponse {
+        RangeResponse { kvs: range.kvs, is_more: range.more, count: range.count }
     }
 }
 
-impl OpAnswer {
-    fn of(response: ResponseOp) -> OpAnswer {
+impl OpResponse {
+    fn of(response: ResponseOp) -> OpResponse {
         match response {
             ResponseOp::Range(range) => {
-                OpAnswer::Range { revision: range.revision, range: RangeAnswer::of(range) }
+                OpResponse::Range { revision: range.revision, range: RangeResponse::of(range) }
             }
-            ResponseOp::Put(put) => OpAnswer::Put { revision: put.revision, previous: put.prev_kv },
-            ResponseOp::DeleteRange(delete) => OpAnswer::Delete {
+            ResponseOp::Put(put) => {
+                OpResponse::Put { revision: put.revision, previous: put.prev_kv }
+            }
+            ResponseOp::DeleteRange(delete) => OpResponse::Delete {
                 revision: delete.revision,
                 deleted: delete.deleted,
                 previous: delete.prev_kvs,
             },
-            ResponseOp::Txn(txn) => OpAnswer::Txn {
+            ResponseOp::Txn(txn) => OpResponse::Txn {
                 is_success: txn.succeeded,
-                answers: txn.responses.into_iter().map(OpAnswer::of).collect(),
+                responses: txn.responses.into_iter().map(OpResponse::of).collect(),
             },
         }
     }
 }
 
-impl Answer {
+impl Response {
     /// An answer as it came over the wire; `None` for one that the model does not know.
-    pub fn of(answer: wire::Answer) -> Option<Answer> {
+    pub fn of(answer: wire::Answer) -> Option<Response> {
         Some(match answer {
-            wire::Answer::Range(range) => Answer::Range(RangeAnswer::of(range)),
-            wire::Answer::Put(put) => Answer::Put { previous: put.prev_kv },
+            wire::Answer::Range(range) => Response::Range(RangeResponse::of(range)),
+            wire::Answer::Put(put) => Response::Put { previous: put.prev_kv },
             wire::Answer::DeleteRange(delete) => {
-                Answer::Delete { deleted: delete.deleted, previous: delete.prev_kvs }
+                Response::Delete { deleted: delete.deleted, previous: delete.prev_kvs }
             }
-            wire::Answer::Txn(txn) => Answer::Txn {
+            wire::Answer::Txn(txn) => Response::Txn {
                 is_success: txn.succeeded,
-                answers: txn.responses.into_iter().map(OpAnswer::of).collect(),
+                responses: txn.responses.into_iter().map(OpResponse::of).collect(),
             },
-            wire::Answer::Compact => Answer::Compact,
-            wire::Answer::LeaseGrant { id, ttl_s } => Answer::LeaseGrant { id, ttl_s },
-            wire::Answer::LeaseRevoke => Answer::LeaseRevoke,
-            wire::Answer::LeaseKeepAlive { id, ttl_s } => Answer::LeaseKeepAlive { id, ttl_s },
-            wire::Answer::LeaseTimeToLive(lease) => Answer::LeaseTimeToLive {
+            wire::Answer::Compact => Response::Compact,
+            wire::Answer::LeaseGrant { id, ttl_s } => Response::LeaseGrant { id, ttl_s },
+            wire::Answer::LeaseRevoke => Response::LeaseRevoke,
+            wire::Answer::LeaseKeepAlive { id, ttl_s } => Response::LeaseKeepAlive { id, ttl_s },
+            wire::Answer::LeaseTimeToLive(lease) => Response::LeaseTimeToLive {
                 id: lease.id,
                 ttl_s: lease.ttl_s,
                 granted_ttl_s: lease.granted_ttl_s,
             },
-            wire::Answer::Leases(ids) => Answer::Leases(ids),
+            wire::Answer::Leases(ids) => Response::Leases(ids),
             wire::Answer::Ping
             | wire::Answer::Authenticate
             | wire::Answer::Status(_)

@@ -18,7 +18,7 @@ impl Failure {
     /// Whether it says that nothing was done and nothing will be.
     ///
     /// UNAVAILABLE, CANCELED, DEADLINE_EXCEEDED and UNKNOWN leave open whether a write happens.
-    pub fn is_certain(&self) -> bool {
+    pub fn is_definite(&self) -> bool {
         ![1, 2, 4, 14].contains(&self.code)
     }
 

@@ -12,7 +12,7 @@ pub mod store;
 mod txn;
 pub mod watch;
 
-pub use answer::{Answer, Kv, OpAnswer, RangeAnswer};
+pub use answer::{Kv, OpResponse, RangeResponse, Response};
 pub use failure::Failure;
 pub use request::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 pub use store::{Evaluated, Event, Store};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use api::{KeyValue, KvList, range_contains};
 
-use super::answer::{Answer, Kv, RangeAnswer};
+use super::answer::{Kv, RangeResponse, Response};
 use super::failure::{self, Failure};
 use super::request::{Delete, Put, Range, Request};
 use super::txn;
@@ -33,7 +33,7 @@ pub struct Evaluated {
     /// The header's revision.
     pub revision: i64,
     /// The answer.
-    pub answer: Answer,
+    pub response: Response,
     /// What it changes, in order; nothing for a read.
     pub events: Vec<Event>,
 }
@@ -42,7 +42,7 @@ pub struct Evaluated {
 #[derive(Clone, Debug, Default)]
 struct Versions {
     /// The revisions, close together: they are searched for each read of an older state.
-    mains: Vec<i64>,
+    revisions: Vec<i64>,
     /// `None` where the key was deleted.
     kvs: Vec<Option<Arc<Kv>>>,
 }
@@ -73,14 +73,14 @@ struct Found<'a> {
 
 impl Versions {
     fn push(&mut self, main: i64, kv: Option<Arc<Kv>>) {
-        self.mains.push(main);
+        self.revisions.push(main);
         self.kvs.push(kv);
     }
 
     fn newest(&self, revision: i64) -> Option<&Arc<Kv>> {
-        let count = match *self.mains.last()? <= revision {
-            true => self.mains.len(),
-            false => self.mains.partition_point(|main| *main <= revision),
+        let count = match *self.revisions.last()? <= revision {
+            true => self.revisions.len(),
+            false => self.revisions.partition_point(|main| *main <= revision),
         };
         self.kvs[..count].last()?.as_ref()
     }
@@ -144,17 +144,17 @@ impl Store {
 
     /// Whether a read is answered so when the store stands at `at`: what `evaluate` says, compared
     /// where it lies.
-    pub fn is_answer(&self, range: &Range, at: i64, told: &RangeAnswer) -> bool {
+    pub fn is_response(&self, range: &Range, at: i64, told: &RangeResponse) -> bool {
         if check_key(&range.key).is_err() {
             return false;
         }
         let view = View::new(self, at);
         view.find(range).is_ok_and(|found| {
-            let RangeAnswer { kvs, is_more, count } = told;
+            let RangeResponse { kvs, is_more, count } = told;
             (found.is_more, found.count, found.kvs.len()) == (*is_more, *count, kvs.len())
                 && found.kvs.iter().zip(kvs.iter()).all(|(found, told)| match range.is_keys_only {
                     true => without_value(found) == told,
-                    false => found.told() == told,
+                    false => found.as_key_value() == told,
                 })
         })
     }
@@ -168,22 +168,22 @@ impl Store {
         check(request)?;
         let mut view = View::new(self, at);
         let answer = match request {
-            Request::Range(range) => Answer::Range(view.range(range)?),
+            Request::Range(range) => Response::Range(view.range(range)?),
             Request::Put(put) => {
                 view.check_put(put)?;
-                Answer::Put { previous: view.put(put) }
+                Response::Put { previous: view.put(put) }
             }
             Request::Delete(delete) => {
                 let previous = view.delete(delete);
                 let deleted = previous.len() as i64;
                 let told = previous.iter().filter(|_| delete.wants_previous);
-                Answer::Delete { deleted, previous: told.map(|kv| kv.told()).collect() }
+                Response::Delete { deleted, previous: told.map(|kv| kv.as_key_value()).collect() }
             }
             Request::Txn(txn) => {
                 let path = txn::choose(&view, txn);
                 txn::check_path(&view, &path)?;
                 let (is_success, answers) = txn::run(&mut view, &path)?;
-                Answer::Txn { is_success, answers }
+                Response::Txn { is_success, responses: answers }
             }
             other => panic!("{other:?} is not a key-value request"),
         };
@@ -191,7 +191,7 @@ impl Store {
             Request::Range(_) => at,
             _ => view.revision(),
         };
-        Ok(Evaluated { revision, answer, events: view.events })
+        Ok(Evaluated { revision, response: answer, events: view.events })
     }
 }
 
@@ -210,7 +210,7 @@ pub fn check(request: &Request) -> Result<(), Failure> {
 }
 
 fn without_value(kv: &Kv) -> KeyValue<'_> {
-    KeyValue { value: &[], ..kv.told() }
+    KeyValue { value: &[], ..kv.as_key_value() }
 }
 
 pub(super) fn check_key(key: &[u8]) -> Result<(), Failure> {
@@ -305,7 +305,7 @@ impl<'a> View<'a> {
             mod_revision: main,
         };
         self.change(&put.key, Some(Arc::new(kv)));
-        before.iter().filter(|_| put.wants_previous).map(|kv| kv.told()).collect()
+        before.iter().filter(|_| put.wants_previous).map(|kv| kv.as_key_value()).collect()
     }
 
     /// The states that were there before, in key order.
@@ -318,13 +318,13 @@ impl<'a> View<'a> {
         there
     }
 
-    pub fn range(&self, range: &Range) -> Result<RangeAnswer, Failure> {
+    pub fn range(&self, range: &Range) -> Result<RangeResponse, Failure> {
         let Found { kvs, is_more, count } = self.find(range)?;
         let kvs = match range.is_keys_only {
             true => kvs.into_iter().map(|kv| without_value(kv)).collect(),
-            false => kvs.into_iter().map(|kv| kv.told()).collect(),
+            false => kvs.into_iter().map(|kv| kv.as_key_value()).collect(),
         };
-        Ok(RangeAnswer { kvs, is_more, count })
+        Ok(RangeResponse { kvs, is_more, count })
     }
 
     fn find(&self, range: &Range) -> Result<Found<'_>, Failure> {
@@ -370,7 +370,7 @@ const TXN_OPS_MAX: usize = 128;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Compare, Op, OpAnswer, Relation, Txn, Value};
+    use crate::model::{Compare, Op, OpResponse, Relation, Txn, Value};
 
     fn put(key: &str, value: &str) -> Put {
         Put { key: key.into(), value: value.into(), ..Put::default() }
@@ -422,8 +422,10 @@ mod tests {
         };
         let done = run(&mut store, &Request::Txn(txn.clone()));
         assert_eq!((done.revision, done.events.len()), (3, 2));
-        let Answer::Txn { is_success: true, answers } = done.answer else { panic!() };
-        let OpAnswer::Range { revision: 3, range } = &answers[1] else { panic!() };
+        let Response::Txn { is_success: true, responses: answers } = done.response else {
+            panic!()
+        };
+        let OpResponse::Range { revision: 3, range } = &answers[1] else { panic!() };
         assert_eq!(range.count, 2);
         let again = run(&mut store, &Request::Txn(txn));
         assert_eq!(again.revision, 3, "the other branch is empty");
@@ -449,24 +451,26 @@ mod tests {
         ];
         let answer = |range: &Range, at: i64| {
             let evaluated = store.evaluate(&Request::Range(range.clone()), at);
-            let Answer::Range(answer) = evaluated.expect("not refused").answer else { panic!() };
+            let Response::Range(answer) = evaluated.expect("not refused").response else {
+                panic!()
+            };
             answer
         };
         for at in 3..=store.revision() {
             for asked in &ranges {
                 for told in &ranges {
                     let told = answer(told, at);
-                    assert_eq!(store.is_answer(asked, at, &told), told == answer(asked, at));
+                    assert_eq!(store.is_response(asked, at, &told), told == answer(asked, at));
                 }
             }
         }
         let future = Range { revision: 9, ..Range::key(b"a") };
-        assert!(!store.is_answer(&future, 5, &RangeAnswer::default()), "it is refused");
-        assert!(!store.is_answer(&Range::default(), 5, &RangeAnswer::default()), "so is this");
+        assert!(!store.is_response(&future, 5, &RangeResponse::default()), "it is refused");
+        assert!(!store.is_response(&Range::default(), 5, &RangeResponse::default()), "so is this");
     }
 
     #[test]
-    fn refusals_are_etcds() {
+    fn errors_match_etcd() {
         let store = Store::default();
         let refused = |request: Request| store.evaluate(&request, 1).expect_err("refused");
         let future = Range { revision: 2, ..Range::key(b"a") };

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use api::range_contains;
 
-use super::answer::{Kv, OpAnswer};
+use super::answer::{Kv, OpResponse};
 use super::failure::{self, Failure};
 use super::request::{Compare, Delete, Op, Relation, Txn, Value};
 use super::store::{View, check_key, check_put};
@@ -107,27 +107,30 @@ pub(super) fn check_path(view: &View<'_>, path: &Path<'_>) -> Result<(), Failure
 }
 
 /// Runs what was chosen.
-pub(super) fn run(view: &mut View<'_>, path: &Path<'_>) -> Result<(bool, Vec<OpAnswer>), Failure> {
+pub(super) fn run(
+    view: &mut View<'_>,
+    path: &Path<'_>,
+) -> Result<(bool, Vec<OpResponse>), Failure> {
     let mut answers = Vec::new();
     for step in &path.steps {
         answers.push(match step {
             Step::Txn(nested) => {
                 let (is_success, answers) = run(view, nested)?;
-                OpAnswer::Txn { is_success, answers }
+                OpResponse::Txn { is_success, responses: answers }
             }
             Step::Op(Op::Put(put)) => {
                 let previous = view.put(put);
-                OpAnswer::Put { revision: view.revision(), previous }
+                OpResponse::Put { revision: view.revision(), previous }
             }
             Step::Op(Op::Delete(delete)) => {
                 let previous = view.delete(delete);
                 let deleted = previous.len() as i64;
                 let told = previous.iter().filter(|_| delete.wants_previous);
-                let previous = told.map(|kv| kv.told()).collect();
-                OpAnswer::Delete { revision: view.revision(), deleted, previous }
+                let previous = told.map(|kv| kv.as_key_value()).collect();
+                OpResponse::Delete { revision: view.revision(), deleted, previous }
             }
             Step::Op(Op::Range(range)) => {
-                OpAnswer::Range { revision: view.revision(), range: view.range(range)? }
+                OpResponse::Range { revision: view.revision(), range: view.range(range)? }
             }
             Step::Op(Op::Txn(_)) => unreachable!("nested transactions are paths"),
         });

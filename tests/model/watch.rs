@@ -12,7 +12,7 @@ use super::store::{Event, Store};
 /// What a watch asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Interest {
+pub struct WatchSpec {
     pub key: Vec<u8>,
     pub range_end: Vec<u8>,
     pub wants_previous: bool,
@@ -22,7 +22,7 @@ pub struct Interest {
 
 /// One event as a watch hears it, where it lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard<'a> {
+pub struct ObservedEvent<'a> {
     /// Revision of the change.
     pub mod_revision: i64,
     /// The key.
@@ -33,10 +33,10 @@ pub struct Heard<'a> {
     pub previous: Option<KeyValue<'a>>,
 }
 
-impl<'a> Heard<'a> {
+impl<'a> ObservedEvent<'a> {
     /// An event that was told.
-    pub fn of(told: api::Event<'a>) -> Heard<'a> {
-        Heard {
+    pub fn of(told: api::Event<'a>) -> ObservedEvent<'a> {
+        ObservedEvent {
             mod_revision: told.kv.mod_revision,
             key: told.kv.key,
             kv: (told.event_type == EventType::Put).then_some(told.kv),
@@ -45,7 +45,7 @@ impl<'a> Heard<'a> {
     }
 
     /// The event as it is told.
-    pub fn told(&self) -> api::Event<'a> {
+    pub fn as_api_event(&self) -> api::Event<'a> {
         let gone =
             KeyValue { key: self.key, mod_revision: self.mod_revision, ..KeyValue::default() };
         api::Event {
@@ -56,10 +56,10 @@ impl<'a> Heard<'a> {
     }
 }
 
-impl Interest {
+impl WatchSpec {
     /// Everything, with the states before.
-    pub fn everything() -> Interest {
-        Interest { key: vec![0], range_end: vec![0], wants_previous: true, ..Interest::default() }
+    pub fn everything() -> WatchSpec {
+        WatchSpec { key: vec![0], range_end: vec![0], wants_previous: true, ..WatchSpec::default() }
     }
 
     /// What a revision has for this watch, in order.
@@ -78,13 +78,13 @@ impl Interest {
     }
 
     /// An event as this watch hears it.
-    pub fn hears<'a>(&self, event: &'a Event, revision: i64) -> Heard<'a> {
+    pub fn observe<'a>(&self, event: &'a Event, revision: i64) -> ObservedEvent<'a> {
         let previous = event.previous.as_ref().filter(|_| self.wants_previous);
-        Heard {
+        ObservedEvent {
             mod_revision: revision,
             key: &event.key,
-            kv: event.kv.as_ref().map(|kv| kv.told()),
-            previous: previous.map(|kv| kv.told()),
+            kv: event.kv.as_ref().map(|kv| kv.as_key_value()),
+            previous: previous.map(|kv| kv.as_key_value()),
         }
     }
 }

@@ -6,7 +6,7 @@ use engine::page::heap::HeapPages;
 use shard::Shard;
 use shard::config::Config;
 use shard::effect::{Effect, Effects};
-use shard::input::{ConnectionId, CoreId, Door, Input};
+use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{SimMember, Storage, config};
 
@@ -32,7 +32,7 @@ fn get(client: &mut SimClient, member: &mut SimMember, key: &[u8]) -> KvList {
 }
 
 #[test]
-fn what_is_put_is_read() {
+fn a_put_is_read_back() {
     let (mut member, mut client) = started(Storage::default());
     assert_eq!(put(&mut client, &mut member, b"a", b"1"), 2);
     assert_eq!(put(&mut client, &mut member, b"a", b"2"), 3);
@@ -40,7 +40,7 @@ fn what_is_put_is_read() {
     let kv = kvs.first().expect("the key is there");
     assert_eq!((kv.value, kv.create_revision, kv.mod_revision, kv.version), (&b"2"[..], 2, 3, 2));
     assert!(get(&mut client, &mut member, b"b").is_empty());
-    assert_eq!(member.complaints, Vec::<String>::new());
+    assert_eq!(member.warnings, Vec::<String>::new());
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn nothing_is_acknowledged_before_its_sync() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_kills_and_power_cuts() {
+fn acknowledged_writes_survive_kills_and_power_cuts() {
     let mut storage = Storage::default();
     let mut revision = 1;
     for life in 0..12 {
@@ -73,7 +73,7 @@ fn what_was_acknowledged_survives_kills_and_power_cuts() {
             assert!(revision < new, "revisions never go back");
             revision = new;
         }
-        assert_eq!(member.complaints, Vec::<String>::new());
+        assert_eq!(member.warnings, Vec::<String>::new());
         storage = if life % 2 == 0 {
             member.kill()
         } else {
@@ -87,7 +87,7 @@ fn what_was_acknowledged_survives_kills_and_power_cuts() {
 }
 
 #[test]
-fn a_clean_stop_answers_what_is_pending() {
+fn a_clean_stop_completes_pending_requests() {
     let (mut member, mut client) = started(Storage::default());
     let request = Request::Put(PutRequest { key: b"a", value: b"1", ..PutRequest::default() });
     let id = client.send(&request);
@@ -117,7 +117,7 @@ fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
         other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);
         for effect in fx.list {
             if let Effect::Forward { message, .. } = effect {
-                owner.hear(core, message);
+                owner.receive_from_core(core, message);
             }
         }
     }
@@ -149,10 +149,10 @@ fn a_lease_expires_with_its_keys() {
 
 /// It has begun a message, which takes of what all clients share, and more waits for it than is handed over.
 #[test]
-fn a_websocket_that_neither_speaks_on_nor_reads_is_closed() {
+fn a_websocket_that_neither_sends_nor_reads_is_closed() {
     let (mut member, mut client) = started(Storage::default());
     let socket = websocket(&mut member, "/v3/watch", WATCH_OF_A);
-    member.receive(socket, text_head(WATCH_OF_A));
+    member.receive(socket, text_frame_header(WATCH_OF_A));
     member.settle();
     member.stall(socket);
     put(&mut client, &mut member, b"a", &vec![7; shard::limits::UNSENT_BYTES_MAX]);
@@ -164,13 +164,13 @@ fn a_websocket_that_neither_speaks_on_nor_reads_is_closed() {
 
 /// It asks another member for the same key at once: a deletion that came late would leave two holders.
 #[test]
-fn who_waits_for_a_lock_through_the_gateway_keeps_its_key_at_a_stop() {
+fn a_gateway_lock_waiter_keeps_its_key_at_a_stop() {
     let (mut member, mut client) = started(Storage::default());
     let [_, waiter] = [1, 2].map(|id| {
         client.call(&mut member, &Request::LeaseGrant { id, ttl_s: 60 }).unwrap();
         let body = format!(r#"{{"name":"YQ==","lease":{id}}}"#);
         let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: m\r\nContent-Length";
-        let connection = member.connect(Door::Client);
+        let connection = member.connect(ListenerKind::Client);
         member.receive(connection, format!("{head}: {}\r\n\r\n{body}", body.len()).into_bytes());
         member.settle();
         connection
@@ -185,7 +185,7 @@ fn who_waits_for_a_lock_through_the_gateway_keeps_its_key_at_a_stop() {
 }
 
 #[test]
-fn websockets_are_told_of_a_stop_and_begin_no_call_in_it() {
+fn websockets_are_notified_of_a_stop_and_start_no_new_call() {
     let (mut member, _client) = started(Storage::default());
     let silent = websocket(&mut member, "/v3/kv/put", "");
     let watching = websocket(&mut member, "/v3/watch", WATCH_OF_A);
@@ -204,21 +204,21 @@ fn websockets_are_told_of_a_stop_and_begin_no_call_in_it() {
 
 /// A WebSocket to `path`, over which `message` was sent unless that is empty.
 fn websocket(member: &mut SimMember, path: &str, message: &str) -> ConnectionId {
-    let socket = member.connect(Door::Client);
+    let socket = member.connect(ListenerKind::Client);
     let handshake = format!(
         "GET {path} HTTP/1.1\r\nHost: m\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     );
     member.receive(socket, handshake.into_bytes());
     if !message.is_empty() {
-        member.receive(socket, [text_head(message), message.into()].concat());
+        member.receive(socket, [text_frame_header(message), message.into()].concat());
     }
     member.settle();
     socket
 }
 
 /// What stands before a short message, masked by zeros.
-fn text_head(message: &str) -> Vec<u8> {
+fn text_frame_header(message: &str) -> Vec<u8> {
     vec![0x81, 0x80 | message.len() as u8, 0, 0, 0, 0]
 }
 

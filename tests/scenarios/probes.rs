@@ -1,11 +1,11 @@
 //! Probes over HTTP/1 on one member in the simulated world.
 
-use shard::input::Door;
+use shard::input::ListenerKind;
 use tests::sim::member::{SimMember, Storage, config};
 
 /// Asks in pieces of `piece_size_bytes`; returns what came back.
-fn ask(member: &mut SimMember, request: &str, piece_size_bytes: usize) -> String {
-    let connection = member.connect(Door::Client);
+fn send_in_pieces(member: &mut SimMember, request: &str, piece_size_bytes: usize) -> String {
+    let connection = member.connect(ListenerKind::Client);
     member.settle();
     for piece in request.as_bytes().chunks(piece_size_bytes) {
         member.receive(connection, piece.to_vec());
@@ -18,7 +18,7 @@ fn ask(member: &mut SimMember, request: &str, piece_size_bytes: usize) -> String
 }
 
 #[test]
-fn probes_are_answered_however_their_bytes_are_cut() {
+fn probes_are_served_however_their_bytes_are_split() {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
     for piece_size_bytes in [1, 3, 1000] {
@@ -31,22 +31,22 @@ fn probes_are_answered_however_their_bytes_are_cut() {
             ("/metrics", "metrics\n"),
         ] {
             let request = format!("GET {path} HTTP/1.1\r\nHost: sim\r\n\r\n");
-            let answer = ask(&mut member, &request, piece_size_bytes);
+            let answer = send_in_pieces(&mut member, &request, piece_size_bytes);
             assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
             assert!(answer.contains(body), "{path}: {answer}");
         }
     }
-    let answer = ask(&mut member, "GET /nothing HTTP/1.1\r\nHost: sim\r\n\r\n", 1000);
+    let answer = send_in_pieces(&mut member, "GET /nothing HTTP/1.1\r\nHost: sim\r\n\r\n", 1000);
     assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
-    let answer = ask(&mut member, "\u{16}\u{3}\u{1}garbage", 1000);
+    let answer = send_in_pieces(&mut member, "\u{16}\u{3}\u{1}garbage", 1000);
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
 }
 
 #[test]
-fn who_says_nothing_is_closed() {
+fn a_silent_connection_is_closed() {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
-    for door in [Door::Client, Door::Binary] {
+    for door in [ListenerKind::Client, ListenerKind::Binary] {
         let silent = member.connect(door);
         member.settle();
         member.advance(19_000_000);

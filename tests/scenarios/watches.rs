@@ -2,7 +2,7 @@
 
 use api::wire::{Request, WatchCreateRequest};
 use api::{DeleteRangeRequest, PutRequest};
-use tests::sim::clients::binary::{SimClient, WatchSaid};
+use tests::sim::clients::binary::{SimClient, WatchUpdate};
 use tests::sim::member::{SimMember, Storage, config};
 
 fn started() -> (SimMember, SimClient) {
@@ -33,23 +33,23 @@ fn watch(client: &mut SimClient, member: &mut SimMember, start_revision: i64, cr
 
 /// Revisions of the events that a watch was told, in the order they came.
 fn revisions(client: &SimClient, watch: u64) -> Vec<i64> {
-    let said = client.watched.iter().filter(|(id, _)| *id == watch);
+    let said = client.watch_updates.iter().filter(|(id, _)| *id == watch);
     said.flat_map(|(_, said)| match said {
-        WatchSaid::Events(events) => events.iter().map(|(_, _, revision)| *revision).collect(),
+        WatchUpdate::Events(events) => events.iter().map(|(_, _, revision)| *revision).collect(),
         _ => Vec::new(),
     })
     .collect()
 }
 
 #[test]
-fn a_watch_hears_what_comes_and_what_was() {
+fn a_watch_receives_past_and_new_events() {
     let (mut member, mut client) = started();
     for n in 0..5 {
         put(&mut client, &mut member, &format!("k{n}"), 10);
     }
     let live = watch(&mut client, &mut member, 0, 1 << 20);
     let old = watch(&mut client, &mut member, 3, 1 << 20);
-    assert_eq!(client.watched[0], (live, WatchSaid::Created(6)));
+    assert_eq!(client.watch_updates[0], (live, WatchUpdate::Created(6)));
     assert_eq!(revisions(&client, old), [3, 4, 5, 6]);
     put(&mut client, &mut member, "k9", 10);
     put(&mut client, &mut member, "other", 10);
@@ -57,12 +57,12 @@ fn a_watch_hears_what_comes_and_what_was() {
     client.call(&mut member, &Request::DeleteRange(gone)).expect("deleted");
     assert_eq!(revisions(&client, live), [7, 9]);
     assert_eq!(revisions(&client, old), [3, 4, 5, 6, 7, 9]);
-    let last = client.watched.iter().rev().find(|(id, _)| *id == live).expect("told");
-    assert_eq!(last.1, WatchSaid::Events(vec![(true, b"k9".to_vec(), 9)]));
+    let last = client.watch_updates.iter().rev().find(|(id, _)| *id == live).expect("told");
+    assert_eq!(last.1, WatchUpdate::Events(vec![(true, b"k9".to_vec(), 9)]));
 }
 
 #[test]
-fn a_slow_watch_misses_nothing_and_is_told_progress_last() {
+fn a_slow_watch_misses_nothing_and_receives_progress_last() {
     let (mut member, mut client) = started();
     let slow = watch(&mut client, &mut member, 0, 1);
     for n in 0..3_000 {
@@ -80,11 +80,11 @@ fn a_slow_watch_misses_nothing_and_is_told_progress_last() {
     }
     let expected: Vec<i64> = (2..3_002).collect();
     assert_eq!(revisions(&client, slow), expected, "in order, each once, none missing");
-    assert_eq!(client.watched.last(), Some(&(slow, WatchSaid::Progress(3_001))));
+    assert_eq!(client.watch_updates.last(), Some(&(slow, WatchUpdate::Progress(3_001))));
 }
 
 #[test]
-fn a_watch_of_compacted_history_is_told_where_it_begins() {
+fn a_watch_of_compacted_history_receives_the_compact_revision() {
     let (mut member, mut client) = started();
     for n in 0..10 {
         put(&mut client, &mut member, &format!("k{n}"), 10);
@@ -92,8 +92,8 @@ fn a_watch_of_compacted_history_is_told_where_it_begins() {
     client.call(&mut member, &Request::Compact { revision: 8, physical: true }).expect("compacted");
     let gone = watch(&mut client, &mut member, 5, 1 << 20);
     assert_eq!(
-        client.watched.last(),
-        Some(&(gone, WatchSaid::Canceled(8, String::new()))),
+        client.watch_updates.last(),
+        Some(&(gone, WatchUpdate::Canceled(8, String::new()))),
         "created, then canceled with the compact revision"
     );
     let first = watch(&mut client, &mut member, 8, 1 << 20);

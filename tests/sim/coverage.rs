@@ -7,7 +7,7 @@ use std::fmt;
 /// Something worth counting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Sight {
+pub enum Counter {
     Election,
     Kill,
     PowerCut,
@@ -17,13 +17,13 @@ pub enum Sight {
     SegmentRecycled,
     SegmentDeleted,
     HolePunched,
-    TransferBegun,
-    TransferInterrupted,
-    Install,
-    LogMended,
-    FrameRotten,
-    PageRotten,
-    LivePageRotten,
+    SnapshotFetchBegun,
+    SnapshotFetchInterrupted,
+    SnapshotInstalled,
+    WalRepaired,
+    FrameCorrupted,
+    PageCorrupted,
+    LivePageCorrupted,
     StoreDiverged,
     Reseed,
     PageRepaired,
@@ -31,8 +31,8 @@ pub enum Sight {
     WriteMisdirected,
     PageUnreadable,
     FrameUnreadable,
-    SideUnreadable,
-    StateGiven,
+    StagingUnreadable,
+    StartFromSnapshot,
     MemberLost,
     VoterAdded,
     LearnerAdded,
@@ -42,11 +42,11 @@ pub enum Sight {
     RemovedEnded,
     ChangeRefused,
     DirectoryWiped,
-    BirthRefused,
+    DirectoryRefused,
     RolledBack,
     Forced,
-    PeersPortAsked,
-    Crossing,
+    PeerPortQueried,
+    CrossCoreMessage,
     GrpcCall,
     GrpcWatch,
     CallAbandoned,
@@ -114,12 +114,12 @@ impl Default for Coverage {
 
 impl Coverage {
     /// It happened once more.
-    pub fn add(&mut self, sight: Sight) {
+    pub fn add(&mut self, sight: Counter) {
         self.counts[sight as usize] += 1;
     }
 
     /// How often it happened.
-    pub fn count(&self, sight: Sight) -> u64 {
+    pub fn count(&self, sight: Counter) -> u64 {
         self.counts[sight as usize]
     }
 
@@ -127,19 +127,23 @@ impl Coverage {
     pub fn on_log(&mut self, message: &str, fields: &[(&'static str, serde_json::Value)]) {
         let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
         match message {
-            "role changed" if leads() => self.add(Sight::Election),
-            "fetching the state of the cluster from a member" => self.add(Sight::TransferBegun),
+            "role changed" if leads() => self.add(Counter::Election),
+            "fetching the state of the cluster from a member" => {
+                self.add(Counter::SnapshotFetchBegun)
+            }
             "fetching the state of the cluster was interrupted" => {
-                self.add(Sight::TransferInterrupted);
+                self.add(Counter::SnapshotFetchInterrupted);
             }
-            "installed the state of the cluster" => self.add(Sight::Install),
-            "a broken page was repaired from another member" => self.add(Sight::PageRepaired),
-            "refused a peer's connection" if fields.iter().any(|(_, value)| value == "Birth") => {
-                self.add(Sight::BirthRefused);
+            "installed the state of the cluster" => self.add(Counter::SnapshotInstalled),
+            "a broken page was repaired from another member" => self.add(Counter::PageRepaired),
+            "refused a peer's connection" if fields.iter().any(|(_, value)| value == "DataDirectory") => {
+                self.add(Counter::DirectoryRefused);
             }
-            _ if message.starts_with("re-seeding the store") => self.add(Sight::Reseed),
-            "the WAL is mended" => self.add(Sight::LogMended),
-            "the member starts from the state of another one" => self.add(Sight::StateGiven),
+            _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),
+            "the WAL is mended" => self.add(Counter::WalRepaired),
+            "the member starts from the state of another one" => {
+                self.add(Counter::StartFromSnapshot)
+            }
             _ => {}
         }
     }
@@ -167,14 +171,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_stand_under_their_names() {
+    fn counts_are_printed_with_their_names() {
         let mut coverage = Coverage::default();
-        coverage.add(Sight::LogMended);
+        coverage.add(Counter::WalRepaired);
         coverage.on_log("role changed", &[("role", "Leader".into())]);
         coverage.on_log("role changed", &[("role", "Follower".into())]);
         let mut sum = coverage;
         sum.merge(&coverage);
-        assert_eq!((sum.count(Sight::Election), sum.count(Sight::LogMended)), (2, 2));
+        assert_eq!((sum.count(Counter::Election), sum.count(Counter::WalRepaired)), (2, 2));
         let text = sum.to_string();
         assert!(
             text.starts_with("2 elections, 0 ") && text.contains(", 2 logs mended, "),

@@ -3,7 +3,7 @@
 //! Invariant: a plan that dwells on something is drawn as any other first, so that the rest of it
 //! meets what it dwells on in every combination.
 
-use super::plan::{DAMAGES, FaultKind, Plan, Turnover, VOTERS_MIN_BESIDE_DAMAGE, needs_peers};
+use super::plan::{CORRUPTIONS, Churn, FaultKind, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers};
 use super::random::Random;
 
 /// What a seed dwells on. Plans that dwell on something are shorter, and denser in what it needs:
@@ -71,7 +71,7 @@ impl Plan {
         match focus {
             Focus::Swarm => {}
             Focus::Duels | Focus::Leases => {
-                plan.dwell_on(FaultKind::Ambush, often(random));
+                plan.set_fault(FaultKind::Targeted, often(random));
                 plan.election_timeout_us = 300_000;
                 plan.heartbeat_interval_us = 30_000;
                 plan.watchers = plan.watchers.min(1);
@@ -81,8 +81,8 @@ impl Plan {
             }
             Focus::Power => {
                 let mean_us = often(random) * random.between(1, 5);
-                plan.dwell_on(FaultKind::PowerCut, mean_us);
-                plan.dwell_on(FaultKind::SlowDisk, often(random));
+                plan.set_fault(FaultKind::PowerCut, mean_us);
+                plan.set_fault(FaultKind::SlowDisk, often(random));
                 plan.sync_us = *random.pick(&[(100, 400), (100, 3_000), (2_000, 20_000)]);
                 plan.value_size_bytes_max = *random.pick(&[300, 5_000]);
                 plan.callers = 6;
@@ -93,14 +93,14 @@ impl Plan {
             Focus::Rot | Focus::Disk => {
                 if focus == Focus::Disk {
                     plan.faults.retain(|(kind, _)| *kind != FaultKind::Rot);
-                    plan.dwell_on(FaultKind::StrayWrite, often(random));
-                    plan.dwell_on(FaultKind::LatentError, often(random));
+                    plan.set_fault(FaultKind::MisdirectedWrite, often(random));
+                    plan.set_fault(FaultKind::LatentError, often(random));
                 } else {
-                    plan.dwell_on(FaultKind::Rot, often(random));
+                    plan.set_fault(FaultKind::Rot, often(random));
                 }
-                plan.dwell_on(FaultKind::Kill, 2 * often(random));
-                plan.dwell_on(FaultKind::PowerCut, 3 * often(random));
-                plan.dwell_on(FaultKind::Isolate, 2 * often(random));
+                plan.set_fault(FaultKind::Kill, 2 * often(random));
+                plan.set_fault(FaultKind::PowerCut, 3 * often(random));
+                plan.set_fault(FaultKind::Isolate, 2 * often(random));
                 plan.value_size_bytes_max = *random.pick(&[300, 5_000]);
                 plan.callers = 6;
                 plan.watchers = 2;
@@ -110,7 +110,7 @@ impl Plan {
                 plan.shares.put += 20;
             }
             Focus::Decay => {
-                plan.dwell_on(FaultKind::LiveRot, often(random) / 20);
+                plan.set_fault(FaultKind::LiveRot, often(random) / 20);
                 plan.value_size_bytes_max = *random.pick(&[300, 5_000]);
                 plan.keys = *random.pick(&[40, 300]);
                 plan.callers = 4;
@@ -123,19 +123,19 @@ impl Plan {
                 use FaultKind::{Break, BreakAll, Kill, Pause, PowerCut, SlowDisk, Stop};
                 let short = [Kill, PowerCut, Stop, Pause, Break, BreakAll, SlowDisk];
                 plan.faults.retain(|(kind, _)| short.contains(kind));
-                plan.dwell_on(FaultKind::Divergence, 3 * often(random));
-                plan.turnover = None;
+                plan.set_fault(FaultKind::Divergence, 3 * often(random));
+                plan.churn = None;
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
                 // Then a canceled watch is one that a re-seeding member ended.
                 plan.shares.compact = 0;
             }
             Focus::Members => {
-                plan.dwell_on(FaultKind::Ambush, often(random));
-                plan.dwell_on(FaultKind::PowerCut, 2 * often(random));
+                plan.set_fault(FaultKind::Targeted, often(random));
+                plan.set_fault(FaultKind::PowerCut, 2 * often(random));
                 plan.election_timeout_us = 300_000;
                 plan.heartbeat_interval_us = 30_000;
                 plan.callers = 4;
-                plan.turnover = Some(Turnover {
+                plan.churn = Some(Churn {
                     mean_us: random.between(100_000, 600_000),
                     members_max: members + 2,
                     voters_min: random.between(1, 4) as usize,
@@ -143,26 +143,26 @@ impl Plan {
                 });
             }
             Focus::Recovery => {
-                plan.faults.retain(|(kind, _)| !DAMAGES.contains(kind));
+                plan.faults.retain(|(kind, _)| !CORRUPTIONS.contains(kind));
                 plan.election_timeout_us = 300_000;
                 plan.heartbeat_interval_us = 30_000;
                 plan.callers = 4;
                 plan.shares.put += 20;
-                plan.dwell_on(FaultKind::Kill, 3 * often(random));
-                plan.dwell_on(FaultKind::Isolate, 2 * often(random));
+                plan.set_fault(FaultKind::Kill, 3 * often(random));
+                plan.set_fault(FaultKind::Isolate, 2 * often(random));
                 if random.chance(700) {
-                    plan.turnover = None;
-                    plan.dwell_on(FaultKind::Rollback, often(random) / 2);
+                    plan.churn = None;
+                    plan.set_fault(FaultKind::Rollback, often(random) / 2);
                 } else {
                     let mean_us = random.between(100_000, 600_000);
                     let (members_max, voters_min, has_wipes) = (members + 2, 1, false);
-                    plan.turnover = Some(Turnover { mean_us, members_max, voters_min, has_wipes });
-                    plan.dwell_on(FaultKind::Force, random.between(1_000_000, 6_000_000));
+                    plan.churn = Some(Churn { mean_us, members_max, voters_min, has_wipes });
+                    plan.set_fault(FaultKind::Force, random.between(1_000_000, 6_000_000));
                 }
             }
             Focus::Watches => {
-                plan.dwell_on(FaultKind::BreakAll, often(random));
-                plan.dwell_on(FaultKind::Throttle, often(random));
+                plan.set_fault(FaultKind::BreakAll, often(random));
+                plan.set_fault(FaultKind::Throttle, often(random));
                 plan.watchers = 4;
                 plan.value_size_bytes_max = *random.pick(&[20, 300, 5_000]);
                 plan.shares.compact = 4;
@@ -175,10 +175,10 @@ impl Plan {
             plan.shares.lease = 60;
             plan.faults.retain(|(kind, _)| *kind != FaultKind::ClockJump);
         }
-        if plan.damages()
-            && let Some(turnover) = &mut plan.turnover
+        if plan.has_corruption()
+            && let Some(turnover) = &mut plan.churn
         {
-            turnover.voters_min = turnover.voters_min.max(VOTERS_MIN_BESIDE_DAMAGE);
+            turnover.voters_min = turnover.voters_min.max(VOTERS_MIN_WITH_CORRUPTION);
             turnover.has_wipes = false;
         }
         plan.drop_impossible_disasters();
@@ -187,7 +187,7 @@ impl Plan {
     }
 
     /// A kind of fault happens this often, whatever was drawn.
-    fn dwell_on(&mut self, kind: FaultKind, mean_us: u64) {
+    fn set_fault(&mut self, kind: FaultKind, mean_us: u64) {
         self.faults.retain(|(known, _)| *known != kind);
         if !(self.members == 1 && needs_peers(kind)) {
             self.faults.push((kind, mean_us));

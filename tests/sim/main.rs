@@ -44,7 +44,7 @@ struct Totals {
     calls: AtomicU64,
     /// Complaints that are not to be looked at.
     excepted: AtomicU64,
-    is_wrong: AtomicBool,
+    has_failed: AtomicBool,
     /// Also whose turn it is to print.
     coverage: Mutex<Coverage>,
 }
@@ -93,12 +93,12 @@ fn main() -> ExitCode {
         began.elapsed().as_secs_f64()
     );
     println!("{}", totals.coverage.lock().expect("a panic ends the program"));
-    ExitCode::from(u8::from(totals.is_wrong.load(Ordering::Relaxed)))
+    ExitCode::from(u8::from(totals.has_failed.load(Ordering::Relaxed)))
 }
 
 fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
     let limit = options.hours.map(|hours| Duration::from_secs_f64(hours * 3_600.0));
-    while options.is_keeping_going || !totals.is_wrong.load(Ordering::Relaxed) {
+    while options.is_keeping_going || !totals.has_failed.load(Ordering::Relaxed) {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if options.seeds.end <= seed || limit.is_some_and(|limit| limit <= began.elapsed()) {
             return;
@@ -110,7 +110,7 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         let plan = Plan::focused(seed, members, options.focus);
         let ran = std::panic::catch_unwind(|| run(plan, options.level, is_alone));
         let Ok(report) = ran else {
-            totals.is_wrong.store(true, Ordering::Relaxed);
+            totals.has_failed.store(true, Ordering::Relaxed);
             continue;
         };
         totals.seeds.fetch_add(1, Ordering::Relaxed);
@@ -118,14 +118,14 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         totals.calls.fetch_add(report.calls.0 as u64, Ordering::Relaxed);
         let mut coverage = totals.coverage.lock().expect("a panic ends the program");
         coverage.merge(&report.coverage);
-        let check = report.complaint.as_ref().map(|complaint| complaint.check);
+        let check = report.violation.as_ref().map(|complaint| complaint.check);
         let is_wrong = check.is_some() && check != options.except.as_deref();
         totals.excepted.fetch_add(u64::from(check.is_some() && !is_wrong), Ordering::Relaxed);
         if is_alone || is_wrong {
             describe(seed, members, options.focus, &report);
         }
         if is_wrong {
-            totals.is_wrong.store(true, Ordering::Relaxed);
+            totals.has_failed.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -140,7 +140,7 @@ fn members_of(seed: u64) -> usize {
 }
 
 fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
-    let Report { trace_hash, events, calls, revision, starts, sights, .. } = report;
+    let Report { trace_hash, events, calls, revision, starts, compared: sights, .. } = report;
     println!(
         "seed {seed}: {members} members, hash {trace_hash:016x}, {events} events, \
          {:.1} virtual s, {} of {} calls answered, revision {revision}, {starts} starts, \
@@ -152,7 +152,7 @@ fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
         sights.1
     );
     println!("{}", report.coverage);
-    if let Some(complaint) = &report.complaint {
+    if let Some(complaint) = &report.violation {
         println!("{complaint}\nagain: {}", command(seed, members, focus));
     }
 }
@@ -180,7 +180,7 @@ fn measure(options: &Options) -> ExitCode {
          clock): {:.1} to 1",
         virtual_s / took_cpu_s
     );
-    ExitCode::from(u8::from(report.complaint.is_some()))
+    ExitCode::from(u8::from(report.violation.is_some()))
 }
 
 /// What this process has used of the cores.

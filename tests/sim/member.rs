@@ -8,15 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
 use shard::call::Message;
 use shard::config::{
-    AutoCompaction, ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions,
+    AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
-use shard::effect::{Effect, Effects, LogLevel, PasswordOrder, SegmentOrigin};
-use shard::input::{ConnectionId, CoreId, DialFailure, DialId, Door, Input, PasswordOutcome};
+use shard::effect::{Effect, Effects, LogLevel, PasswordJob, SegmentOrigin};
+use shard::input::{
+    ConnectionId, CoreId, DialFailure, DialId, Input, ListenerKind, PasswordOutcome,
+};
 use shard::io_policy::IoHint;
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
@@ -32,7 +34,7 @@ pub struct Storage {
     /// The page file as it was written.
     pub pages: HeapPages,
     /// The side file of a state transfer.
-    pub side: HeapPages,
+    pub staging: HeapPages,
 }
 
 /// A member that runs, or one core of it.
@@ -55,7 +57,7 @@ pub struct SimMember {
     /// Installs are begun and never done.
     are_installs_stuck: bool,
     /// The side file finds no room on the disk.
-    is_side_short: bool,
+    is_staging_full: bool,
     /// Connections whose bytes the kernel does not take.
     stalled: BTreeSet<ConnectionId>,
     /// Dials that wait for an answer.
@@ -65,23 +67,23 @@ pub struct SimMember {
     /// Connections that are another core's, by what came by them.
     pub handed_over: Vec<(CoreId, Vec<u8>)>,
     /// What was asked of the disk, and what of it is done.
-    pub deeds: Vec<Deed>,
+    pub disk_ops: Vec<DiskOp>,
     /// The shard said that clients may come.
     pub is_serving: bool,
     /// The shard said that the stop is complete.
     pub is_stopped: bool,
     /// The shard said that it does not belong to the cluster any more, or may not go on.
-    pub is_over: bool,
+    pub has_exited: bool,
     /// The process ended itself: no step follows.
     has_failed: bool,
     /// Log lines at WARN and above.
-    pub complaints: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Something that a disk was asked for or has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Deed {
+pub enum DiskOp {
     WalWrite,
     WalSynced,
     PageWrite,
@@ -96,14 +98,14 @@ pub fn config() -> Config {
     Config {
         core: CoreId(0),
         cores: 1,
-        keyspaces: vec![Keyspace::of_cluster(0xcd)],
+        keyspaces: vec![Keyspace::default_of(0xcd)],
         group: DEFAULT_GROUP,
         cluster_id: 0xcd,
         member_id: 0xab,
         birth_id: 0xb1,
         epoch: 0,
         checks_peer_addresses: false,
-        origin: Origin::Founder {
+        origin: MemberOrigin::Initial {
             members: vec![InitialMember {
                 id: 0xab,
                 name: "sim".to_string(),
@@ -133,16 +135,16 @@ pub fn config() -> Config {
             slow_call_us: u64::MAX,
             has_gateway: true,
             watch_progress_interval_us: 600_000_000,
-            answer_budget_bytes: 256 << 20,
+            response_memory_bytes: 256 << 20,
         },
         storage: StorageOptions {
             quota_backend_bytes: 0,
             auto_compaction: AutoCompaction::Off,
-            is_compared_first: true,
+            has_initial_corrupt_check: true,
             is_log_retained: false,
             interval_bytes_max: 64 << 10,
             interval_pages_max: 64,
-            buried_keys_min: 8,
+            range_tombstone_keys_min: 8,
             log_tail_entries: shard::limits::LOG_TAIL_ENTRIES,
             wal_segment_sizes: SegmentSizes::default(),
         },
@@ -153,7 +155,7 @@ impl Storage {
     /// What a start does first: an install that a crash interrupted is done from its beginning.
     fn finish_install(&mut self) {
         let install = shard::pending_install(&self.wal, DEFAULT_GROUP);
-        let side = std::mem::take(&mut self.side);
+        let side = std::mem::take(&mut self.staging);
         let mut read = |first: u64, bytes: &mut [u8]| {
             let from = first as usize * PAGE_SIZE_BYTES;
             let Some(found) = side.bytes().get(from..from + bytes.len()) else { return false };
@@ -161,7 +163,7 @@ impl Storage {
             true
         };
         let directory =
-            install.ok().flatten().and_then(|install| Directory::decode(install, &mut read));
+            install.ok().flatten().and_then(|install| Manifest::decode(install, &mut read));
         let Some(directory) = directory else { return };
         let mut write = |first: u64, bytes: &[u8]| {
             self.pages.write(&PageWrite {
@@ -178,14 +180,14 @@ impl Storage {
 }
 
 /// What the simulated worlds make of a password: its hash can be read.
-pub fn password_outcome(order: PasswordOrder) -> PasswordOutcome {
+pub fn password_outcome(order: PasswordJob) -> PasswordOutcome {
     let hash = |password: &str| format!("hash of {password}");
     match order {
-        PasswordOrder::Hash { password } => PasswordOutcome::Hashed(hash(&password)),
-        PasswordOrder::Compare { password, password_hash } => {
+        PasswordJob::Hash { password } => PasswordOutcome::Hashed(hash(&password)),
+        PasswordJob::Compare { password, password_hash } => {
             match hash(&password) == password_hash {
-                true => PasswordOutcome::Same { secret: [7; 16] },
-                false => PasswordOutcome::Different,
+                true => PasswordOutcome::Match { secret: [7; 16] },
+                false => PasswordOutcome::Mismatch,
             }
         }
     }
@@ -222,28 +224,28 @@ impl SimMember {
             installs_lost: 0,
             install_target: None,
             are_installs_stuck: false,
-            is_side_short: false,
+            is_staging_full: false,
             stalled: BTreeSet::new(),
             dials: Vec::new(),
             forwarded: Vec::new(),
             handed_over: Vec::new(),
-            deeds: Vec::new(),
+            disk_ops: Vec::new(),
             is_serving: false,
             is_stopped: false,
-            is_over: false,
+            has_exited: false,
             has_failed: false,
-            complaints: Vec::new(),
+            warnings: Vec::new(),
         };
         member.settle();
         Ok(member)
     }
 
     /// Opens a connection.
-    pub fn connect(&mut self, door: Door) -> ConnectionId {
+    pub fn connect(&mut self, door: ListenerKind) -> ConnectionId {
         let connection = ConnectionId(self.next_connection);
         self.next_connection += 1;
         self.sent.insert(connection, Vec::new());
-        self.inputs.push(Input::Accepted { connection, door });
+        self.inputs.push(Input::Accepted { connection, listener: door });
         connection
     }
 
@@ -308,7 +310,7 @@ impl SimMember {
     }
 
     /// Another core of the member says something.
-    pub fn hear(&mut self, from: CoreId, message: Box<Message>) {
+    pub fn receive_from_core(&mut self, from: CoreId, message: Box<Message>) {
         self.inputs.push(Input::Forwarded { from, message });
     }
 
@@ -356,8 +358,8 @@ impl SimMember {
     }
 
     /// From now on the disk has no room for another member's state, or has it again.
-    pub fn shorten_side(&mut self, is_short: bool) {
-        self.is_side_short = is_short;
+    pub fn set_staging_full(&mut self, is_short: bool) {
+        self.is_staging_full = is_short;
     }
 
     /// Asks for a clean stop.
@@ -366,8 +368,8 @@ impl SimMember {
     }
 
     /// The disk is full but for a reserve, or is so no more.
-    pub fn tell_space(&mut self, is_short: bool) {
-        self.inputs.push(Input::SpaceShort { is_short });
+    pub fn set_disk_full(&mut self, is_short: bool) {
+        self.inputs.push(Input::DiskSpaceLow { is_low: is_short });
     }
 
     /// Time passes.
@@ -425,7 +427,7 @@ impl SimMember {
         for effect in std::mem::take(&mut self.effects.list) {
             self.submit(effect);
         }
-        self.effects.spent.clear();
+        self.effects.spent_inputs.clear();
         if !self.is_disk_held {
             self.complete_wal();
         }
@@ -437,7 +439,7 @@ impl SimMember {
 
     fn complete_write(&mut self, write: WalWrite) {
         self.storage.wal.sync(&write);
-        self.deeds.push(Deed::WalSynced);
+        self.disk_ops.push(DiskOp::WalSynced);
         self.inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
     }
 
@@ -461,7 +463,7 @@ impl SimMember {
             }
             Effect::WalWrite(write) => {
                 self.storage.wal.write(&write);
-                self.deeds.push(Deed::WalWrite);
+                self.disk_ops.push(DiskOp::WalWrite);
                 self.unsynced.push(write);
             }
             Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
@@ -473,30 +475,30 @@ impl SimMember {
             }
             Effect::WalSegmentDelete { segment } => self.storage.wal.delete(segment),
             Effect::PageWrite { first, bytes } => {
-                self.deeds.push(Deed::PageWrite);
+                self.disk_ops.push(DiskOp::PageWrite);
                 self.write_pages(&PageWrite { first: PageNumber(first), bytes });
             }
             Effect::PageSync { interval } => {
-                self.deeds.push(Deed::PageSync);
+                self.disk_ops.push(DiskOp::PageSync);
                 self.inputs.push(Input::PagesSynced { interval });
             }
             Effect::MetaWrite { interval, slot, bytes } => {
-                self.deeds.push(Deed::MetaWrite { slot });
+                self.disk_ops.push(DiskOp::MetaWrite { slot });
                 self.write_pages(&PageWrite { first: PageNumber(slot), bytes });
                 self.inputs.push(Input::MetaSynced { interval });
             }
-            Effect::PunchHole { pages, .. } => self.deeds.push(Deed::PunchHole { pages }),
+            Effect::PunchHole { pages, .. } => self.disk_ops.push(DiskOp::PunchHole { pages }),
             Effect::Dial { dial, url } => self.dials.push((dial, url)),
-            Effect::SideWrite { first, bytes, .. } => {
-                self.storage.side.write(&PageWrite { first: PageNumber(first), bytes });
+            Effect::StagingWrite { first, bytes, .. } => {
+                self.storage.staging.write(&PageWrite { first: PageNumber(first), bytes });
             }
-            Effect::LookForRoom { .. } => {}
-            Effect::SideSync { number } if self.is_side_short => {
-                self.inputs.push(Input::SideShort { number });
+            Effect::CheckInstallSpace { .. } => {}
+            Effect::StagingSync { number } if self.is_staging_full => {
+                self.inputs.push(Input::StagingOutOfSpace { number });
             }
-            Effect::SideSync { number } => self.inputs.push(Input::SideSynced { number }),
+            Effect::StagingSync { number } => self.inputs.push(Input::StagingSynced { number }),
             Effect::PagesInstall { runs, .. } => {
-                self.deeds.push(Deed::PagesInstall);
+                self.disk_ops.push(DiskOp::PagesInstall);
                 if self.are_installs_stuck {
                     return;
                 }
@@ -504,7 +506,7 @@ impl SimMember {
                 self.installs_lost = self.installs_lost.saturating_sub(1);
                 for (first, count) in runs.into_iter().filter(|_| !is_lost) {
                     let place = |page: u64| page as usize * PAGE_SIZE_BYTES;
-                    let bytes = &self.storage.side.bytes()[place(first)..place(first + count)];
+                    let bytes = &self.storage.staging.bytes()[place(first)..place(first + count)];
                     let write = PageWrite {
                         first: PageNumber(first),
                         bytes: PageBytes::copy_from_slice(bytes),
@@ -517,7 +519,7 @@ impl SimMember {
                 }
                 self.inputs.push(Input::PagesInstalled);
             }
-            Effect::SideDiscard => self.storage.side = HeapPages::new(),
+            Effect::StagingDiscard => self.storage.staging = HeapPages::new(),
             Effect::Forward { to, message } => self.forwarded.push((to, message)),
             Effect::HandOver { connection, to, bytes } => {
                 self.sent.remove(&connection);
@@ -527,22 +529,22 @@ impl SimMember {
                 if LogLevel::Warn <= level {
                     let fields: Vec<_> =
                         fields.iter().map(|(name, value)| (name, value.to_string())).collect();
-                    self.complaints.push(format!("{message} {fields:?}"));
+                    self.warnings.push(format!("{message} {fields:?}"));
                 }
             }
             Effect::ReadMetrics { token } => {
                 self.inputs.push(Input::MetricsRead { token, text: b"metrics\n".to_vec() });
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
-            Effect::Password { number, order } => {
+            Effect::Password { number, job: order } => {
                 let outcome = password_outcome(order);
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }
             Effect::Serve => self.is_serving = true,
-            Effect::EndProcess => self.is_over = true,
+            Effect::EndProcess => self.has_exited = true,
             Effect::Fail { reason } => {
-                (self.is_over, self.has_failed) = (true, true);
-                self.complaints.push(reason);
+                (self.has_exited, self.has_failed) = (true, true);
+                self.warnings.push(reason);
             }
             Effect::Stop => self.is_stopped = true,
         }

@@ -5,7 +5,7 @@
 
 use super::random::Random;
 use super::world::clock::RATE_ONE;
-use super::world::network::Travel;
+use super::world::network::Conditions;
 use super::world::sectors::Survival;
 
 /// A kind of fault that happens again and again.
@@ -40,11 +40,11 @@ pub enum FaultKind {
     /// The network is slow.
     Throttle,
     /// Blows that belong together, for who leads or is about to; see `ambush`.
-    Ambush,
+    Targeted,
     /// What one member's disk holds changes by itself; see `rot`.
     Rot,
     /// A write of pages that its disk says is done never happened, or landed elsewhere; see `stray`.
-    StrayWrite,
+    MisdirectedWrite,
     /// A block of its disk cannot be read any more; see `latent`.
     LatentError,
     /// A member's data directory is put back from a copy; see `disaster`.
@@ -73,24 +73,24 @@ pub const KINDS: [FaultKind; 19] = [
     FaultKind::IoError,
     FaultKind::FullDisk,
     FaultKind::Throttle,
-    FaultKind::Ambush,
+    FaultKind::Targeted,
     FaultKind::Rot,
-    FaultKind::StrayWrite,
+    FaultKind::MisdirectedWrite,
     FaultKind::LatentError,
     FaultKind::LiveRot,
 ];
 
 /// Kinds that one member's disk alone suffers: what it loses, others hold.
-pub(super) const DAMAGES: [FaultKind; 5] = [
+pub(super) const CORRUPTIONS: [FaultKind; 5] = [
     FaultKind::Rot,
-    FaultKind::StrayWrite,
+    FaultKind::MisdirectedWrite,
     FaultKind::LatentError,
     FaultKind::LiveRot,
     FaultKind::Divergence,
 ];
 /// Of them, those that are drawn apart, so that plans without them are what they were.
-const DRAWN_APART: [FaultKind; 3] =
-    [FaultKind::StrayWrite, FaultKind::LatentError, FaultKind::LiveRot];
+const DRAWN_SEPARATELY: [FaultKind; 3] =
+    [FaultKind::MisdirectedWrite, FaultKind::LatentError, FaultKind::LiveRot];
 
 /// What clients do, as shares of a sum.
 #[derive(Clone, Debug)]
@@ -107,7 +107,7 @@ pub struct Shares {
 
 /// Members come and go, as one operator asks for it.
 #[derive(Clone, Debug)]
-pub struct Turnover {
+pub struct Churn {
     /// Mean time between two changes.
     pub mean_us: u64,
     /// Not more members than this.
@@ -143,11 +143,11 @@ pub struct Plan {
     /// Kinds of faults that exist, with the mean time between two of a kind.
     pub faults: Vec<(FaultKind, u64)>,
     /// The only member whose disk is damaged: what it loses, others hold.
-    pub rotten: usize,
+    pub corrupt_member: usize,
     /// What power cuts leave.
     pub survivals: Vec<Survival>,
     /// The network at its best.
-    pub travel: Travel,
+    pub conditions: Conditions,
     /// Least and most time of a sync.
     pub sync_us: (u64, u64),
     /// Rates of clocks differ by at most so many millionths.
@@ -159,7 +159,7 @@ pub struct Plan {
     /// Mean time between two moves of leadership that are asked for.
     pub move_leader_us: Option<u64>,
     /// How members come and go, if they do.
-    pub turnover: Option<Turnover>,
+    pub churn: Option<Churn>,
     /// Changes of members that would lose the quorum are refused at the door.
     pub is_strict_reconfig: bool,
     /// Keys.
@@ -177,7 +177,7 @@ pub struct Plan {
     /// See `interval_pages_max`.
     pub interval_bytes_max: u64,
     /// Keys from which on a deletion buries them as a tree.
-    pub buried_keys_min: u32,
+    pub range_tombstone_keys_min: u32,
     /// Applied entries kept for followers: few, so that who was away is sent pages.
     pub log_tail_entries: u64,
     /// Size of WAL segments: small ones are left, released and recycled within a run.
@@ -192,10 +192,10 @@ impl Plan {
         let mut faults = Vec::new();
         let mut apart = Random::new(seed ^ 0x0d15_c000);
         for kind in KINDS {
-            let is_apart = DRAWN_APART.contains(&kind);
+            let is_apart = DRAWN_SEPARATELY.contains(&kind);
             let drawn = if is_apart { &mut apart } else { &mut *random };
             let permille = match kind {
-                FaultKind::Ambush => 600,
+                FaultKind::Targeted => 600,
                 _ if is_apart => 150,
                 _ => 300,
             };
@@ -212,7 +212,7 @@ impl Plan {
             _ => &[(1_000, 50_000), (1_000, 300_000)],
         };
         let election_timeout_us = *random.pick(&[300_000, 1_000_000, 1_000_000, 2_000_000]);
-        let rots = faults.iter().any(|(kind, _)| DAMAGES.contains(kind));
+        let rots = faults.iter().any(|(kind, _)| CORRUPTIONS.contains(kind));
         let mut disasters = Random::new(seed ^ 0xd15a_57e5);
         if 1 < members && disasters.chance(400) {
             faults.push((FaultKind::Rollback, disasters.between(500_000, 3_000_000)));
@@ -231,16 +231,16 @@ impl Plan {
             fault_us: random.between(4_000_000, 16_000_000),
             calm_us: 5_000_000 + 5 * election_timeout_us,
             faults,
-            rotten: random.slot(members),
+            corrupt_member: random.slot(members),
             survivals: draw_survivals(random),
-            travel: draw_travel(random),
+            conditions: draw_conditions(random),
             sync_us: *random.pick(&[(20, 60), (100, 400), (100, 3_000), (2_000, 20_000)]),
             clock_skew: *random.pick(&[0, 100, 10_000, 50_000]),
             think_us: *random.pick(paces),
             pipeline: *random.pick(&[1, 1, 2, 8]),
             move_leader_us: (1 < members && random.chance(250))
                 .then(|| random.between(200_000, 4_000_000)),
-            turnover: draw_turnover(random, members, rots),
+            churn: draw_churn(random, members, rots),
             is_strict_reconfig: random.chance(500),
             keys: *random.pick(&[2, 8, 40, 300]),
             value_size_bytes_max,
@@ -249,7 +249,7 @@ impl Plan {
             heartbeat_interval_us: election_timeout_us / 10,
             interval_pages_max: *random.pick(&[24, 64, 256, 4_096]),
             interval_bytes_max: *random.pick(&[16 << 10, 64 << 10, 1 << 20]),
-            buried_keys_min: *random.pick(&[0, 1, 3, 20]),
+            range_tombstone_keys_min: *random.pick(&[0, 1, 3, 20]),
             log_tail_entries: *random.pick(&[10, 100, 1_000, 5_000]),
             wal_segment_size_bytes: *random.pick(&[2 << 20, 2 << 20, 4 << 20]),
         };
@@ -260,7 +260,7 @@ impl Plan {
     /// Leaves out disasters that would lose writes together with other faults of the plan: beside a
     /// damaged disk, or where a new member has no watermark of the one that is rolled back.
     pub(super) fn drop_impossible_disasters(&mut self) {
-        let (damages, has_turnover) = (self.damages(), self.turnover.is_some());
+        let (damages, has_turnover) = (self.has_corruption(), self.churn.is_some());
         self.faults.retain(|(kind, _)| match kind {
             FaultKind::Rollback => !damages && !has_turnover,
             FaultKind::Force => !damages,
@@ -273,7 +273,7 @@ impl Plan {
         let mut plan = Plan::draw(seed, members);
         plan.faults.clear();
         plan.move_leader_us = None;
-        plan.turnover = None;
+        plan.churn = None;
         plan.fault_us = 60_000_000;
         plan.cores_max = 1;
         plan.grpc_permille = 0;
@@ -285,7 +285,7 @@ impl Plan {
         plan.value_size_bytes_max = 300;
         plan.sync_us = (100, 400);
         plan.clock_skew = 100;
-        plan.travel = Travel {
+        plan.conditions = Conditions {
             latency_us: 100,
             jitter_us: 50,
             spike_permille: 0,
@@ -299,7 +299,7 @@ impl Plan {
         plan.heartbeat_interval_us = 100_000;
         plan.interval_pages_max = 1_024;
         plan.interval_bytes_max = 1 << 20;
-        plan.buried_keys_min = 4_096;
+        plan.range_tombstone_keys_min = 4_096;
         plan.log_tail_entries = 5_000;
         plan.wal_segment_size_bytes = 4 << 20;
         plan
@@ -307,17 +307,17 @@ impl Plan {
 
     /// Members that there may be at a time.
     pub fn members_max(&self) -> usize {
-        self.turnover.as_ref().map_or(self.members, |turnover| turnover.members_max)
+        self.churn.as_ref().map_or(self.members, |turnover| turnover.members_max)
     }
 
     /// Whether a member's disk may hold something else than was written there.
-    pub fn may_rot(&self, member: usize) -> bool {
-        member == self.rotten && self.damages()
+    pub fn may_be_corrupt(&self, member: usize) -> bool {
+        member == self.corrupt_member && self.has_corruption()
     }
 
     /// Whether one member's disk loses what was durable.
-    pub fn damages(&self) -> bool {
-        DAMAGES.iter().any(|kind| self.has(*kind))
+    pub fn has_corruption(&self) -> bool {
+        CORRUPTIONS.iter().any(|kind| self.has(*kind))
     }
 
     /// Whether faults of a kind happen.
@@ -339,9 +339,9 @@ pub(super) fn needs_peers(kind: FaultKind) -> bool {
         FaultKind::CutOneWay
             | FaultKind::Isolate
             | FaultKind::Blackout
-            | FaultKind::Ambush
+            | FaultKind::Targeted
             | FaultKind::Rot
-            | FaultKind::StrayWrite
+            | FaultKind::MisdirectedWrite
             | FaultKind::LatentError
             | FaultKind::LiveRot
             | FaultKind::Divergence
@@ -350,13 +350,13 @@ pub(super) fn needs_peers(kind: FaultKind) -> bool {
 
 /// Voters that stay where one disk is damaged: what it loses is to be held by another one, at all
 /// times.
-pub(super) const VOTERS_MIN_BESIDE_DAMAGE: usize = 3;
+pub(super) const VOTERS_MIN_WITH_CORRUPTION: usize = 3;
 
-fn draw_turnover(random: &mut Random, members: usize, rots: bool) -> Option<Turnover> {
-    let turnover = Turnover {
+fn draw_churn(random: &mut Random, members: usize, rots: bool) -> Option<Churn> {
+    let turnover = Churn {
         mean_us: random.between(200_000, 2_000_000),
         members_max: members + random.between(1, 4) as usize,
-        voters_min: random.between(if rots { VOTERS_MIN_BESIDE_DAMAGE as u64 } else { 1 }, 4)
+        voters_min: random.between(if rots { VOTERS_MIN_WITH_CORRUPTION as u64 } else { 1 }, 4)
             as usize,
         has_wipes: random.chance(500) && !rots,
     };
@@ -379,8 +379,8 @@ fn draw_survivals(random: &mut Random) -> Vec<Survival> {
     drawn
 }
 
-fn draw_travel(random: &mut Random) -> Travel {
-    Travel {
+fn draw_conditions(random: &mut Random) -> Conditions {
+    Conditions {
         latency_us: *random.pick(&[20, 100, 100, 1_000, 20_000]),
         jitter_us: *random.pick(&[0, 50, 500, 5_000]),
         spike_permille: *random.pick(&[0, 0, 1, 20]),

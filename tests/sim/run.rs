@@ -7,12 +7,12 @@ use super::coverage::Coverage;
 use super::plan::Plan;
 use super::trace::{Level, Trace};
 use super::world::World;
-use crate::check::compaction::{self, Marks};
-use crate::check::durable::{self, Truth};
+use crate::check::compaction::{self, Compactions};
+use crate::check::durable::{self, Replay};
 use crate::check::history::Outcome;
-use crate::check::{Complaint, leases, linearizable, watches};
+use crate::check::{Violation, leases, linearizable, watches};
 use crate::model::failure::LEARNER;
-use crate::model::{Answer, Request};
+use crate::model::{Request, Response};
 
 /// What a run was.
 #[derive(Clone, Debug)]
@@ -30,22 +30,23 @@ pub struct Report {
     /// Processes started.
     pub starts: u64,
     /// Checkpoint intervals and committed entries that were compared.
-    pub sights: (usize, usize),
+    pub compared: (usize, usize),
     /// What happened, counted.
     pub coverage: Coverage,
     /// Lines of the trace, if they were kept.
     pub lines: String,
     /// What is wrong, if anything is.
-    pub complaint: Option<Complaint>,
+    pub violation: Option<Violation>,
 }
 
 /// Runs a plan.
 pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
-    let complaint = world.run().and_then(|()| judge(&mut world)).err().map(|complaint| Complaint {
-        what: format!("{}\nin the end: {}", complaint.what, world.describe()),
-        ..complaint
-    });
+    let complaint =
+        world.run().and_then(|()| check_end(&mut world)).err().map(|complaint| Violation {
+            what: format!("{}\nin the end: {}", complaint.what, world.describe()),
+            ..complaint
+        });
     let is_answered = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
     let calls = &world.history.calls;
     Report {
@@ -55,29 +56,29 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
         calls: (calls.len(), calls.iter().filter(|call| is_answered(&call.outcome)).count()),
         revision: calls.iter().filter_map(|call| call.revision()).max().unwrap_or_default(),
         starts: world.starts,
-        sights: world.sights(),
+        compared: world.compared(),
         coverage: world.coverage,
         lines: world.trace.lines().to_string(),
-        complaint,
+        violation: complaint,
     }
 }
 
 /// Everything that is judged at the end.
-fn judge(world: &mut World) -> Result<(), Complaint> {
+fn check_end(world: &mut World) -> Result<(), Violation> {
     if let Some(slot) = world.left_behind() {
         let what = format!("member {slot} lacks entries that the most advanced has no more");
-        return Err(Complaint::new("transfer", what));
+        return Err(Violation::new("transfer", what));
     }
-    world.judge_convergence()?;
+    world.check_convergence()?;
     let truth = verify_history(world)?;
-    let marks = Marks::of(&world.history);
+    let marks = Compactions::of(&world.history);
     compaction::check(&world.history, &marks)?;
     if let Some(rate_permille_max) = world.plan.clock_rate_permille_max() {
         leases::check(&world.history, rate_permille_max)?;
     }
     for slot in &world.clients {
-        let Program::Steward(steward) = &slot.program else { continue };
-        world.judge_members(&steward.ledger)?;
+        let Program::Operator(steward) = &slot.program else { continue };
+        world.check_members(&steward.ledger)?;
     }
     for slot in &mut world.clients {
         let Program::Watcher(watcher) = &mut slot.program else { continue };
@@ -86,22 +87,26 @@ fn judge(world: &mut World) -> Result<(), Complaint> {
     verify_liveness(world, &truth)
 }
 
-fn verify_history(world: &World) -> Result<Truth, Complaint> {
+fn verify_history(world: &World) -> Result<Replay, Violation> {
     let Program::Watcher(auditor) = &world.clients[0].program else {
         unreachable!("the first client is the watch of everything")
     };
     let told = world.history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= told.unwrap_or_default() {
         let what = format!("the watch of everything was left alone at {}", auditor.next());
-        return Err(Complaint::new("liveness", what));
+        return Err(Violation::new("liveness", what));
     }
-    let truth = durable::replay(&world.history, &auditor.heard())?;
+    let truth = durable::replay(&world.history, &auditor.observed_events())?;
     linearizable::check(&world.history, &truth)?;
     Ok(truth)
 }
 
-fn verify_watcher(watcher: &mut Watcher, truth: &Truth, marks: &Marks) -> Result<(), Complaint> {
-    if let Some(last) = watcher.watched.last_mut() {
+fn verify_watcher(
+    watcher: &mut Watcher,
+    truth: &Replay,
+    marks: &Compactions,
+) -> Result<(), Violation> {
+    if let Some(last) = watcher.histories.last_mut() {
         last.is_complete = true;
     }
     if watcher.next() <= truth.store.revision() {
@@ -111,14 +116,14 @@ fn verify_watcher(watcher: &mut Watcher, truth: &Truth, marks: &Marks) -> Result
             watcher.next(),
             truth.store.revision()
         );
-        return Err(Complaint::new("liveness", what));
+        return Err(Violation::new("liveness", what));
     }
-    watcher.watched.iter().try_for_each(|watched| watches::check(watched, &truth.store, marks))
+    watcher.histories.iter().try_for_each(|watched| watches::check(watched, &truth.store, marks))
 }
 
 /// Without faults every client is served, every member answers, and every lease ends.
-fn verify_liveness(world: &World, truth: &Truth) -> Result<(), Complaint> {
-    let complain = |what: String| Err(Complaint::new("liveness", what));
+fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
+    let complain = |what: String| Err(Violation::new("liveness", what));
     let calm_us = world.plan.fault_us;
     let quiet_us = calm_us + world.plan.calm_us;
     let calls = &world.history.calls;
@@ -138,15 +143,15 @@ fn verify_liveness(world: &World, truth: &Truth) -> Result<(), Complaint> {
             // Who a learner is, and who is none, is for `members` to judge.
             probes += usize::from(failure.is(LEARNER));
         }
-        let Outcome::Done { revision, answer } = &call.outcome else { continue };
+        let Outcome::Done { revision, response: answer } = &call.outcome else { continue };
         match (&call.request, answer) {
-            (Request::Range(_), Answer::Range(_)) => {
+            (Request::Range(_), Response::Range(_)) => {
                 if *revision != truth.store.revision() {
                     return complain(format!("at rest, but {call:?}"));
                 }
                 probes += 1;
             }
-            (Request::Leases, Answer::Leases(ids)) if !ids.is_empty() => {
+            (Request::Leases, Response::Leases(ids)) if !ids.is_empty() => {
                 return complain(format!("leases that nobody renews are still there: {ids:?}"));
             }
             _ => {}

@@ -1,6 +1,6 @@
 //! Seeds that every change runs, each twice: nothing is wrong, and both runs are the same run.
 
-use tests::sim::coverage::{Coverage, Sight};
+use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
 use tests::sim::plan::Plan;
 use tests::sim::run::run;
@@ -12,7 +12,7 @@ fn smoke(members: usize, seeds: std::ops::Range<u64>) {
             "cargo run --release -p corestone-tests --bin sim -- --seed {seed} --members {members}"
         );
         let report = run(Plan::draw(seed, members), Level::Silent, false);
-        assert_eq!(report.complaint, None, "{again}");
+        assert_eq!(report.violation, None, "{again}");
         let second = run(Plan::draw(seed, members), Level::Silent, false);
         assert_eq!(report.trace_hash, second.trace_hash, "two runs of a seed differ: {again}");
     }
@@ -30,12 +30,13 @@ fn seeds_of_three_members() {
 
 #[test]
 fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
-    for (focus, sight) in [(Focus::Decay, Sight::PageRepaired), (Focus::Divergence, Sight::Reseed)]
+    for (focus, sight) in
+        [(Focus::Decay, Counter::PageRepaired), (Focus::Divergence, Counter::Reseed)]
     {
         let mut coverage = Coverage::default();
         for seed in 0..3 {
             let report = run(Plan::focused(seed, 3, focus), Level::Silent, false);
-            assert_eq!(report.complaint, None, "seed {seed}, {focus:?}");
+            assert_eq!(report.violation, None, "seed {seed}, {focus:?}");
             coverage.merge(&report.coverage);
         }
         assert!(0 < coverage.count(sight), "{focus:?}: {coverage}");

@@ -48,7 +48,7 @@ impl Trace {
     }
 
     /// A line for people. Made only if the level asks for it.
-    pub fn say(&mut self, level: Level, at_us: u64, line: impl FnOnce() -> String) {
+    pub fn log(&mut self, level: Level, at_us: u64, line: impl FnOnce() -> String) {
         if self.level < level {
             return;
         }
@@ -95,10 +95,10 @@ mod tests {
     }
 
     #[test]
-    fn lines_above_the_level_are_not_even_made() {
+    fn lines_above_the_level_are_not_formatted() {
         let mut trace = Trace::new(Level::Faults, false);
-        trace.say(Level::Faults, 1_500_000, || "a crash".to_string());
-        trace.say(Level::All, 1_500_000, || panic!("not wanted"));
+        trace.log(Level::Faults, 1_500_000, || "a crash".to_string());
+        trace.log(Level::All, 1_500_000, || panic!("not wanted"));
         assert_eq!(trace.lines(), "   1.500000 a crash\n");
     }
 }

@@ -15,7 +15,7 @@ use super::hello::{ClientHello, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::Reader;
-use super::reply::ReplyHeader;
+use super::reply::WireResponseHeader;
 use super::request::Request;
 use super::watch::{WatchCanceled, decode_events};
 use crate::EventList;
@@ -26,7 +26,7 @@ pub enum Message<'a> {
     /// The answer to hello: the connection is open.
     Hello(&'a ServerHello),
     /// The answer to a request: [`super::Answer::decode`] takes the body.
-    Reply {
+    Response {
         /// The request.
         request_id: u64,
         /// Which kind of answer.
@@ -48,14 +48,14 @@ pub enum Message<'a> {
         /// The watch.
         watch_id: u64,
         /// Its revision is where the watch stands if it asked for what comes next.
-        header: ReplyHeader,
+        header: WireResponseHeader,
     },
     /// Events of a watch; [`super::events_cost_bytes`] is what they cost of its credit.
     WatchEvents {
         /// The watch.
         watch_id: u64,
         /// The revision the server stands at.
-        header: ReplyHeader,
+        header: WireResponseHeader,
         /// At least one; those of one revision are never torn apart.
         events: EventList,
     },
@@ -64,14 +64,14 @@ pub enum Message<'a> {
         /// The watch.
         watch_id: u64,
         /// The revision.
-        header: ReplyHeader,
+        header: WireResponseHeader,
     },
     /// The last message of a watch.
     WatchCanceled {
         /// The watch.
         watch_id: u64,
         /// The revision the server stands at; 0 after a compaction.
-        header: ReplyHeader,
+        header: WireResponseHeader,
         /// Why.
         canceled: WatchCanceled<'a>,
     },
@@ -245,19 +245,19 @@ impl ClientSession {
         on_message: &mut impl FnMut(Message<'_>),
     ) -> Result<(), Malformed> {
         if self.inbound.is_empty() {
-            let consumed = self.walk(bytes, on_message)?;
+            let consumed = self.process_frames(bytes, on_message)?;
             self.inbound.extend_from_slice(&bytes[consumed..]);
             return Ok(());
         }
         let mut inbound = std::mem::take(&mut self.inbound);
         inbound.extend_from_slice(bytes);
-        let consumed = self.walk(&inbound, on_message)?;
+        let consumed = self.process_frames(&inbound, on_message)?;
         inbound.drain(..consumed);
         self.inbound = inbound;
         Ok(())
     }
 
-    fn walk(
+    fn process_frames(
         &mut self,
         bytes: &[u8],
         on_message: &mut impl FnMut(Message<'_>),
@@ -288,7 +288,7 @@ impl ClientSession {
         if opcode != frame.opcode {
             return Err(Malformed::Flags);
         }
-        if limits::REPLY_SIZE_BYTES_MAX - self.partial_size_bytes < frame.body.len() {
+        if limits::RESPONSE_SIZE_BYTES_MAX - self.partial_size_bytes < frame.body.len() {
             return Err(Malformed::ReplySize);
         }
         body.extend_from_slice(frame.body);
@@ -354,10 +354,10 @@ fn decode_message(frame: Frame<'_>) -> Result<Message<'_>, Malformed> {
             Message::Error { request_id: frame.request_id, code, message: reader.text()? }
         }
         Opcode::WatchCreated => {
-            Message::WatchCreated { watch_id, header: ReplyHeader::decode(&mut reader)? }
+            Message::WatchCreated { watch_id, header: WireResponseHeader::decode(&mut reader)? }
         }
         Opcode::WatchProgressed => {
-            Message::WatchProgressed { watch_id, header: ReplyHeader::decode(&mut reader)? }
+            Message::WatchProgressed { watch_id, header: WireResponseHeader::decode(&mut reader)? }
         }
         Opcode::WatchEvents => {
             let (header, events) = decode_events(frame.body)?;
@@ -375,7 +375,7 @@ fn decode_message(frame: Frame<'_>) -> Result<Message<'_>, Malformed> {
         }
         opcode if opcode.is_reply() => {
             let request_id = frame.request_id;
-            return Ok(Message::Reply { request_id, opcode, body: frame.body });
+            return Ok(Message::Response { request_id, opcode, body: frame.body });
         }
         _ => return Err(Malformed::Opcode),
     };

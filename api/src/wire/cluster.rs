@@ -72,9 +72,9 @@ impl<'a> ClusterRequest<'a> {
 
     pub(super) fn encode(&self, output: &mut Vec<u8>) {
         match self {
-            ClusterRequest::MemberList { is_linearizable } => push_switch(*is_linearizable, output),
+            ClusterRequest::MemberList { is_linearizable } => push_bool(*is_linearizable, output),
             ClusterRequest::MemberAdd { is_learner, peer_urls } => {
-                push_switch(*is_learner, output);
+                push_bool(*is_learner, output);
                 peer_urls.iter().for_each(|url| push_text(output, url));
             }
             ClusterRequest::MemberUpdate { id, peer_urls } => {
@@ -99,21 +99,23 @@ impl<'a> ClusterRequest<'a> {
             Opcode::MemberList => decode_list(reader),
             Opcode::MemberAdd => decode_add(reader),
             Opcode::MemberUpdate => decode_update(reader),
-            Opcode::MemberRemove => only_id(reader).map(|id| ClusterRequest::MemberRemove { id }),
-            Opcode::MemberPromote => only_id(reader).map(|id| ClusterRequest::MemberPromote { id }),
+            Opcode::MemberRemove => decode_id(reader).map(|id| ClusterRequest::MemberRemove { id }),
+            Opcode::MemberPromote => {
+                decode_id(reader).map(|id| ClusterRequest::MemberPromote { id })
+            }
             Opcode::MoveLeader => {
-                only_id(reader).map(|target_id| ClusterRequest::MoveLeader { target_id })
+                decode_id(reader).map(|target_id| ClusterRequest::MoveLeader { target_id })
             }
             _ => return None,
         })
     }
 }
 
-fn push_switch(condition: bool, output: &mut Vec<u8>) {
+fn push_bool(condition: bool, output: &mut Vec<u8>) {
     output.extend_from_slice(&i64::from(condition).to_le_bytes());
 }
 
-fn switch(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
+fn read_bool(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     match reader.fixed::<I64>()?.get() {
         0 => Ok(false),
         1 => Ok(true),
@@ -122,13 +124,13 @@ fn switch(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
 }
 
 fn decode_list(mut reader: Reader<'_>) -> Result<ClusterRequest<'_>, Malformed> {
-    let is_linearizable = switch(&mut reader)?;
+    let is_linearizable = read_bool(&mut reader)?;
     reader.finish()?;
     Ok(ClusterRequest::MemberList { is_linearizable })
 }
 
 fn decode_add(mut reader: Reader<'_>) -> Result<ClusterRequest<'_>, Malformed> {
-    let is_learner = switch(&mut reader)?;
+    let is_learner = read_bool(&mut reader)?;
     Ok(ClusterRequest::MemberAdd { is_learner, peer_urls: rest_as_urls(reader)? })
 }
 
@@ -137,7 +139,7 @@ fn decode_update(mut reader: Reader<'_>) -> Result<ClusterRequest<'_>, Malformed
     Ok(ClusterRequest::MemberUpdate { id, peer_urls: rest_as_urls(reader)? })
 }
 
-fn only_id(mut reader: Reader<'_>) -> Result<u64, Malformed> {
+fn decode_id(mut reader: Reader<'_>) -> Result<u64, Malformed> {
     let id = reader.fixed::<U64>()?.get();
     reader.finish()?;
     Ok(id)
@@ -242,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_0_or_1() {
+    fn a_boolean_is_0_or_1() {
         let request = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec!["http://a:1"] };
         assert_eq!(decoded(&request, |_| {}), Some(format!("{request:?}")));
         assert_eq!(decoded(&request, |body| body[0] = 2), None);
     }
 
     #[test]
-    fn a_count_of_urls_that_cannot_be_there_reserves_nothing() {
+    fn an_impossible_url_count_allocates_nothing() {
         let mut body = Vec::new();
         encode_members(&[Member { id: 3, ..Member::default() }], &mut body);
         body[8..12].copy_from_slice(&u32::MAX.to_le_bytes());

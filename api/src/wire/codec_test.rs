@@ -9,7 +9,7 @@ use super::frame::{FLAG_MORE, begin_frame, check_frame, end_frame, end_frames};
 use super::hello::{ClientHello, ServerHello, ServerIdentity, ServerLimits};
 use super::limits;
 use super::opcode::Opcode;
-use super::reply::{Answer, Reply, ReplyHeader};
+use super::reply::{Answer, WireResponse, WireResponseHeader};
 use super::request::Request;
 use super::sample::Sample;
 use super::watch::{WatchCanceled, decode_events, encode_events};
@@ -22,7 +22,7 @@ fn encoded(request: &impl ClientRequest) -> Vec<u8> {
 }
 
 /// One answer of each kind, with its opcode and body, and what it should decode to.
-fn answers(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, ReplyHeader, Answer)> {
+fn sample_responses(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, WireResponseHeader, Answer)> {
     let range = sample.range_response();
     let put = sample.put_response();
     let delete = sample.delete_range_response();
@@ -34,41 +34,61 @@ fn answers(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, ReplyHeader, Answer)> {
     let revision = sample.next() as i64;
     let (id, ttl_s) = (7, -1);
     let pairs = [
-        (Reply::Range(&range), range.revision, Answer::Range(range.clone())),
-        (Reply::Put(&put), put.revision, Answer::Put(put.clone())),
-        (Reply::DeleteRange(&delete), delete.revision, Answer::DeleteRange(delete.clone())),
-        (Reply::Txn(&txn), txn.revision, Answer::Txn(txn.clone())),
-        (Reply::Compact { revision }, revision, Answer::Compact),
-        (Reply::LeaseGrant { revision, id, ttl_s }, revision, Answer::LeaseGrant { id, ttl_s }),
-        (Reply::LeaseRevoke { revision }, revision, Answer::LeaseRevoke),
-        (Reply::Authenticate { revision }, revision, Answer::Authenticate),
+        (WireResponse::Range(&range), range.revision, Answer::Range(range.clone())),
+        (WireResponse::Put(&put), put.revision, Answer::Put(put.clone())),
+        (WireResponse::DeleteRange(&delete), delete.revision, Answer::DeleteRange(delete.clone())),
+        (WireResponse::Txn(&txn), txn.revision, Answer::Txn(txn.clone())),
+        (WireResponse::Compact { revision }, revision, Answer::Compact),
         (
-            Reply::LeaseKeepAlive { revision, id, ttl_s },
+            WireResponse::LeaseGrant { revision, id, ttl_s },
+            revision,
+            Answer::LeaseGrant { id, ttl_s },
+        ),
+        (WireResponse::LeaseRevoke { revision }, revision, Answer::LeaseRevoke),
+        (WireResponse::Authenticate { revision }, revision, Answer::Authenticate),
+        (
+            WireResponse::LeaseKeepAlive { revision, id, ttl_s },
             revision,
             Answer::LeaseKeepAlive { id, ttl_s },
         ),
         (
-            Reply::LeaseTimeToLive { revision, lease: &lease },
+            WireResponse::LeaseTimeToLive { revision, lease: &lease },
             revision,
             Answer::LeaseTimeToLive(lease.clone()),
         ),
-        (Reply::Leases { revision, ids: &ids }, revision, Answer::Leases(ids.to_vec())),
-        (Reply::Status { revision, status: &status }, revision, Answer::Status(status.clone())),
-        (Reply::MemberList { members: &members }, 0, Answer::MemberList(members.clone())),
+        (WireResponse::Leases { revision, ids: &ids }, revision, Answer::Leases(ids.to_vec())),
         (
-            Reply::MemberAdd { id: 7, members: &members },
+            WireResponse::Status { revision, status: &status },
+            revision,
+            Answer::Status(status.clone()),
+        ),
+        (WireResponse::MemberList { members: &members }, 0, Answer::MemberList(members.clone())),
+        (
+            WireResponse::MemberAdd { id: 7, members: &members },
             0,
             Answer::MemberAdd { id: 7, members: members.clone() },
         ),
-        (Reply::MemberRemove { members: &members }, 0, Answer::MemberRemove(members.clone())),
-        (Reply::MemberUpdate { members: &members }, 0, Answer::MemberUpdate(members.clone())),
-        (Reply::MemberPromote { members: &members }, 0, Answer::MemberPromote(members.clone())),
-        (Reply::MoveLeader, 0, Answer::MoveLeader),
+        (
+            WireResponse::MemberRemove { members: &members },
+            0,
+            Answer::MemberRemove(members.clone()),
+        ),
+        (
+            WireResponse::MemberUpdate { members: &members },
+            0,
+            Answer::MemberUpdate(members.clone()),
+        ),
+        (
+            WireResponse::MemberPromote { members: &members },
+            0,
+            Answer::MemberPromote(members.clone()),
+        ),
+        (WireResponse::MoveLeader, 0, Answer::MoveLeader),
     ];
-    let encode = |(reply, revision, answer): (Reply<'_>, i64, Answer)| {
+    let encode = |(reply, revision, answer): (WireResponse<'_>, i64, Answer)| {
         let mut body = Vec::new();
         reply.encode(9, &mut body);
-        (reply.opcode(), body, ReplyHeader { revision, raft_term: 9 }, answer)
+        (reply.opcode(), body, WireResponseHeader { revision, raft_term: 9 }, answer)
     };
     pairs.into_iter().map(encode).collect()
 }
@@ -109,7 +129,7 @@ proptest! {
 
     #[test]
     fn answers_come_back_as_they_were_sent(seed: u64) {
-        for (opcode, body, header, answer) in answers(&mut Sample(seed)) {
+        for (opcode, body, header, answer) in sample_responses(&mut Sample(seed)) {
             prop_assert_eq!(Answer::decode(opcode, &body), Ok((header, answer)));
         }
     }
@@ -117,7 +137,7 @@ proptest! {
     #[test]
     fn events_come_back_as_they_were_sent(seed: u64) {
         let events = Sample(seed).events();
-        let header = ReplyHeader { revision: 5, raft_term: 2 };
+        let header = WireResponseHeader { revision: 5, raft_term: 2 };
         let mut body = Vec::new();
         encode_events(header, &events, &mut body);
         prop_assert_eq!(decode_events(&body), Ok((header, events)));
@@ -148,11 +168,11 @@ proptest! {
             let _ = ClusterRequest::decode(*opcode, &body);
             let _ = Answer::decode(*opcode, &body);
         }
-        for (opcode, body, _, _) in answers(&mut sample) {
+        for (opcode, body, _, _) in sample_responses(&mut sample) {
             let _ = Answer::decode(opcode, &mutate(body));
         }
         let mut body = Vec::new();
-        encode_events(ReplyHeader::default(), &sample.events(), &mut body);
+        encode_events(WireResponseHeader::default(), &sample.events(), &mut body);
         let body = mutate(body);
         let _ = decode_events(&body);
         let _ = WatchCanceled::decode(&body);
@@ -203,7 +223,7 @@ proptest! {
 }
 
 #[test]
-fn a_header_is_judged_before_its_body_is_there() {
+fn a_header_is_validated_before_its_body_arrives() {
     let mut frame = Vec::new();
     let start = begin_frame(&mut frame);
     frame.resize(1000, 7);
@@ -216,7 +236,7 @@ fn a_header_is_judged_before_its_body_is_there() {
 }
 
 #[test]
-fn header_fields_without_a_meaning_are_refused() {
+fn invalid_header_fields_are_refused() {
     let sealed = |change: fn(&mut [u8])| {
         let mut frame = Vec::new();
         let start = begin_frame(&mut frame);
@@ -250,7 +270,7 @@ fn transactions_nest_to_the_bound_and_not_beyond() {
 }
 
 #[test]
-fn a_count_that_the_body_cannot_hold_reserves_nothing() {
+fn an_impossible_count_allocates_nothing() {
     for field in 0..3 {
         let mut body = encoded(&Request::Txn(TxnRequest::default()));
         body[field * 4..field * 4 + 4].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -259,7 +279,7 @@ fn a_count_that_the_body_cannot_hold_reserves_nothing() {
 }
 
 #[test]
-fn hellos_come_back_and_versions_meet() {
+fn hellos_round_trip_and_negotiate_a_version() {
     let hello = ClientHello { client: "test 1.0", ..ClientHello::default() };
     let mut body = Vec::new();
     hello.encode(&mut body);
@@ -270,7 +290,7 @@ fn hellos_come_back_and_versions_meet() {
     assert_eq!(ClientHello::decode(&body), Err(Malformed::Magic));
 
     let speaks = |version_min, version_max| {
-        ClientHello { version_min, version_max, ..hello }.version_chosen()
+        ClientHello { version_min, version_max, ..hello }.negotiate_version()
     };
     assert_eq!(speaks(1, 1), Some(1));
     assert_eq!(speaks(0, 7), Some(1));

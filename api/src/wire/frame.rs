@@ -98,7 +98,7 @@ pub(super) fn begin_frame(output: &mut Vec<u8>) -> usize {
 
 /// Fills in the header at `start` for the body that follows it to the end of `output`.
 pub(super) fn end_frame(output: &mut [u8], start: usize, opcode: Opcode, request_id: u64) {
-    seal_frame(&mut output[start..], opcode, 0, request_id);
+    write_header(&mut output[start..], opcode, 0, request_id);
 }
 
 /// As [`end_frame`], but cuts a body larger than `chunk_size_bytes` into frames, all but the last
@@ -128,7 +128,7 @@ pub(super) fn end_frames(
         let to = frame_start + FRAME_HEADER_SIZE_BYTES;
         output.copy_within(from..from + size_bytes, to);
         let flags = if number + 1 < count { FLAG_MORE } else { 0 };
-        seal_frame(&mut output[frame_start..to + size_bytes], opcode, flags, request_id);
+        write_header(&mut output[frame_start..to + size_bytes], opcode, flags, request_id);
     }
 }
 
@@ -144,7 +144,7 @@ pub(super) fn push_frame<const SIZE_BYTES: usize>(
     output.extend_from_slice(body);
 }
 
-fn seal_frame(frame: &mut [u8], opcode: Opcode, flags: u8, request_id: u64) {
+fn write_header(frame: &mut [u8], opcode: Opcode, flags: u8, request_id: u64) {
     assert!(FRAME_HEADER_SIZE_BYTES <= frame.len());
     let header = header_of(&frame[FRAME_HEADER_SIZE_BYTES..], opcode, flags, request_id);
     frame[..FRAME_HEADER_SIZE_BYTES].copy_from_slice(header.as_bytes());

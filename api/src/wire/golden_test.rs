@@ -8,7 +8,7 @@ use super::frame::check_frame;
 use super::hello::{ClientHello, ServerIdentity, ServerLimits};
 use super::opcode::Opcode;
 use super::outbox::{Delivery, Outbox};
-use super::reply::{LeaseTimeToLive, MemberStatus, Reply, ReplyHeader};
+use super::reply::{LeaseTimeToLive, MemberStatus, WireResponse, WireResponseHeader};
 use super::request::{Password, Request};
 use super::session::{FeedOutcome, Flow, WireApplication, WireSession};
 use super::watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
@@ -72,9 +72,9 @@ const GOLDEN_CLUSTER: &str = "\
     00000000\n\
     ";
 
-struct Nobody;
+struct NoopApplication;
 
-impl WireApplication for Nobody {
+impl WireApplication for NoopApplication {
     fn on_request(&mut self, _: &mut Outbox, _: u64, _: Request<'_>) -> Flow {
         Flow::Continue
     }
@@ -175,7 +175,7 @@ fn cluster_requests() -> Vec<ClusterRequest<'static>> {
     ]
 }
 
-fn answer_cluster_requests(outbox: &mut Outbox) {
+fn respond_to_cluster_requests(outbox: &mut Outbox) {
     let started = Member {
         id: 2,
         name: "m1".to_owned(),
@@ -186,13 +186,13 @@ fn answer_cluster_requests(outbox: &mut Outbox) {
     };
     let added = Member { id: 0x1f, is_learner: true, ..Member::default() };
     let members = [started, added];
-    outbox.reply(1, 2, Reply::MemberList { members: &members });
-    outbox.reply(2, 2, Reply::MemberAdd { id: 0x1f, members: &members });
-    outbox.reply(3, 2, Reply::MemberRemove { members: &members[..1] });
-    outbox.reply(4, 2, Reply::MemberUpdate { members: &members });
-    outbox.reply(5, 2, Reply::MemberPromote { members: &members });
-    outbox.reply(6, 2, Reply::MoveLeader);
-    outbox.reply(7, 2, Reply::Authenticate { revision: 8 });
+    outbox.respond(1, 2, WireResponse::MemberList { members: &members });
+    outbox.respond(2, 2, WireResponse::MemberAdd { id: 0x1f, members: &members });
+    outbox.respond(3, 2, WireResponse::MemberRemove { members: &members[..1] });
+    outbox.respond(4, 2, WireResponse::MemberUpdate { members: &members });
+    outbox.respond(5, 2, WireResponse::MemberPromote { members: &members });
+    outbox.respond(6, 2, WireResponse::MoveLeader);
+    outbox.respond(7, 2, WireResponse::Authenticate { revision: 8 });
 }
 
 fn kvs() -> KvList {
@@ -208,8 +208,8 @@ fn kvs() -> KvList {
     kvs
 }
 
-fn answer_all(outbox: &mut Outbox) {
-    let header = ReplyHeader { revision: 8, raft_term: 2 };
+fn respond_to_all(outbox: &mut Outbox) {
+    let header = WireResponseHeader { revision: 8, raft_term: 2 };
     let range = RangeResponse { revision: 8, kvs: kvs(), more: true, count: 2 };
     let put = PutResponse { revision: 8, prev_kv: kvs() };
     let delete = DeleteRangeResponse { revision: 8, deleted: 1, prev_kvs: kvs() };
@@ -224,11 +224,11 @@ fn answer_all(outbox: &mut Outbox) {
             ResponseOp::Txn(inner),
         ],
     };
-    outbox.reply(1, 2, Reply::Range(&range));
-    outbox.reply(2, 2, Reply::Put(&put));
-    outbox.reply(3, 2, Reply::DeleteRange(&delete));
-    outbox.reply(4, 2, Reply::Txn(&txn));
-    outbox.reply(5, 2, Reply::Compact { revision: 8 });
+    outbox.respond(1, 2, WireResponse::Range(&range));
+    outbox.respond(2, 2, WireResponse::Put(&put));
+    outbox.respond(3, 2, WireResponse::DeleteRange(&delete));
+    outbox.respond(4, 2, WireResponse::Txn(&txn));
+    outbox.respond(5, 2, WireResponse::Compact { revision: 8 });
     outbox.watch_created(6, header);
     let mut events = EventList::default();
     let kv = KeyValue { key: b"k", mod_revision: 9, ..KeyValue::default() };
@@ -238,17 +238,17 @@ fn answer_all(outbox: &mut Outbox) {
     assert!(matches!(outbox.watch_events(6, header, &events), Delivery::Sent { .. }));
     outbox.watch_progress(6, header);
     outbox.watch_canceled(6, header, WatchCanceled { compact_revision: 4, reason: "why" });
-    outbox.reply(7, 2, Reply::LeaseGrant { revision: 8, id: 77, ttl_s: 60 });
-    outbox.reply(8, 2, Reply::LeaseRevoke { revision: 8 });
-    outbox.reply(9, 2, Reply::LeaseKeepAlive { revision: 8, id: 77, ttl_s: 60 });
+    outbox.respond(7, 2, WireResponse::LeaseGrant { revision: 8, id: 77, ttl_s: 60 });
+    outbox.respond(8, 2, WireResponse::LeaseRevoke { revision: 8 });
+    outbox.respond(9, 2, WireResponse::LeaseKeepAlive { revision: 8, id: 77, ttl_s: 60 });
     let lease = LeaseTimeToLive {
         id: 77,
         ttl_s: 50,
         granted_ttl_s: 60,
         keys: vec![b"key".to_vec(), b"k2".to_vec()],
     };
-    outbox.reply(10, 2, Reply::LeaseTimeToLive { revision: 8, lease: &lease });
-    outbox.reply(11, 2, Reply::Leases { revision: 8, ids: &[77, 78] });
+    outbox.respond(10, 2, WireResponse::LeaseTimeToLive { revision: 8, lease: &lease });
+    outbox.respond(11, 2, WireResponse::Leases { revision: 8, ids: &[77, 78] });
     let status = MemberStatus {
         version: "3.6.0".to_owned(),
         storage_version: "3.6.0".to_owned(),
@@ -261,7 +261,7 @@ fn answer_all(outbox: &mut Outbox) {
         is_learner: true,
         errors: vec!["etcdserver: no leader".to_owned()],
     };
-    outbox.reply(12, 2, Reply::Status { revision: 8, status: &status });
+    outbox.respond(12, 2, WireResponse::Status { revision: 8, status: &status });
     outbox.error(14, &NO_LEADER);
     outbox.reconnect("127.0.0.1:2378");
     outbox.go_away(&STOPPED);
@@ -289,15 +289,15 @@ fn cluster_lines() -> String {
     let mut client = ClientSession::new(&ClientHello { client: "c", ..ClientHello::default() });
     let mut server = WireSession::new(identity(), ServerLimits::default());
     let hello = client.take_output(Vec::new());
-    assert_eq!(server.feed(&hello, &mut Nobody), FeedOutcome::Drained);
+    assert_eq!(server.feed(&hello, &mut NoopApplication), FeedOutcome::Drained);
     client.feed(&server.outbox().take_output(Vec::new()), &mut |_hello| {}).unwrap();
     for request in cluster_requests() {
         client.request(&request).unwrap();
     }
     client.request(&Request::Authenticate { name: "ann", password: Password("pw") }).unwrap();
     let sent = client.take_output(Vec::new());
-    assert_eq!(server.feed(&sent, &mut Nobody), FeedOutcome::Drained);
-    answer_cluster_requests(server.outbox());
+    assert_eq!(server.feed(&sent, &mut NoopApplication), FeedOutcome::Drained);
+    respond_to_cluster_requests(server.outbox());
     lines(&sent) + &lines(server.outbox().output())
 }
 
@@ -309,16 +309,16 @@ fn versions_lines() -> String {
         client.request(&request).unwrap();
     }
     let sent = client.take_output(Vec::new());
-    assert_eq!(server.feed(&sent, &mut Nobody), FeedOutcome::Drained);
+    assert_eq!(server.feed(&sent, &mut NoopApplication), FeedOutcome::Drained);
     let versions = super::Versions::new("0.2.0", 1, 2);
     for (request, id) in requests.into_iter().zip(1..) {
-        server.outbox().reply(id, 2, Reply::Versions(request, &versions));
+        server.outbox().respond(id, 2, WireResponse::Versions(request, &versions));
     }
     lines(&sent) + &lines(server.outbox().output())
 }
 
 #[test]
-fn version_1_stays_as_it_is() {
+fn version_1_matches_the_golden_bytes() {
     let features = super::FEATURE_RECONNECT;
     let hello = ClientHello { client: "c", features, ..ClientHello::default() };
     let mut client = ClientSession::new(&hello);
@@ -333,8 +333,8 @@ fn version_1_stays_as_it_is() {
     let sent = client.take_output(Vec::new());
 
     let mut server = WireSession::new(identity(), ServerLimits::default());
-    assert_eq!(server.feed(&sent, &mut Nobody), FeedOutcome::Drained);
-    answer_all(server.outbox());
+    assert_eq!(server.feed(&sent, &mut NoopApplication), FeedOutcome::Drained);
+    respond_to_all(server.outbox());
     let answered = server.outbox().take_output(Vec::new());
 
     let actual = lines(&sent) + &lines(&answered);

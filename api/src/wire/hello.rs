@@ -182,7 +182,7 @@ impl<'a> ClientHello<'a> {
     }
 
     /// The newest version that both sides speak.
-    pub(super) fn version_chosen(&self) -> Option<u16> {
+    pub(super) fn negotiate_version(&self) -> Option<u16> {
         let newest = self.version_max.min(VERSION_MAX);
         (self.version_min.max(VERSION_MIN) <= newest).then_some(newest)
     }

@@ -48,7 +48,7 @@ pub const TEXT_SIZE_BYTES_MAX: usize = 4096;
 pub const MEMBER_URLS_MAX: usize = 64;
 
 /// Largest answer that a client puts together from its chunks.
-pub const REPLY_SIZE_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub const RESPONSE_SIZE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 const _: () = {
     assert!(FRAME_HEADER_SIZE_BYTES < HELLO_SIZE_BYTES_MAX);

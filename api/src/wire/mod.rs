@@ -35,7 +35,7 @@ pub use hello::{
 };
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes};
-pub use reply::{Answer, LeaseTimeToLive, MemberStatus, Reply, ReplyHeader};
+pub use reply::{Answer, LeaseTimeToLive, MemberStatus, WireResponse, WireResponseHeader};
 pub use request::{Password, Request};
 pub use session::{FeedOutcome, Flow, WireApplication, WireSession};
 pub use versions::{VersionRequest, Versions};

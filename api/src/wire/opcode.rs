@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_has_its_reply_and_every_number_comes_back() {
+    fn every_request_has_a_response_and_every_number_round_trips() {
         for opcode in Opcode::ALL {
             assert_eq!(Opcode::try_from(*opcode as u8), Ok(*opcode));
             if opcode.opens_request() {

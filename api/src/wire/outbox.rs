@@ -11,7 +11,7 @@ use super::frame::{begin_frame, end_frames, push_frame};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::push_text;
-use super::reply::{Reply, ReplyHeader, plain_put_body};
+use super::reply::{WireResponse, WireResponseHeader, plain_put_body};
 use super::watch::{WatchCanceled, encode_events};
 use crate::status::{Status, from_reject};
 use crate::{EventList, Response};
@@ -77,16 +77,16 @@ impl Outbox {
     }
 
     /// Answers a request.
-    pub fn reply(&mut self, request_id: u64, raft_term: u64, reply: Reply<'_>) {
-        self.answered(request_id);
+    pub fn respond(&mut self, request_id: u64, raft_term: u64, reply: WireResponse<'_>) {
+        self.finish_request(request_id);
         assert!(reply.opcode().is_reply());
         self.send(reply.opcode(), request_id, |output| reply.encode(raft_term, output));
     }
 
     /// Answers a put that did not ask for what was there before, as [`Outbox::reply`] would. Most answers
     /// are these: they do not pass through all that an answer can be.
-    pub fn put_reply(&mut self, request_id: u64, header: ReplyHeader) {
-        self.answered(request_id);
+    pub fn respond_to_put(&mut self, request_id: u64, header: WireResponseHeader) {
+        self.finish_request(request_id);
         if !self.closed {
             let body = plain_put_body(header);
             push_frame(&mut self.output, Opcode::PutReply, request_id, &body);
@@ -94,12 +94,13 @@ impl Outbox {
     }
 
     /// Answers a request with the answer of an applied command, or with the refusal in it.
-    pub fn response(&mut self, request_id: u64, raft_term: u64, response: &Response) {
+    pub fn respond_with_applied(&mut self, request_id: u64, raft_term: u64, response: &Response) {
         match response {
             Response::Rejected { reject, .. } => self.error(request_id, &from_reject(*reject)),
             _ => {
-                let reply = Reply::of(response).expect("only a client's commands are answered");
-                self.reply(request_id, raft_term, reply);
+                let reply = WireResponse::from_applied(response)
+                    .expect("only a client's commands are answered");
+                self.respond(request_id, raft_term, reply);
             }
         }
     }
@@ -108,14 +109,14 @@ impl Outbox {
     pub fn error(&mut self, request_id: u64, status: &Status) {
         let watch = self.watches.remove(&request_id);
         if watch.is_none_or(|watch| watch.state == WatchState::Requested) {
-            self.answered(request_id);
+            self.finish_request(request_id);
         }
         self.push_error(request_id, status);
     }
 
     /// Answers a watch's creation: it is open. `header.revision` is the store's revision now.
-    pub fn watch_created(&mut self, watch_id: u64, header: ReplyHeader) {
-        self.answered(watch_id);
+    pub fn watch_created(&mut self, watch_id: u64, header: WireResponseHeader) {
+        self.finish_request(watch_id);
         let watch = self.watches.get_mut(&watch_id).expect("an unanswered watch is in the table");
         assert_eq!(watch.state, WatchState::Requested);
         watch.state = WatchState::Created;
@@ -126,7 +127,7 @@ impl Outbox {
     pub fn watch_events(
         &mut self,
         watch_id: u64,
-        header: ReplyHeader,
+        header: WireResponseHeader,
         events: &EventList,
     ) -> Delivery {
         assert!(!events.is_empty());
@@ -148,7 +149,7 @@ impl Outbox {
 
     /// Tells a watch that everything up to `header.revision` was delivered before this. Costs no
     /// credit: it bounds itself, since the client asks for it or time passes between two.
-    pub fn watch_progress(&mut self, watch_id: u64, header: ReplyHeader) {
+    pub fn watch_progress(&mut self, watch_id: u64, header: WireResponseHeader) {
         if !self.watches.contains_key(&watch_id) {
             return;
         }
@@ -160,14 +161,14 @@ impl Outbox {
     pub fn watch_canceled(
         &mut self,
         watch_id: u64,
-        header: ReplyHeader,
+        header: WireResponseHeader,
         canceled: WatchCanceled<'_>,
     ) {
         let Some(watch) = self.watches.remove(&watch_id) else {
             return;
         };
         if watch.state == WatchState::Requested {
-            self.answered(watch_id);
+            self.finish_request(watch_id);
         }
         self.send(Opcode::WatchCanceled, watch_id, |output| canceled.encode(header, output));
     }
@@ -257,8 +258,10 @@ impl Outbox {
     }
 
     pub(super) fn push_pong(&mut self, request_id: u64) {
-        self.answered(request_id);
-        self.send(Opcode::PingReply, request_id, |output| ReplyHeader::default().encode(output));
+        self.finish_request(request_id);
+        self.send(Opcode::PingReply, request_id, |output| {
+            WireResponseHeader::default().encode(output)
+        });
     }
 
     pub(super) fn request_id_last(&self) -> u64 {
@@ -270,7 +273,7 @@ impl Outbox {
     }
 
     /// Counts a request in.
-    pub(super) fn opened(&mut self, request_id: u64) {
+    pub(super) fn begin_request(&mut self, request_id: u64) {
         assert!(self.request_id_last < request_id);
         assert!(!self.going_away);
         self.request_id_last = request_id;
@@ -313,7 +316,7 @@ impl Outbox {
         end_frames(&mut self.output, start, opcode, request_id, self.chunk_size_bytes);
     }
 
-    fn answered(&mut self, request_id: u64) {
+    fn finish_request(&mut self, request_id: u64) {
         assert!(0 < self.in_flight);
         assert!(0 < request_id && request_id <= self.request_id_last);
         self.in_flight -= 1;
@@ -335,14 +338,14 @@ mod tests {
     use crate::PutResponse;
 
     #[test]
-    fn a_plain_put_is_answered_as_others_are() {
+    fn the_fast_path_for_puts_writes_the_same_bytes() {
         let [mut short, mut long] = [(); 2].map(|()| Outbox::new(9, 1));
         for (request_id, revision) in [(1, 1), (7, 1 << 40), (8, i64::MAX)] {
-            short.opened(request_id);
-            long.opened(request_id);
-            short.put_reply(request_id, ReplyHeader { revision, raft_term: 300 });
+            short.begin_request(request_id);
+            long.begin_request(request_id);
+            short.respond_to_put(request_id, WireResponseHeader { revision, raft_term: 300 });
             let put = PutResponse { revision, ..PutResponse::default() };
-            long.reply(request_id, 300, Reply::Put(&put));
+            long.respond(request_id, 300, WireResponse::Put(&put));
         }
         assert_eq!(short.output(), long.output());
         assert!(short.is_idle() && long.is_idle());

@@ -19,7 +19,7 @@ use crate::{
 
 /// What every answer and every message of a watch begins with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReplyHeader {
+pub struct WireResponseHeader {
     /// The store's revision, by etcd's rules for the request.
     pub revision: i64,
     /// Raft term at the answering member.
@@ -67,7 +67,7 @@ pub struct MemberStatus {
 /// An answer to encode, borrowed from whoever has it.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs)]
-pub enum Reply<'a> {
+pub enum WireResponse<'a> {
     Authenticate { revision: i64 },
     Range(&'a RangeResponse),
     Put(&'a PutResponse),
@@ -89,19 +89,19 @@ pub enum Reply<'a> {
     Versions(VersionRequest, &'a Versions),
 }
 
-impl<'a> Reply<'a> {
+impl<'a> WireResponse<'a> {
     /// The answer to a client in the answer of an applied command. `None` for a refusal, which is
     /// an error on the wire, and for commands that no client sends here.
-    pub fn of(response: &'a Response) -> Option<Reply<'a>> {
+    pub fn from_applied(response: &'a Response) -> Option<WireResponse<'a>> {
         Some(match response {
-            Response::Put(put) => Reply::Put(put),
-            Response::DeleteRange(delete) => Reply::DeleteRange(delete),
-            Response::Txn(txn) => Reply::Txn(txn),
-            Response::Compact { revision } => Reply::Compact { revision: *revision },
+            Response::Put(put) => WireResponse::Put(put),
+            Response::DeleteRange(delete) => WireResponse::DeleteRange(delete),
+            Response::Txn(txn) => WireResponse::Txn(txn),
+            Response::Compact { revision } => WireResponse::Compact { revision: *revision },
             Response::LeaseGrant { revision, id, ttl_s } => {
-                Reply::LeaseGrant { revision: *revision, id: *id, ttl_s: *ttl_s }
+                WireResponse::LeaseGrant { revision: *revision, id: *id, ttl_s: *ttl_s }
             }
-            Response::LeaseRevoke { revision } => Reply::LeaseRevoke { revision: *revision },
+            Response::LeaseRevoke { revision } => WireResponse::LeaseRevoke { revision: *revision },
             Response::Alarm { .. }
             | Response::Authenticated { .. }
             | Response::Done { .. }
@@ -113,95 +113,98 @@ impl<'a> Reply<'a> {
 
     pub(super) fn opcode(&self) -> Opcode {
         match self {
-            Reply::Authenticate { .. } => Opcode::AuthenticateReply,
-            Reply::Range(_) => Opcode::RangeReply,
-            Reply::Put(_) => Opcode::PutReply,
-            Reply::DeleteRange(_) => Opcode::DeleteRangeReply,
-            Reply::Txn(_) => Opcode::TxnReply,
-            Reply::Compact { .. } => Opcode::CompactReply,
-            Reply::LeaseGrant { .. } => Opcode::LeaseGrantReply,
-            Reply::LeaseRevoke { .. } => Opcode::LeaseRevokeReply,
-            Reply::LeaseKeepAlive { .. } => Opcode::LeaseKeepAliveReply,
-            Reply::LeaseTimeToLive { .. } => Opcode::LeaseTimeToLiveReply,
-            Reply::Leases { .. } => Opcode::LeasesReply,
-            Reply::Status { .. } => Opcode::StatusReply,
-            Reply::MemberList { .. } => Opcode::MemberListReply,
-            Reply::MemberAdd { .. } => Opcode::MemberAddReply,
-            Reply::MemberRemove { .. } => Opcode::MemberRemoveReply,
-            Reply::MemberUpdate { .. } => Opcode::MemberUpdateReply,
-            Reply::MemberPromote { .. } => Opcode::MemberPromoteReply,
-            Reply::MoveLeader => Opcode::MoveLeaderReply,
-            Reply::Versions(request, _) => request.reply_opcode(),
+            WireResponse::Authenticate { .. } => Opcode::AuthenticateReply,
+            WireResponse::Range(_) => Opcode::RangeReply,
+            WireResponse::Put(_) => Opcode::PutReply,
+            WireResponse::DeleteRange(_) => Opcode::DeleteRangeReply,
+            WireResponse::Txn(_) => Opcode::TxnReply,
+            WireResponse::Compact { .. } => Opcode::CompactReply,
+            WireResponse::LeaseGrant { .. } => Opcode::LeaseGrantReply,
+            WireResponse::LeaseRevoke { .. } => Opcode::LeaseRevokeReply,
+            WireResponse::LeaseKeepAlive { .. } => Opcode::LeaseKeepAliveReply,
+            WireResponse::LeaseTimeToLive { .. } => Opcode::LeaseTimeToLiveReply,
+            WireResponse::Leases { .. } => Opcode::LeasesReply,
+            WireResponse::Status { .. } => Opcode::StatusReply,
+            WireResponse::MemberList { .. } => Opcode::MemberListReply,
+            WireResponse::MemberAdd { .. } => Opcode::MemberAddReply,
+            WireResponse::MemberRemove { .. } => Opcode::MemberRemoveReply,
+            WireResponse::MemberUpdate { .. } => Opcode::MemberUpdateReply,
+            WireResponse::MemberPromote { .. } => Opcode::MemberPromoteReply,
+            WireResponse::MoveLeader => Opcode::MoveLeaderReply,
+            WireResponse::Versions(request, _) => request.response_opcode(),
         }
     }
 
     fn revision(&self) -> i64 {
         match self {
-            Reply::Range(range) => range.revision,
-            Reply::Put(put) => put.revision,
-            Reply::DeleteRange(delete) => delete.revision,
-            Reply::Txn(txn) => txn.revision,
-            Reply::Authenticate { revision }
-            | Reply::Compact { revision }
-            | Reply::LeaseGrant { revision, .. }
-            | Reply::LeaseRevoke { revision }
-            | Reply::LeaseKeepAlive { revision, .. }
-            | Reply::LeaseTimeToLive { revision, .. }
-            | Reply::Leases { revision, .. }
-            | Reply::Status { revision, .. } => *revision,
+            WireResponse::Range(range) => range.revision,
+            WireResponse::Put(put) => put.revision,
+            WireResponse::DeleteRange(delete) => delete.revision,
+            WireResponse::Txn(txn) => txn.revision,
+            WireResponse::Authenticate { revision }
+            | WireResponse::Compact { revision }
+            | WireResponse::LeaseGrant { revision, .. }
+            | WireResponse::LeaseRevoke { revision }
+            | WireResponse::LeaseKeepAlive { revision, .. }
+            | WireResponse::LeaseTimeToLive { revision, .. }
+            | WireResponse::Leases { revision, .. }
+            | WireResponse::Status { revision, .. } => *revision,
             // As in etcd, what is said of the cluster is of no revision.
-            Reply::MemberList { .. }
-            | Reply::MemberAdd { .. }
-            | Reply::MemberRemove { .. }
-            | Reply::MemberUpdate { .. }
-            | Reply::MemberPromote { .. }
-            | Reply::Versions(..)
-            | Reply::MoveLeader => 0,
+            WireResponse::MemberList { .. }
+            | WireResponse::MemberAdd { .. }
+            | WireResponse::MemberRemove { .. }
+            | WireResponse::MemberUpdate { .. }
+            | WireResponse::MemberPromote { .. }
+            | WireResponse::Versions(..)
+            | WireResponse::MoveLeader => 0,
         }
     }
 
     pub(super) fn encode(&self, raft_term: u64, output: &mut Vec<u8>) {
-        ReplyHeader { revision: self.revision(), raft_term }.encode(output);
+        WireResponseHeader { revision: self.revision(), raft_term }.encode(output);
         match self {
-            Reply::Range(range) => encode_range(range, output),
-            Reply::Put(put) => encode_put(put, output),
-            Reply::DeleteRange(delete) => encode_delete_range(delete, output),
-            Reply::Txn(txn) => txn::encode_response(txn, output),
-            Reply::Authenticate { .. } | Reply::Compact { .. } | Reply::LeaseRevoke { .. } => {}
-            Reply::LeaseGrant { id, ttl_s, .. } | Reply::LeaseKeepAlive { id, ttl_s, .. } => {
+            WireResponse::Range(range) => encode_range(range, output),
+            WireResponse::Put(put) => encode_put(put, output),
+            WireResponse::DeleteRange(delete) => encode_delete_range(delete, output),
+            WireResponse::Txn(txn) => txn::encode_response(txn, output),
+            WireResponse::Authenticate { .. }
+            | WireResponse::Compact { .. }
+            | WireResponse::LeaseRevoke { .. } => {}
+            WireResponse::LeaseGrant { id, ttl_s, .. }
+            | WireResponse::LeaseKeepAlive { id, ttl_s, .. } => {
                 output.extend_from_slice(&id.to_le_bytes());
                 output.extend_from_slice(&ttl_s.to_le_bytes());
             }
-            Reply::LeaseTimeToLive { lease, .. } => lease.encode(output),
-            Reply::Leases { ids, .. } => {
+            WireResponse::LeaseTimeToLive { lease, .. } => lease.encode(output),
+            WireResponse::Leases { ids, .. } => {
                 for id in *ids {
                     output.extend_from_slice(&id.to_le_bytes());
                 }
             }
-            Reply::Status { status, .. } => status.encode(output),
-            Reply::MemberAdd { id, members } => {
+            WireResponse::Status { status, .. } => status.encode(output),
+            WireResponse::MemberAdd { id, members } => {
                 output.extend_from_slice(&id.to_le_bytes());
                 encode_members(members, output);
             }
-            Reply::MemberList { members }
-            | Reply::MemberRemove { members }
-            | Reply::MemberUpdate { members }
-            | Reply::MemberPromote { members } => encode_members(members, output),
-            Reply::MoveLeader => {}
-            Reply::Versions(_, versions) => versions.encode(output),
+            WireResponse::MemberList { members }
+            | WireResponse::MemberRemove { members }
+            | WireResponse::MemberUpdate { members }
+            | WireResponse::MemberPromote { members } => encode_members(members, output),
+            WireResponse::MoveLeader => {}
+            WireResponse::Versions(_, versions) => versions.encode(output),
         }
     }
 }
 
-impl ReplyHeader {
+impl WireResponseHeader {
     pub(super) fn encode(&self, output: &mut Vec<u8>) {
         output.extend_from_slice(&self.revision.to_le_bytes());
         output.extend_from_slice(&self.raft_term.to_le_bytes());
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ReplyHeader, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<WireResponseHeader, Malformed> {
         let revision = reader.fixed::<I64>()?.get();
-        Ok(ReplyHeader { revision, raft_term: reader.fixed::<U64>()?.get() })
+        Ok(WireResponseHeader { revision, raft_term: reader.fixed::<U64>()?.get() })
     }
 }
 
@@ -235,9 +238,9 @@ impl Answer {
     ///
     /// # Errors
     /// [`Malformed`] if the opcode is no answer's or the body is not one of it.
-    pub fn decode(opcode: Opcode, body: &[u8]) -> Result<(ReplyHeader, Answer), Malformed> {
+    pub fn decode(opcode: Opcode, body: &[u8]) -> Result<(WireResponseHeader, Answer), Malformed> {
         let mut reader = Reader::new(body);
-        let header = ReplyHeader::decode(&mut reader)?;
+        let header = WireResponseHeader::decode(&mut reader)?;
         let revision = header.revision;
         let answer = match opcode {
             Opcode::PingReply => Answer::Ping,
@@ -287,17 +290,17 @@ impl Answer {
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-struct RangeReplyFields {
+struct RangeResponseFields {
     count: I64,
     kvs_size_bytes: U64,
     more: u8,
     reserved: [u8; 7],
 }
 
-const _: () = assert!(size_of::<RangeReplyFields>() == 24);
+const _: () = assert!(size_of::<RangeResponseFields>() == 24);
 
 pub(super) fn encode_range(range: &RangeResponse, output: &mut Vec<u8>) {
-    let fields = RangeReplyFields {
+    let fields = RangeResponseFields {
         count: I64::new(range.count),
         kvs_size_bytes: U64::new(range.kvs.size_bytes() as u64),
         more: u8::from(range.more),
@@ -311,7 +314,7 @@ pub(super) fn decode_range(
     reader: &mut Reader<'_>,
     revision: i64,
 ) -> Result<RangeResponse, Malformed> {
-    let fields: &RangeReplyFields = reader.fixed()?;
+    let fields: &RangeResponseFields = reader.fixed()?;
     check_reserved(&fields.reserved)?;
     Ok(RangeResponse {
         revision,
@@ -328,7 +331,7 @@ pub(super) fn encode_put(put: &PutResponse, output: &mut Vec<u8>) {
 }
 
 /// The body of a put's answer that tells nothing of what was there before: the header, and no bytes of that.
-pub(super) fn plain_put_body(header: ReplyHeader) -> [u8; 24] {
+pub(super) fn plain_put_body(header: WireResponseHeader) -> [u8; 24] {
     let mut body = [0; 24];
     body[..8].copy_from_slice(&header.revision.to_le_bytes());
     body[8..16].copy_from_slice(&header.raft_term.to_le_bytes());

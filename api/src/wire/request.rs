@@ -167,25 +167,25 @@ impl<'a> Request<'a> {
                 Request::Authenticate { name, password: Password(reader.text()?) }
             }
             Opcode::Range => Request::Range(decode_range(&mut reader)?),
-            Opcode::Put => return decode_whole_put(body).map(Request::Put),
+            Opcode::Put => return decode_put_body(body).map(Request::Put),
             Opcode::DeleteRange => Request::DeleteRange(decode_delete_range(&mut reader)?),
             Opcode::Txn => Request::Txn(txn::decode_request(&mut reader)?),
             Opcode::Compact => {
-                let revision = number(&mut reader)?;
-                Request::Compact { revision, physical: switch(&mut reader)? }
+                let revision = read_i64(&mut reader)?;
+                Request::Compact { revision, physical: read_bool(&mut reader)? }
             }
             Opcode::WatchCreate => Request::WatchCreate(WatchCreateRequest::decode(&mut reader)?),
             Opcode::WatchCancel => Request::WatchCancel,
             Opcode::WatchProgress => Request::WatchProgress,
             Opcode::LeaseGrant => {
-                let id = number(&mut reader)?;
-                Request::LeaseGrant { id, ttl_s: number(&mut reader)? }
+                let id = read_i64(&mut reader)?;
+                Request::LeaseGrant { id, ttl_s: read_i64(&mut reader)? }
             }
-            Opcode::LeaseRevoke => Request::LeaseRevoke { id: number(&mut reader)? },
-            Opcode::LeaseKeepAlive => Request::LeaseKeepAlive { id: number(&mut reader)? },
+            Opcode::LeaseRevoke => Request::LeaseRevoke { id: read_i64(&mut reader)? },
+            Opcode::LeaseKeepAlive => Request::LeaseKeepAlive { id: read_i64(&mut reader)? },
             Opcode::LeaseTimeToLive => {
-                let id = number(&mut reader)?;
-                Request::LeaseTimeToLive { id, keys: switch(&mut reader)? }
+                let id = read_i64(&mut reader)?;
+                Request::LeaseTimeToLive { id, keys: read_bool(&mut reader)? }
             }
             Opcode::Leases => Request::Leases,
             Opcode::Status => Request::Status,
@@ -202,12 +202,12 @@ fn push_numbers<const COUNT: usize>(numbers: [i64; COUNT], output: &mut Vec<u8>)
     }
 }
 
-fn number(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
+fn read_i64(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
     Ok(reader.fixed::<I64>()?.get())
 }
 
-fn switch(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
-    match number(reader)? {
+fn read_bool(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
+    match read_i64(reader)? {
         0 => Ok(false),
         1 => Ok(true),
         _ => Err(Malformed::Field("switch")),
@@ -246,7 +246,7 @@ pub(super) fn encode_put(put: &PutRequest<'_>, output: &mut Vec<u8>) {
 }
 
 /// Decodes the body of a put, which nothing may follow.
-pub(super) fn decode_whole_put(body: &[u8]) -> Result<PutRequest<'_>, Malformed> {
+pub(super) fn decode_put_body(body: &[u8]) -> Result<PutRequest<'_>, Malformed> {
     let mut reader = Reader::new(body);
     let put = decode_put(&mut reader)?;
     reader.finish()?;

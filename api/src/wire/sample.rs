@@ -37,7 +37,7 @@ impl Sample {
         (self.next() % bound as u64) as usize
     }
 
-    fn switch(&mut self) -> bool {
+    fn boolean(&mut self) -> bool {
         self.below(2) == 1
     }
 
@@ -73,9 +73,9 @@ impl Sample {
             revision: self.number(),
             sort_order: orders[self.below(3)],
             sort_target: targets[self.below(5)],
-            serializable: self.switch(),
-            keys_only: self.switch(),
-            count_only: self.switch(),
+            serializable: self.boolean(),
+            keys_only: self.boolean(),
+            count_only: self.boolean(),
             min_mod_revision: self.number(),
             max_mod_revision: self.number(),
             min_create_revision: self.number(),
@@ -88,14 +88,14 @@ impl Sample {
             key: self.bytes(),
             value: self.bytes(),
             lease: self.number(),
-            prev_kv: self.switch(),
-            ignore_value: self.switch(),
-            ignore_lease: self.switch(),
+            prev_kv: self.boolean(),
+            ignore_value: self.boolean(),
+            ignore_lease: self.boolean(),
         }
     }
 
     fn delete_range(&mut self) -> DeleteRangeRequest<'static> {
-        DeleteRangeRequest { key: self.bytes(), range_end: self.bytes(), prev_kv: self.switch() }
+        DeleteRangeRequest { key: self.bytes(), range_end: self.bytes(), prev_kv: self.boolean() }
     }
 
     fn compare(&mut self) -> Compare<'static> {
@@ -158,22 +158,22 @@ impl Sample {
             1..=3 => Request::Put(self.put()),
             4 => Request::DeleteRange(self.delete_range()),
             5 => Request::Txn(self.txn(1)),
-            6 => Request::Compact { revision: self.number(), physical: self.switch() },
+            6 => Request::Compact { revision: self.number(), physical: self.boolean() },
             7 => Request::WatchCreate(WatchCreateRequest {
                 key: self.bytes(),
                 range_end: self.bytes(),
                 start_revision: self.number(),
                 credit_bytes: self.below(100_000) as i64,
-                progress_notify: self.switch(),
-                prev_kv: self.switch(),
+                progress_notify: self.boolean(),
+                prev_kv: self.boolean(),
                 filter: filters[self.below(4)],
             }),
             8 => Request::LeaseGrant { id: self.number(), ttl_s: self.number() },
             9 => Request::LeaseRevoke { id: self.number() },
             10 => Request::LeaseKeepAlive { id: self.number() },
-            11 => Request::LeaseTimeToLive { id: self.number(), keys: self.switch() },
+            11 => Request::LeaseTimeToLive { id: self.number(), keys: self.boolean() },
             12 => Request::Authenticate { name: self.url(), password: Password(self.url()) },
-            _ if self.switch() => Request::Leases,
+            _ if self.boolean() => Request::Leases,
             _ => Request::Status,
         }
     }
@@ -185,8 +185,8 @@ impl Sample {
     pub(super) fn cluster_request(&mut self) -> ClusterRequest<'static> {
         let peer_urls = (0..self.below(4)).map(|_| self.url()).collect();
         match self.below(6) {
-            0 => ClusterRequest::MemberList { is_linearizable: self.switch() },
-            1 => ClusterRequest::MemberAdd { is_learner: self.switch(), peer_urls },
+            0 => ClusterRequest::MemberList { is_linearizable: self.boolean() },
+            1 => ClusterRequest::MemberAdd { is_learner: self.boolean(), peer_urls },
             2 => ClusterRequest::MemberRemove { id: self.next() },
             3 => ClusterRequest::MemberUpdate { id: self.next(), peer_urls },
             4 => ClusterRequest::MemberPromote { id: self.next() },
@@ -202,7 +202,7 @@ impl Sample {
                 peer_urls: (0..self.below(3)).map(|_| self.url().to_owned()).collect(),
                 client_urls: (0..self.below(3)).map(|_| self.url().to_owned()).collect(),
                 binary_urls: (0..self.below(3)).map(|_| self.url().to_owned()).collect(),
-                is_learner: self.switch(),
+                is_learner: self.boolean(),
             })
             .collect()
     }
@@ -230,7 +230,7 @@ impl Sample {
         RangeResponse {
             revision: self.number(),
             kvs: self.kvs(5),
-            more: self.switch(),
+            more: self.boolean(),
             count: self.number(),
         }
     }
@@ -256,7 +256,7 @@ impl Sample {
                 _ => ResponseOp::Txn(self.txn_response(depth + 1)),
             })
             .collect();
-        TxnResponse { revision: self.number(), succeeded: self.switch(), responses }
+        TxnResponse { revision: self.number(), succeeded: self.boolean(), responses }
     }
 
     pub(super) fn lease(&mut self) -> LeaseTimeToLive {
@@ -279,7 +279,7 @@ impl Sample {
             leader: self.next(),
             raft_index: self.next(),
             raft_applied_index: self.next(),
-            is_learner: self.switch(),
+            is_learner: self.boolean(),
             errors: (0..self.below(3)).map(|_| texts[self.below(4)].to_owned()).collect(),
         }
     }
@@ -287,8 +287,8 @@ impl Sample {
     pub(super) fn events(&mut self) -> EventList {
         let mut events = EventList::default();
         for _ in 0..=self.below(5) {
-            let prev_kv = if self.switch() { Some(self.kv()) } else { None };
-            let event_type = if self.switch() { EventType::Put } else { EventType::Delete };
+            let prev_kv = if self.boolean() { Some(self.kv()) } else { None };
+            let event_type = if self.boolean() { EventType::Put } else { EventType::Delete };
             events.push(Event { event_type, kv: self.kv(), prev_kv });
         }
         events

@@ -14,7 +14,7 @@ use super::hello::{
 use super::limits;
 use super::opcode::Opcode;
 use super::outbox::Outbox;
-use super::request::{Request, decode_whole_put};
+use super::request::{Request, decode_put_body};
 use super::versions::VersionRequest;
 use super::watch::decode_credit;
 use crate::status::{Code, Status, TOO_MANY_OPS};
@@ -154,7 +154,7 @@ impl WireSession {
             return self.close(&TOO_MUCH_INPUT);
         }
         let walked = if self.pending() == 0 {
-            let (consumed, walked) = self.walk(bytes, app);
+            let (consumed, walked) = self.process_frames(bytes, app);
             self.inbound.clear();
             self.inbound_start = 0;
             self.inbound.extend_from_slice(&bytes[consumed..]);
@@ -162,7 +162,7 @@ impl WireSession {
         } else {
             let mut inbound = std::mem::take(&mut self.inbound);
             inbound.extend_from_slice(bytes);
-            let (consumed, walked) = self.walk(&inbound[self.inbound_start..], app);
+            let (consumed, walked) = self.process_frames(&inbound[self.inbound_start..], app);
             self.inbound = inbound;
             self.inbound_start += consumed;
             self.maybe_compact_inbound();
@@ -175,7 +175,7 @@ impl WireSession {
     }
 
     /// Handles frame after frame; how many bytes of `bytes` are done, and why it stopped.
-    fn walk(
+    fn process_frames(
         &mut self,
         bytes: &[u8],
         app: &mut impl WireApplication,
@@ -229,7 +229,7 @@ impl WireSession {
             return Err(Malformed::RequestId.into());
         }
         let hello = ClientHello::decode(frame.body)?;
-        let Some(version) = hello.version_chosen() else {
+        let Some(version) = hello.negotiate_version() else {
             let message = format!(
                 "wire: the client speaks protocol versions {} to {}, this server {} to {}",
                 hello.version_min, hello.version_max, VERSION_MIN, VERSION_MAX
@@ -297,39 +297,39 @@ impl WireSession {
         }
         // Most requests are these: they do not pass through all others.
         if frame.opcode == Opcode::Put {
-            let put = decode_whole_put(frame.body)?;
-            self.outbox.opened(request_id);
+            let put = decode_put_body(frame.body)?;
+            self.outbox.begin_request(request_id);
             return Ok(app.on_request(&mut self.outbox, request_id, Request::Put(put)));
         }
         if frame.opcode == Opcode::Ping {
             if !frame.body.is_empty() {
                 return Err(Malformed::Trailing.into());
             }
-            self.outbox.opened(request_id);
+            self.outbox.begin_request(request_id);
             self.outbox.push_pong(request_id);
             return Ok(Flow::Continue);
         }
         if let Some(request) = VersionRequest::decode(frame.opcode, frame.body) {
             let request = request?;
-            self.outbox.opened(request_id);
+            self.outbox.begin_request(request_id);
             app.on_version_request(&mut self.outbox, request_id, request);
             return Ok(Flow::Continue);
         }
         if let Some(request) = ClusterRequest::decode(frame.opcode, frame.body) {
             let request = request?;
-            self.outbox.opened(request_id);
+            self.outbox.begin_request(request_id);
             return Ok(app.on_cluster_request(&mut self.outbox, request_id, request));
         }
         let request = match Request::decode(frame.opcode, frame.body) {
             Ok(request) => request,
             Err(Malformed::TxnDepth) => {
-                self.outbox.opened(request_id);
+                self.outbox.begin_request(request_id);
                 self.outbox.error(request_id, &TOO_MANY_OPS);
                 return Ok(Flow::Continue);
             }
             Err(malformed) => return Err(malformed.into()),
         };
-        self.outbox.opened(request_id);
+        self.outbox.begin_request(request_id);
         if let Request::WatchCreate(create) = &request
             && !self.outbox.maybe_open_watch(request_id, create.credit_bytes)
         {

@@ -10,7 +10,7 @@ use super::hello::{ClientHello, ServerIdentity, ServerLimits};
 use super::limits;
 use super::opcode::Opcode;
 use super::outbox::{Delivery, Outbox, events_cost_bytes};
-use super::reply::{Answer, Reply, ReplyHeader};
+use super::reply::{Answer, WireResponse, WireResponseHeader};
 use super::request::Request;
 use super::sample::Sample;
 use super::session::{FeedOutcome, Flow, WireApplication, WireSession};
@@ -25,7 +25,7 @@ struct Recorder {
     ids: Vec<u64>,
     /// Pauses after each so many requests; 0 never does.
     pause_every: usize,
-    answer: bool,
+    responds: bool,
 }
 
 impl WireApplication for Recorder {
@@ -33,12 +33,15 @@ impl WireApplication for Recorder {
         self.trace.push(format!("{request_id} {request:?}"));
         self.ids.push(request_id);
         let is_watch_message = !request.opcode().opens_request();
-        if self.answer && !is_watch_message {
+        if self.responds && !is_watch_message {
             match request {
                 Request::WatchCreate(_) => {
-                    outbox.watch_created(request_id, ReplyHeader { revision: 4, raft_term: 1 });
+                    outbox.watch_created(
+                        request_id,
+                        WireResponseHeader { revision: 4, raft_term: 1 },
+                    );
                 }
-                _ => outbox.reply(request_id, 1, Reply::Compact { revision: 4 }),
+                _ => outbox.respond(request_id, 1, WireResponse::Compact { revision: 4 }),
             }
         }
         if self.pause_every != 0 && self.ids.len().is_multiple_of(self.pause_every) {
@@ -84,7 +87,7 @@ fn pair() -> (ClientSession, WireSession) {
 }
 
 /// What the client hears of the server's output, in words.
-fn heard(client: &mut ClientSession, server: &mut WireSession) -> Vec<String> {
+fn received(client: &mut ClientSession, server: &mut WireSession) -> Vec<String> {
     let bytes = server.outbox().take_output(Vec::new());
     let mut messages = Vec::new();
     client.feed(&bytes, &mut |message| messages.push(format!("{message:?}"))).unwrap();
@@ -106,7 +109,7 @@ fn event_of(value: &[u8]) -> EventList {
     events
 }
 
-const NOW: ReplyHeader = ReplyHeader { revision: 5, raft_term: 1 };
+const NOW: WireResponseHeader = WireResponseHeader { revision: 5, raft_term: 1 };
 
 /// The error of a closed connection, if `output` ends with one.
 fn closing_error(output: &[u8]) -> String {
@@ -139,7 +142,7 @@ fn refused(bytes: &[u8], session: &mut WireSession) -> String {
 }
 
 #[test]
-fn nothing_but_a_fitting_hello_opens_a_connection() {
+fn only_a_valid_hello_opens_a_connection() {
     let limits = ServerLimits::default();
     let server = || server_with(limits);
     let status = raw_frame(Opcode::Status, 1, b"");
@@ -183,7 +186,7 @@ fn ids_must_increase_and_frames_of_servers_are_refused() {
 }
 
 #[test]
-fn pings_are_answered_and_replies_come_in_any_order() {
+fn pings_get_a_response_and_responses_may_be_out_of_order() {
     let (mut client, mut server) = pair();
     let ids: Vec<u64> = (0..3).map(|_| client.request(&put(b"k")).unwrap()).collect();
     let ping = client.ping();
@@ -193,16 +196,16 @@ fn pings_are_answered_and_replies_come_in_any_order() {
     assert_eq!(server.outbox().in_flight(), 3);
 
     let answer = PutResponse { revision: 9, ..PutResponse::default() };
-    server.outbox().response(ids[2], 3, &Response::Put(answer));
+    server.outbox().respond_with_applied(ids[2], 3, &Response::Put(answer));
     server.outbox().error(ids[0], &STOPPED);
     let reject = Response::Rejected { revision: 9, reject: Reject::NoSpace };
-    server.outbox().response(ids[1], 3, &reject);
+    server.outbox().respond_with_applied(ids[1], 3, &reject);
     assert!(server.outbox().is_idle());
     let mut order = Vec::new();
     let bytes = server.outbox().take_output(Vec::new());
     client
         .feed(&bytes, &mut |message| match message {
-            Message::Reply { request_id, opcode, body } => {
+            Message::Response { request_id, opcode, body } => {
                 let (header, answer) = Answer::decode(opcode, body).unwrap();
                 order.push((request_id, format!("{answer:?} at {}", header.revision)));
             }
@@ -223,7 +226,7 @@ fn pings_are_answered_and_replies_come_in_any_order() {
 }
 
 #[test]
-fn a_big_answer_is_cut_and_put_together_again() {
+fn a_large_response_is_chunked_and_reassembled() {
     let (mut client, mut server) = pair();
     let range = client.request(&Request::Range(Default::default())).unwrap();
     let small = client.request(&put(b"k")).unwrap();
@@ -234,8 +237,8 @@ fn a_big_answer_is_cut_and_put_together_again() {
         let value = [9; 50_000];
         answer.kvs.push(KeyValue { key: b"k", value: &value, ..KeyValue::default() });
     }
-    server.outbox().reply(range, 2, Reply::Range(&answer));
-    server.outbox().reply(small, 2, Reply::Put(&PutResponse::default()));
+    server.outbox().respond(range, 2, WireResponse::Range(&answer));
+    server.outbox().respond(small, 2, WireResponse::Put(&PutResponse::default()));
     let bytes = server.outbox().take_output(Vec::new());
     let chunks = answer.kvs.size_bytes() / limits::CHUNK_SIZE_BYTES + 1;
     assert!(bytes.len() < answer.kvs.size_bytes() + 200 + chunks * 32);
@@ -244,7 +247,7 @@ fn a_big_answer_is_cut_and_put_together_again() {
     for segment in bytes.chunks(100_000) {
         client
             .feed(segment, &mut |message| {
-                let Message::Reply { request_id, opcode, body } = message else {
+                let Message::Response { request_id, opcode, body } = message else {
                     panic!("{message:?}");
                 };
                 got.push((request_id, Answer::decode(opcode, body).unwrap().1));
@@ -261,13 +264,13 @@ fn a_watch_sends_only_on_credit() {
     let event = event_of(b"0123456789");
     let cost = events_cost_bytes(&event);
     let id = client.request(&watch(cost + 1)).unwrap();
-    let app = &mut Recorder { answer: true, ..Recorder::default() };
+    let app = &mut Recorder { responds: true, ..Recorder::default() };
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
     let send = |server: &mut WireSession| server.outbox().watch_events(id, NOW, &event);
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 });
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 - cost });
     assert_eq!(send(&mut server), Delivery::NoCredit);
-    let words = heard(&mut client, &mut server);
+    let words = received(&mut client, &mut server);
     assert_eq!(words.len(), 3, "{words:?}");
     assert!(words[0].starts_with("WatchCreated") && words[1].starts_with("WatchEvents"));
 
@@ -286,7 +289,7 @@ fn a_watch_sends_only_on_credit() {
     server.outbox().watch_canceled(id, NOW, WatchCanceled { compact_revision: 0, reason: "" });
     assert_eq!(server.outbox().watch_credit_bytes(id), None);
     assert_eq!(send(&mut server), Delivery::NoCredit);
-    assert_eq!(heard(&mut client, &mut server).len(), 3);
+    assert_eq!(received(&mut client, &mut server).len(), 3);
 
     let told = app.trace.len();
     client.watch_cancel(id);
@@ -296,7 +299,7 @@ fn a_watch_sends_only_on_credit() {
 }
 
 #[test]
-fn a_watch_that_cannot_be_opened_counts_as_answered() {
+fn a_refused_watch_is_no_longer_in_flight() {
     let limits = ServerLimits { watches_max: 2, ..ServerLimits::default() };
     let (mut client, mut server) = pair_with(limits);
     let ids: Vec<u64> = (0..3).map(|_| client.request(&watch(10)).unwrap()).collect();
@@ -307,13 +310,13 @@ fn a_watch_that_cannot_be_opened_counts_as_answered() {
     server.outbox().watch_canceled(ids[0], NOW, WatchCanceled { compact_revision: 0, reason });
     server.outbox().error(ids[1], &COMPACTED);
     assert!(server.outbox().is_idle());
-    let words = heard(&mut client, &mut server);
+    let words = received(&mut client, &mut server);
     assert!(words[0].contains("wire: too many watches"), "{words:?}");
     assert!(words[1].contains(reason) && words[2].contains("compacted"), "{words:?}");
 }
 
 #[test]
-fn a_congested_connection_waits_and_goes_on() {
+fn a_congested_connection_pauses_and_resumes() {
     let limits = ServerLimits { requests_in_flight_max: 4, ..ServerLimits::default() };
     let (mut client, mut server) = pair_with(limits);
     for _ in 0..10 {
@@ -326,7 +329,7 @@ fn a_congested_connection_waits_and_goes_on() {
     assert!(server.congested() && server.has_pending_input());
     assert_eq!(server.feed(b"", app), FeedOutcome::Paused);
     for id in 1..=4 {
-        server.outbox().reply(id, 1, Reply::Put(&PutResponse::default()));
+        server.outbox().respond(id, 1, WireResponse::Put(&PutResponse::default()));
     }
     assert!(!server.congested());
     assert_eq!(server.feed(b"", app), FeedOutcome::Paused);
@@ -340,10 +343,10 @@ fn a_congested_connection_waits_and_goes_on() {
 }
 
 #[test]
-fn output_that_nobody_takes_stops_requests_and_events() {
+fn unsent_output_stops_requests_and_events() {
     let (mut client, mut server) = pair();
     let id = client.request(&watch(limits::WATCH_CREDIT_BYTES_MAX)).unwrap();
-    let app = &mut Recorder { answer: true, ..Recorder::default() };
+    let app = &mut Recorder { responds: true, ..Recorder::default() };
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
     let event = event_of(&[0; 1 << 20]);
     let mut sent = 0;
@@ -355,7 +358,7 @@ fn output_that_nobody_takes_stops_requests_and_events() {
     client.request(&put(b"k")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Paused);
     assert_eq!(app.ids, [id]);
-    assert_eq!(heard(&mut client, &mut server).len(), 1 + sent);
+    assert_eq!(received(&mut client, &mut server).len(), 1 + sent);
     assert_eq!(server.feed(b"", app), FeedOutcome::Drained);
     assert_eq!(app.ids, [id, 2]);
 }
@@ -385,7 +388,7 @@ fn input_beyond_its_bound_ends_the_connection() {
 }
 
 #[test]
-fn going_away_names_the_last_request_that_counts() {
+fn go_away_names_the_last_accepted_request() {
     let (mut client, mut server) = pair();
     let id = client.request(&put(b"k")).unwrap();
     let app = &mut Recorder::default();
@@ -398,16 +401,16 @@ fn going_away_names_the_last_request_that_counts() {
     client.watch_credit(late_watch, 5);
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
     assert_eq!(app.ids, [id]);
-    server.outbox().reply(id, 1, Reply::Put(&PutResponse::default()));
+    server.outbox().respond(id, 1, WireResponse::Put(&PutResponse::default()));
     assert!(server.outbox().is_idle());
-    let words = heard(&mut client, &mut server);
+    let words = received(&mut client, &mut server);
     assert_eq!(words.len(), 3);
     assert!(words[0].contains("10.0.0.1:2378"));
     assert!(words[1].contains(&format!("request_id_last: {id}")), "{words:?}");
 }
 
 #[test]
-fn a_client_refuses_what_no_server_says() {
+fn a_client_refuses_invalid_server_frames() {
     let fed = |bytes: &[u8]| {
         let (mut client, _server) = pair();
         client.request(&put(b"k")).unwrap();
@@ -439,7 +442,7 @@ fn a_request_beyond_the_servers_frame_is_not_sent() {
 }
 
 #[test]
-fn an_error_ends_an_open_watch_and_a_closed_session_says_no_more() {
+fn an_error_ends_an_open_watch_and_a_closed_session_sends_nothing() {
     let (mut client, mut server) = pair();
     let id = client.request(&watch(10)).unwrap();
     let late = client.request(&put(b"k")).unwrap();
@@ -449,17 +452,17 @@ fn an_error_ends_an_open_watch_and_a_closed_session_says_no_more() {
     server.outbox().error(id, &STOPPED);
     assert_eq!(server.outbox().watch_credit_bytes(id), None);
     assert_eq!(server.outbox().in_flight(), 1);
-    assert_eq!(heard(&mut client, &mut server).len(), 2);
+    assert_eq!(received(&mut client, &mut server).len(), 2);
 
     assert_eq!(server.feed(&[0; 32], app), FeedOutcome::Closed);
     let size = server.outbox().output().len();
-    server.outbox().reply(late, 1, Reply::Put(&PutResponse::default()));
+    server.outbox().respond(late, 1, WireResponse::Put(&PutResponse::default()));
     assert_eq!(server.outbox().output().len(), size);
     assert!(server.outbox().is_idle());
 }
 
 #[test]
-fn errors_tell_code_and_text() {
+fn errors_carry_code_and_text() {
     let (mut client, mut server) = pair();
     let status = raw_frame(Opcode::Error, 9, b"");
     assert_eq!(server.feed(&status, &mut Recorder::default()), FeedOutcome::Closed);
@@ -503,7 +506,7 @@ fn conversation(seed: u64, count: usize) -> Vec<u8> {
 /// What a session makes of `bytes` in segments of the sizes that `sample` draws.
 fn run(bytes: &[u8], sample: &mut Sample, pause_every: usize) -> (Vec<String>, Vec<u8>, bool) {
     let mut session = server_with(ServerLimits::default());
-    let mut app = Recorder { pause_every, answer: true, ..Recorder::default() };
+    let mut app = Recorder { pause_every, responds: true, ..Recorder::default() };
     let mut rest = bytes;
     while !rest.is_empty() && !session.is_closed() {
         let size = (1 + sample.below(3000)).min(rest.len());
@@ -523,7 +526,7 @@ proptest! {
         let bytes = conversation(seed, 30);
         let whole = {
             let mut session = server_with(ServerLimits::default());
-            let mut app = Recorder { answer: true, ..Recorder::default() };
+            let mut app = Recorder { responds: true, ..Recorder::default() };
             prop_assert_eq!(session.feed(&bytes, &mut app), FeedOutcome::Drained);
             (app.trace, session.outbox().take_output(Vec::new()), false)
         };
@@ -574,15 +577,15 @@ proptest! {
 }
 
 #[test]
-fn a_server_that_knows_no_cluster_refuses_and_goes_on() {
+fn a_server_without_a_cluster_refuses_cluster_requests_and_stays_open() {
     let (mut client, mut server) = pair();
-    let mut app = Recorder { answer: true, ..Recorder::default() };
+    let mut app = Recorder { responds: true, ..Recorder::default() };
     let asked = client.request(&ClusterRequest::MemberRemove { id: 7 }).unwrap();
     client.request(&put(b"a")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), &mut app), FeedOutcome::Drained);
     assert_eq!(app.ids, [asked + 1], "the application sees the put alone");
     assert!(server.outbox().is_idle(), "both are answered");
-    let heard = heard(&mut client, &mut server);
+    let heard = received(&mut client, &mut server);
     assert!(heard[0].starts_with("Error { request_id: 1, code: 12,"), "{heard:?}");
     assert!(heard[1].starts_with("Reply { request_id: 2, opcode: CompactReply"), "{heard:?}");
 }

@@ -276,7 +276,7 @@ fn decode_response_level(
         1 => true,
         _ => return Err(Malformed::Field("succeeded")),
     };
-    let item_size_min = size_of::<OpFields>() + size_of::<I64>() + ANSWER_BODY_SIZE_BYTES_MIN;
+    let item_size_min = size_of::<OpFields>() + size_of::<I64>() + RESPONSE_BODY_SIZE_BYTES_MIN;
     let count = reader.check_count(fields.responses_count.get(), item_size_min)?;
     let mut responses = Vec::with_capacity(count);
     for _ in 0..count {
@@ -304,4 +304,4 @@ fn count_field(count: usize) -> U32 {
 const OP_BODY_SIZE_BYTES_MIN: usize = size_of::<TxnFields>();
 
 /// The smallest answer is a put's, or a transaction's without operations.
-const ANSWER_BODY_SIZE_BYTES_MIN: usize = size_of::<TxnResponseFields>();
+const RESPONSE_BODY_SIZE_BYTES_MIN: usize = size_of::<TxnResponseFields>();

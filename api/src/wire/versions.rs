@@ -9,7 +9,7 @@ use super::error::Malformed;
 use super::hello::FEATURE_VERSIONS;
 use super::opcode::Opcode;
 use super::reader::{Reader, push_text};
-use super::reply::ReplyHeader;
+use super::reply::WireResponseHeader;
 
 /// A request that is answered with [`Versions`]. It has no body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl VersionRequest {
         Some(Reader::new(body).finish().map(|()| request))
     }
 
-    pub(super) fn reply_opcode(self) -> Opcode {
+    pub(super) fn response_opcode(self) -> Opcode {
         match self {
             VersionRequest::Get => Opcode::VersionsReply,
             VersionRequest::Upgrade => Opcode::ClusterUpgradeReply,
@@ -87,9 +87,9 @@ impl Versions {
     ///
     /// # Errors
     /// [`Malformed`] if the body is not one.
-    pub fn decode(body: &[u8]) -> Result<(ReplyHeader, Versions), Malformed> {
+    pub fn decode(body: &[u8]) -> Result<(WireResponseHeader, Versions), Malformed> {
         let mut reader = Reader::new(body);
-        let header = ReplyHeader::decode(&mut reader)?;
+        let header = WireResponseHeader::decode(&mut reader)?;
         let cluster_version = reader.fixed::<U16>()?.get();
         let cluster_version_max = reader.fixed::<U16>()?.get();
         let versions = Versions::new(reader.text()?, cluster_version, cluster_version_max);

@@ -9,7 +9,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
-use super::reply::ReplyHeader;
+use super::reply::WireResponseHeader;
 use crate::{EventList, KvList};
 
 /// Which events a watch leaves out.
@@ -135,15 +135,17 @@ pub struct WatchCanceled<'a> {
 }
 
 impl<'a> WatchCanceled<'a> {
-    pub(super) fn encode(&self, header: ReplyHeader, output: &mut Vec<u8>) {
+    pub(super) fn encode(&self, header: WireResponseHeader, output: &mut Vec<u8>) {
         header.encode(output);
         output.extend_from_slice(&self.compact_revision.to_le_bytes());
         push_text(output, self.reason);
     }
 
-    pub(super) fn decode(body: &'a [u8]) -> Result<(ReplyHeader, WatchCanceled<'a>), Malformed> {
+    pub(super) fn decode(
+        body: &'a [u8],
+    ) -> Result<(WireResponseHeader, WatchCanceled<'a>), Malformed> {
         let mut reader = Reader::new(body);
-        let header = ReplyHeader::decode(&mut reader)?;
+        let header = WireResponseHeader::decode(&mut reader)?;
         let compact_revision = reader.fixed::<I64>()?.get();
         let reason = reader.text()?;
         reader.finish()?;
@@ -152,7 +154,7 @@ impl<'a> WatchCanceled<'a> {
 }
 
 /// Events: header, count of kinds as u32, the kinds, then the packed key-values to the end.
-pub(super) fn encode_events(header: ReplyHeader, events: &EventList, output: &mut Vec<u8>) {
+pub(super) fn encode_events(header: WireResponseHeader, events: &EventList, output: &mut Vec<u8>) {
     let (kinds, kvs) = events.parts();
     header.encode(output);
     output.extend_from_slice(size_field(kinds).as_bytes());
@@ -160,9 +162,9 @@ pub(super) fn encode_events(header: ReplyHeader, events: &EventList, output: &mu
     output.extend_from_slice(kvs.packed());
 }
 
-pub(super) fn decode_events(body: &[u8]) -> Result<(ReplyHeader, EventList), Malformed> {
+pub(super) fn decode_events(body: &[u8]) -> Result<(WireResponseHeader, EventList), Malformed> {
     let mut reader = Reader::new(body);
-    let header = ReplyHeader::decode(&mut reader)?;
+    let header = WireResponseHeader::decode(&mut reader)?;
     let kinds_count = reader.fixed::<U32>()?.get();
     let kinds = reader.bytes(kinds_count.into())?;
     let kvs = KvList::check_packed(reader.rest()).ok_or(Malformed::Truncated)?;

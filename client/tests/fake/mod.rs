@@ -9,8 +9,8 @@ use api::status::{
     Status, USER_EMPTY,
 };
 use api::wire::{
-    ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply,
-    ReplyHeader, Request, ServerIdentity, ServerLimits, WatchCanceled, WireApplication,
+    ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Request,
+    ServerIdentity, ServerLimits, WatchCanceled, WireApplication, WireResponse, WireResponseHeader,
     WireSession,
 };
 use api::{
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 
 /// What tests look at and change.
 #[derive(Default)]
-pub struct World {
+pub struct ServerState {
     /// Every put: its revision is its place, from 2.
     pub history: Vec<(Vec<u8>, Vec<u8>)>,
     pub compact_revision: i64,
@@ -56,21 +56,21 @@ pub struct World {
 
 pub struct FakeServer {
     pub address: String,
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<ServerState>>,
     changed: watch::Sender<u64>,
     /// A connection did something.
-    moved: Arc<Notify>,
+    activity: Arc<Notify>,
 }
 
 impl FakeServer {
     pub async fn start(member_id: u64) -> FakeServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let world = Arc::new(Mutex::new(World::default()));
+        let world = Arc::new(Mutex::new(ServerState::default()));
         let (changed, _) = watch::channel(0);
-        let server = FakeServer { address, world, changed, moved: Arc::default() };
-        let (world, changed) = (Arc::clone(&server.world), server.changed.clone());
-        let moved = Arc::clone(&server.moved);
+        let server = FakeServer { address, state: world, changed, activity: Arc::default() };
+        let (world, changed) = (Arc::clone(&server.state), server.changed.clone());
+        let moved = Arc::clone(&server.activity);
         tokio::spawn(async move {
             loop {
                 let (socket, _) = listener.accept().await.unwrap();
@@ -82,22 +82,22 @@ impl FakeServer {
     }
 
     /// Changes the world, then lets every connection look at it.
-    pub fn change<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
-        let result = change(&mut self.world.lock().unwrap());
+    pub fn change<T>(&self, change: impl FnOnce(&mut ServerState) -> T) -> T {
+        let result = change(&mut self.state.lock().unwrap());
         self.changed.send_modify(|version| *version += 1);
         result
     }
 
-    pub fn see<T>(&self, see: impl FnOnce(&World) -> T) -> T {
-        see(&self.world.lock().unwrap())
+    pub fn inspect<T>(&self, see: impl FnOnce(&ServerState) -> T) -> T {
+        see(&self.state.lock().unwrap())
     }
 
     /// Waits until the world is so.
-    pub async fn until(&self, mut so: impl FnMut(&World) -> bool) {
+    pub async fn until(&self, mut so: impl FnMut(&ServerState) -> bool) {
         loop {
-            let mut moved = std::pin::pin!(self.moved.notified());
+            let mut moved = std::pin::pin!(self.activity.notified());
             moved.as_mut().enable();
-            if self.see(&mut so) {
+            if self.inspect(&mut so) {
                 return;
             }
             moved.await;
@@ -105,7 +105,7 @@ impl FakeServer {
     }
 }
 
-impl World {
+impl ServerState {
     pub fn revision(&self) -> i64 {
         1 + self.history.len() as i64
     }
@@ -122,7 +122,7 @@ struct Watched {
     next_revision: i64,
 }
 
-enum Answered {
+enum PendingResponse {
     LoggedIn,
     Range(RangeResponse),
     Put(PutResponse),
@@ -145,35 +145,35 @@ enum Answered {
 }
 
 struct App {
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<ServerState>>,
     /// What was given on this connection.
     password: Option<String>,
     watches: BTreeMap<u64, Watched>,
-    answers: Vec<(u64, Answered)>,
+    responses: Vec<(u64, PendingResponse)>,
     batch: usize,
 }
 
 impl WireApplication for App {
     fn on_request(&mut self, outbox: &mut Outbox, request_id: u64, request: Request<'_>) -> Flow {
-        let world = Arc::clone(&self.world);
+        let world = Arc::clone(&self.state);
         let mut world = world.lock().unwrap();
         self.batch += 1;
         world.requests += 1;
         world.batch_max = world.batch_max.max(self.batch);
-        let header = ReplyHeader { revision: world.revision(), raft_term: 7 };
+        let header = WireResponseHeader { revision: world.revision(), raft_term: 7 };
         let is_known = world.password.is_none() || world.password == self.password;
         match request {
             Request::Authenticate { password, .. } => {
                 world.logins += 1;
                 let answer = match &world.password {
-                    None => Answered::Failed(AUTH_NOT_ENABLED),
+                    None => PendingResponse::Failed(AUTH_NOT_ENABLED),
                     Some(wanted) if wanted == password.0 => {
                         self.password = Some(wanted.clone());
-                        Answered::LoggedIn
+                        PendingResponse::LoggedIn
                     }
-                    Some(_) => Answered::Failed(AUTH_FAILED),
+                    Some(_) => PendingResponse::Failed(AUTH_FAILED),
                 };
-                self.answers.push((request_id, answer));
+                self.responses.push((request_id, answer));
             }
             Request::WatchCreate(_) if !is_known => {
                 let reason = &USER_EMPTY.to_string();
@@ -214,9 +214,9 @@ impl WireApplication for App {
             Request::WatchProgress => outbox.watch_progress(request_id, header),
             _ if !is_known => {
                 let refusal = if self.password.is_none() { USER_EMPTY } else { INVALID_AUTH_TOKEN };
-                self.answers.push((request_id, Answered::Failed(refusal)));
+                self.responses.push((request_id, PendingResponse::Failed(refusal)));
             }
-            request => self.answers.push((request_id, answer(&mut world, request))),
+            request => self.responses.push((request_id, execute(&mut world, request))),
         }
         Flow::Continue
     }
@@ -227,17 +227,20 @@ impl WireApplication for App {
         request_id: u64,
         request: ClusterRequest<'_>,
     ) -> Flow {
-        let mut world = self.world.lock().unwrap();
+        let mut world = self.state.lock().unwrap();
         world.requests += 1;
-        let answer = answer_of_cluster(&mut world.members, request);
-        self.answers.push((request_id, answer));
+        let answer = execute_cluster_request(&mut world.members, request);
+        self.responses.push((request_id, answer));
         Flow::Continue
     }
 
     fn on_watch_credit(&mut self, _: &mut Outbox, _: u64, _: i64) {}
 }
 
-fn answer_of_cluster(members: &mut Vec<Member>, request: ClusterRequest<'_>) -> Answered {
+fn execute_cluster_request(
+    members: &mut Vec<Member>,
+    request: ClusterRequest<'_>,
+) -> PendingResponse {
     let mut change = |id, change: &dyn Fn(&mut Member)| {
         let found = members.iter_mut().find(|member| member.id == id);
         let is_found = found.map(change).is_some();
@@ -245,38 +248,39 @@ fn answer_of_cluster(members: &mut Vec<Member>, request: ClusterRequest<'_>) -> 
     };
     let owned = |urls: Vec<&str>| urls.into_iter().map(str::to_owned).collect::<Vec<String>>();
     let answer = match request {
-        ClusterRequest::MemberList { .. } => Some(Answered::MemberList(members.clone())),
+        ClusterRequest::MemberList { .. } => Some(PendingResponse::MemberList(members.clone())),
         ClusterRequest::MemberAdd { is_learner, peer_urls } => {
             let id = 0x100 + members.len() as u64;
             let peer_urls = owned(peer_urls);
             members.push(Member { id, peer_urls, is_learner, ..Member::default() });
-            Some(Answered::MemberAdd(id, members.clone()))
+            Some(PendingResponse::MemberAdd(id, members.clone()))
         }
         ClusterRequest::MemberRemove { id } => {
             let count = members.len();
             members.retain(|member| member.id != id);
-            (members.len() < count).then(|| Answered::MemberRemove(members.clone()))
+            (members.len() < count).then(|| PendingResponse::MemberRemove(members.clone()))
         }
         ClusterRequest::MemberUpdate { id, peer_urls } => {
             let peer_urls = owned(peer_urls);
-            change(id, &|member| member.peer_urls = peer_urls.clone()).map(Answered::MemberUpdate)
+            change(id, &|member| member.peer_urls = peer_urls.clone())
+                .map(PendingResponse::MemberUpdate)
         }
         ClusterRequest::MemberPromote { id } => {
-            change(id, &|member| member.is_learner = false).map(Answered::MemberPromote)
+            change(id, &|member| member.is_learner = false).map(PendingResponse::MemberPromote)
         }
         ClusterRequest::MoveLeader { target_id } => {
-            change(target_id, &|_target| {}).map(|_members| Answered::MoveLeader)
+            change(target_id, &|_target| {}).map(|_members| PendingResponse::MoveLeader)
         }
     };
-    answer.unwrap_or(Answered::Failed(MEMBER_NOT_FOUND))
+    answer.unwrap_or(PendingResponse::Failed(MEMBER_NOT_FOUND))
 }
 
-fn answer(world: &mut World, request: Request<'_>) -> Answered {
+fn execute(world: &mut ServerState, request: Request<'_>) -> PendingResponse {
     match request {
-        Request::Put(put) if put.key == b"fail" => Answered::Failed(STOPPED),
+        Request::Put(put) if put.key == b"fail" => PendingResponse::Failed(STOPPED),
         Request::Put(put) => {
             let revision = world.put(put.key, put.value);
-            Answered::Put(PutResponse { revision, ..PutResponse::default() })
+            PendingResponse::Put(PutResponse { revision, ..PutResponse::default() })
         }
         Request::Range(range) => {
             let mut response =
@@ -288,42 +292,42 @@ fn answer(world: &mut World, request: Request<'_>) -> Answered {
                     response.count += 1;
                 }
             }
-            Answered::Range(response)
+            PendingResponse::Range(response)
         }
-        Request::DeleteRange(_) => Answered::DeleteRange(DeleteRangeResponse {
+        Request::DeleteRange(_) => PendingResponse::DeleteRange(DeleteRangeResponse {
             revision: world.revision(),
             deleted: 3,
             ..DeleteRangeResponse::default()
         }),
-        Request::Txn(txn) => Answered::Txn(TxnResponse {
+        Request::Txn(txn) => PendingResponse::Txn(TxnResponse {
             revision: world.revision(),
             succeeded: txn.compare.is_empty(),
             responses: Vec::new(),
         }),
         Request::Compact { revision, .. } => {
             world.compact_revision = revision;
-            Answered::Compact(world.revision())
+            PendingResponse::Compact(world.revision())
         }
         Request::LeaseGrant { id, ttl_s } => {
             let id = if id == 0 { 1000 + world.leases.len() as i64 } else { id };
             world.leases.insert(id, ttl_s);
-            Answered::Grant(id, ttl_s)
+            PendingResponse::Grant(id, ttl_s)
         }
         Request::LeaseRevoke { id } => match world.leases.remove(&id) {
-            Some(_) => Answered::Revoke(world.revision()),
-            None => Answered::Failed(LEASE_NOT_FOUND),
+            Some(_) => PendingResponse::Revoke(world.revision()),
+            None => PendingResponse::Failed(LEASE_NOT_FOUND),
         },
         Request::LeaseKeepAlive { id } => {
-            Answered::KeepAlive(id, world.leases.get(&id).copied().unwrap_or(0))
+            PendingResponse::KeepAlive(id, world.leases.get(&id).copied().unwrap_or(0))
         }
-        Request::LeaseTimeToLive { id, keys } => Answered::TimeToLive(LeaseTimeToLive {
+        Request::LeaseTimeToLive { id, keys } => PendingResponse::TimeToLive(LeaseTimeToLive {
             id,
             ttl_s: world.leases.get(&id).copied().unwrap_or(-1),
             granted_ttl_s: world.leases.get(&id).copied().unwrap_or(0),
             keys: if keys { vec![b"attached".to_vec()] } else { Vec::new() },
         }),
-        Request::Leases => Answered::Leases(world.leases.keys().copied().collect()),
-        Request::Status => Answered::Status(Box::new(MemberStatus {
+        Request::Leases => PendingResponse::Leases(world.leases.keys().copied().collect()),
+        Request::Status => PendingResponse::Status(Box::new(MemberStatus {
             version: "9.9.9".to_owned(),
             leader: 5,
             ..MemberStatus::default()
@@ -338,55 +342,61 @@ fn answer(world: &mut World, request: Request<'_>) -> Answered {
 }
 
 impl App {
-    fn send_answers(&mut self, outbox: &mut Outbox) {
-        let world = self.world.lock().unwrap();
+    fn send_responses(&mut self, outbox: &mut Outbox) {
+        let world = self.state.lock().unwrap();
         self.batch = 0;
         if world.hold {
             return;
         }
         let revision = world.revision();
-        let mut answers = std::mem::take(&mut self.answers);
+        let mut answers = std::mem::take(&mut self.responses);
         if world.reverse {
             answers.reverse();
         }
         for (id, answered) in &answers {
             let reply = match answered {
-                Answered::LoggedIn => Reply::Authenticate { revision },
-                Answered::Range(range) => Reply::Range(range),
-                Answered::Put(put) => Reply::Put(put),
-                Answered::DeleteRange(delete) => Reply::DeleteRange(delete),
-                Answered::Txn(txn) => Reply::Txn(txn),
-                Answered::Compact(revision) => Reply::Compact { revision: *revision },
-                Answered::Grant(id, ttl_s) => {
-                    Reply::LeaseGrant { revision, id: *id, ttl_s: *ttl_s }
+                PendingResponse::LoggedIn => WireResponse::Authenticate { revision },
+                PendingResponse::Range(range) => WireResponse::Range(range),
+                PendingResponse::Put(put) => WireResponse::Put(put),
+                PendingResponse::DeleteRange(delete) => WireResponse::DeleteRange(delete),
+                PendingResponse::Txn(txn) => WireResponse::Txn(txn),
+                PendingResponse::Compact(revision) => WireResponse::Compact { revision: *revision },
+                PendingResponse::Grant(id, ttl_s) => {
+                    WireResponse::LeaseGrant { revision, id: *id, ttl_s: *ttl_s }
                 }
-                Answered::Revoke(revision) => Reply::LeaseRevoke { revision: *revision },
-                Answered::KeepAlive(id, ttl_s) => {
-                    Reply::LeaseKeepAlive { revision, id: *id, ttl_s: *ttl_s }
+                PendingResponse::Revoke(revision) => {
+                    WireResponse::LeaseRevoke { revision: *revision }
                 }
-                Answered::TimeToLive(lease) => Reply::LeaseTimeToLive { revision, lease },
-                Answered::Leases(ids) => Reply::Leases { revision, ids },
-                Answered::Status(status) => Reply::Status { revision, status },
-                Answered::MemberList(members) => Reply::MemberList { members },
-                Answered::MemberAdd(id, members) => Reply::MemberAdd { id: *id, members },
-                Answered::MemberRemove(members) => Reply::MemberRemove { members },
-                Answered::MemberUpdate(members) => Reply::MemberUpdate { members },
-                Answered::MemberPromote(members) => Reply::MemberPromote { members },
-                Answered::MoveLeader => Reply::MoveLeader,
-                Answered::Failed(status) => {
+                PendingResponse::KeepAlive(id, ttl_s) => {
+                    WireResponse::LeaseKeepAlive { revision, id: *id, ttl_s: *ttl_s }
+                }
+                PendingResponse::TimeToLive(lease) => {
+                    WireResponse::LeaseTimeToLive { revision, lease }
+                }
+                PendingResponse::Leases(ids) => WireResponse::Leases { revision, ids },
+                PendingResponse::Status(status) => WireResponse::Status { revision, status },
+                PendingResponse::MemberList(members) => WireResponse::MemberList { members },
+                PendingResponse::MemberAdd(id, members) => {
+                    WireResponse::MemberAdd { id: *id, members }
+                }
+                PendingResponse::MemberRemove(members) => WireResponse::MemberRemove { members },
+                PendingResponse::MemberUpdate(members) => WireResponse::MemberUpdate { members },
+                PendingResponse::MemberPromote(members) => WireResponse::MemberPromote { members },
+                PendingResponse::MoveLeader => WireResponse::MoveLeader,
+                PendingResponse::Failed(status) => {
                     outbox.error(*id, status);
                     continue;
                 }
             };
-            outbox.reply(*id, 7, reply);
+            outbox.respond(*id, 7, reply);
         }
     }
 
     /// Sends each watch what it has not seen, one revision a message, while it has credit.
     fn send_events(&mut self, outbox: &mut Outbox) {
-        let mut world = self.world.lock().unwrap();
+        let mut world = self.state.lock().unwrap();
         let revision = world.revision();
-        let header = ReplyHeader { revision, raft_term: 7 };
+        let header = WireResponseHeader { revision, raft_term: 7 };
         let mut no_credit = 0;
         for (id, watched) in &mut self.watches {
             while watched.next_revision <= revision {
@@ -412,7 +422,7 @@ impl App {
 async fn serve(
     mut socket: TcpStream,
     member_id: u64,
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<ServerState>>,
     mut changed: watch::Receiver<u64>,
     moved: Arc<Notify>,
 ) {
@@ -420,10 +430,10 @@ async fn serve(
     let mut session = WireSession::new(identity, ServerLimits::default());
     let app_world = Arc::clone(&world);
     let mut app = App {
-        world: app_world,
+        state: app_world,
         password: None,
         watches: BTreeMap::new(),
-        answers: Vec::new(),
+        responses: Vec::new(),
         batch: 0,
     };
     let cuts = {
@@ -467,7 +477,7 @@ async fn serve(
         if session.is_open() && going_away {
             session.outbox().go_away(&STOPPED);
         }
-        app.send_answers(session.outbox());
+        app.send_responses(session.outbox());
         app.send_events(session.outbox());
         let output = session.outbox().take_output(Vec::new());
         if socket.write_all(&output).await.is_err() {

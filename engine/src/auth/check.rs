@@ -17,7 +17,7 @@ use super::{Auth, ROOT, User};
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;
 
 /// Whether a permission can be for this range: a key, and nothing, an open end, or an end behind it.
-pub fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+pub fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 
@@ -32,30 +32,30 @@ fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
 
 /// What a user may read and write, worked out when it is asked for first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rights {
-    reads: OnceCell<Holding>,
-    writes: OnceCell<Holding>,
+pub(super) struct PermissionCache {
+    reads: OnceCell<RangeSet>,
+    writes: OnceCell<RangeSet>,
 }
 
 /// They follow from the roles.
-impl PartialEq for Rights {
-    fn eq(&self, _: &Rights) -> bool {
+impl PartialEq for PermissionCache {
+    fn eq(&self, _: &PermissionCache) -> bool {
         true
     }
 }
 
-impl Eq for Rights {}
+impl Eq for PermissionCache {}
 
 /// The keys that somebody may read, or write: ranges that neither touch nor overlap, ascending.
 #[derive(Clone, Debug)]
-struct Holding {
+struct RangeSet {
     ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-impl Holding {
-    fn of(auth: &Auth, user: &User, wanted: Access) -> Holding {
+impl RangeSet {
+    fn of(auth: &Auth, user: &User, wanted: Access) -> RangeSet {
         if user.roles.contains(ROOT) {
-            return Holding { ranges: vec![(Vec::new(), None)] };
+            return RangeSet { ranges: vec![(Vec::new(), None)] };
         }
         let permissions = user.roles.iter().filter_map(|role| auth.roles.get(role)).flatten();
         let mut all: Vec<_> = permissions
@@ -75,11 +75,11 @@ impl Holding {
                 _ => ranges.push((start, end)),
             }
         }
-        Holding { ranges }
+        RangeSet { ranges }
     }
 
     /// The end of the range in which a key lies, `None` if it lies in none.
-    fn end_around(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let behind = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
         let (_, end) = self.ranges.get(behind.checked_sub(1)?)?;
         let end = end.as_deref();
@@ -87,7 +87,7 @@ impl Holding {
     }
 
     fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        match (self.end_around(key), end_of(key, range_end)) {
+        match (self.end_of_range_containing(key), end_of(key, range_end)) {
             (None, _) | (Some(Some(_)), None) => false,
             (Some(None), _) => true,
             (Some(Some(end)), Some(wanted_end)) => wanted_end.as_slice() <= end,
@@ -114,7 +114,7 @@ impl Auth {
     ///
     /// # Errors
     /// etcd's reason why not.
-    pub fn check_known(&self, caller: Option<&Caller<'_>>) -> Result<(), Reject> {
+    pub fn check_authenticated(&self, caller: Option<&Caller<'_>>) -> Result<(), Reject> {
         if self.is_enabled && caller.is_none() { Err(Reject::UserEmpty) } else { Ok(()) }
     }
 
@@ -149,15 +149,16 @@ impl Auth {
             return Ok(());
         }
         let user = self.user_of(caller)?;
-        if self.holding_of(user, wanted).covers(key, range_end) {
+        if self.permitted_ranges(user, wanted).covers(key, range_end) {
             return Ok(());
         }
         Err(Reject::PermissionDenied)
     }
 
-    fn holding_of<'u>(&self, user: &'u User, wanted: Access) -> &'u Holding {
-        let holding = if wanted == Access::Read { &user.rights.reads } else { &user.rights.writes };
-        holding.get_or_init(|| Holding::of(self, user, wanted))
+    fn permitted_ranges<'u>(&self, user: &'u User, wanted: Access) -> &'u RangeSet {
+        let holding =
+            if wanted == Access::Read { &user.permissions.reads } else { &user.permissions.writes };
+        holding.get_or_init(|| RangeSet::of(self, user, wanted))
     }
 
     /// Whether the caller may read, or write, all keys of a lease: one look for each range that holds some.
@@ -174,20 +175,20 @@ impl Auth {
         if !self.is_enabled {
             return Ok(Ok(()));
         }
-        if let Err(reject) = self.check_known(caller) {
+        if let Err(reject) = self.check_authenticated(caller) {
             return Ok(Err(reject));
         }
         let mut from: &[u8] = b"";
         let holding = match self.user_of(caller) {
-            Ok(user) => self.holding_of(user, wanted),
+            Ok(user) => self.permitted_ranges(user, wanted),
             // A lease without keys is anybody's.
             Err(reject) => return Ok(next_key(lease, from)?.map_or(Ok(()), |_| Err(reject))),
         };
-        if let Some(None) = holding.end_around(from) {
+        if let Some(None) = holding.end_of_range_containing(from) {
             return Ok(Ok(()));
         }
         while let Some(key) = next_key(lease, from)? {
-            match holding.end_around(&key) {
+            match holding.end_of_range_containing(&key) {
                 None => return Ok(Err(Reject::PermissionDenied)),
                 Some(None) => break,
                 Some(Some(end)) => from = end,
@@ -227,7 +228,7 @@ impl Auth {
                 }
                 refused => refused,
             },
-            Command::LeaseGrant { .. } => self.check_known(caller),
+            Command::LeaseGrant { .. } => self.check_authenticated(caller),
             Command::LeaseRevoke { id, cause: RevokeCause::Client } => under_lease(*id)?,
             Command::Auth(AuthChange::Authenticate { .. }) => Ok(()),
             Command::Compact { .. } | Command::Alarm { .. } | Command::Auth(_) => {
@@ -266,7 +267,7 @@ impl Auth {
         caller: Option<&Caller<'_>>,
         txn: &TxnRequest<'_>,
     ) -> Result<(), Reject> {
-        self.check_known(caller)?;
+        self.check_authenticated(caller)?;
         for compare in &txn.compare {
             self.check_range(caller, Access::Read, (compare.key, compare.range_end))?;
         }
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_that_touch_count_as_one() {
+    fn adjacent_permissions_are_merged() {
         let auth = auth(&[
             ("a", "c", Access::Read),
             ("c", "f", Access::ReadWrite),
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_lease_are_looked_at_once_a_range() {
+    fn a_lease_check_takes_one_lookup_per_permitted_range() {
         let held: Vec<Vec<u8>> = (b'a'..=b'm').map(|letter| vec![letter]).collect();
         let check = |permissions: &[(&str, &str, Access)]| {
             let auth = auth(permissions);
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn who_calls_is_judged_by_the_newest_rules() {
+    fn a_caller_is_checked_against_the_current_permissions() {
         let auth = auth(&[("a", "", Access::ReadWrite)]);
         let check = |caller: Option<Caller<'_>>| {
             auth.check_range(caller.as_ref(), Access::Read, (b"a", b""))
@@ -399,11 +400,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_user_is_somebody_all_the_same() {
+    fn a_name_without_a_user_counts_as_authenticated() {
         let auth = auth(&[]);
         let bob = Caller { name: "bob", revision: auth.revision() };
-        assert_eq!(auth.check_known(Some(&bob)), Ok(()));
-        assert_eq!(auth.check_known(None), Err(Reject::UserEmpty));
+        assert_eq!(auth.check_authenticated(Some(&bob)), Ok(()));
+        assert_eq!(auth.check_authenticated(None), Err(Reject::UserEmpty));
         assert_eq!(auth.check_root(Some(&bob)), Err(Reject::UserNotFound));
         assert_eq!(auth.check_root(None), Err(Reject::UserEmpty));
         let check_lease = |caller: Option<&Caller<'_>>, held: Option<&[u8]>| {

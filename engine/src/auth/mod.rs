@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use api::KeyRange;
 use api::{Access, AuthChange, Reject};
-use check::Rights;
-pub use check::is_range;
+use check::PermissionCache;
+pub use check::is_valid_range;
 pub(crate) use record::{Edit, reconcile_records};
 
 /// The user and the role that may do everything.
@@ -30,7 +30,7 @@ pub struct User {
     pub since: u64,
     /// Names of the roles held.
     pub roles: BTreeSet<String>,
-    rights: Rights,
+    permissions: PermissionCache,
 }
 
 /// All that is known of authentication.
@@ -192,7 +192,7 @@ impl Auth {
             AuthChange::UserDelete { .. } => {
                 let user = self.users.remove(name).expect("just found");
                 let held = user.roles.into_iter();
-                let mut edits: Vec<_> = held.map(|role| granted(name, &role, false)).collect();
+                let mut edits: Vec<_> = held.map(|role| grant_edit(name, &role, false)).collect();
                 edits.push(Edit::User { name: owned, user: None });
                 edits
             }
@@ -211,18 +211,18 @@ impl Auth {
                 if !user.roles.insert(role.to_string()) {
                     return Ok(Vec::new());
                 }
-                vec![granted(name, role, true)]
+                vec![grant_edit(name, role, true)]
             }
             AuthChange::UserRevokeRole { role, .. } => {
                 if !user.roles.remove(*role) {
                     return Err(Reject::RoleNotGranted);
                 }
-                vec![granted(name, role, false)]
+                vec![grant_edit(name, role, false)]
             }
             other => unreachable!("{other:?} does not change a user"),
         };
         if let Some(user) = self.users.get_mut(name) {
-            user.rights = Rights::default();
+            user.permissions = PermissionCache::default();
         }
         self.revision += 1;
         Ok(edits)
@@ -239,7 +239,7 @@ impl Auth {
                     return Err(Reject::RoleExists);
                 }
                 self.roles.insert(owned.clone(), BTreeMap::new());
-                vec![Edit::Role { role: owned, is_there: true }]
+                vec![Edit::Role { role: owned, exists: true }]
             }
             AuthChange::RoleDelete { .. } => {
                 if self.is_enabled && role == ROOT {
@@ -250,14 +250,14 @@ impl Auth {
                 let mut edits: Vec<_> = permissions.into_keys().map(edit).collect();
                 for (name, user) in &mut self.users {
                     if user.roles.remove(role) {
-                        edits.push(granted(name, role, false));
+                        edits.push(grant_edit(name, role, false));
                     }
                 }
-                edits.push(Edit::Role { role: owned, is_there: false });
+                edits.push(Edit::Role { role: owned, exists: false });
                 edits
             }
             AuthChange::RoleGrantPermission { access, key, range_end, .. } => {
-                if !check::is_range(key, range_end) {
+                if !check::is_valid_range(key, range_end) {
                     return Err(Reject::InvalidAuthManagement);
                 }
                 let permissions = self.roles.get_mut(role).ok_or(Reject::RoleNotFound)?;
@@ -275,12 +275,12 @@ impl Auth {
             }
             other => unreachable!("{other:?} does not change a role"),
         };
-        self.users.values_mut().for_each(|user| user.rights = Rights::default());
+        self.users.values_mut().for_each(|user| user.permissions = PermissionCache::default());
         self.revision += 1;
         Ok(edits)
     }
 }
 
-fn granted(name: &str, role: &str, is_there: bool) -> Edit {
-    Edit::Grant { name: name.to_string(), role: role.to_string(), is_there }
+fn grant_edit(name: &str, role: &str, is_there: bool) -> Edit {
+    Edit::Grant { name: name.to_string(), role: role.to_string(), exists: is_there }
 }

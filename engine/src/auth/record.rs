@@ -12,7 +12,7 @@ use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
-use crate::tree::{Mark, Tree};
+use crate::tree::{EntryFlags, Tree};
 
 const _: () = assert!(AUTH_CHANGE_SIZE_BYTES_MAX + 16 <= KEY_SIZE_BYTES_MAX);
 
@@ -30,9 +30,9 @@ pub(crate) enum Edit {
     /// A user, without its roles, or none any more.
     User { name: String, user: Option<User> },
     /// A role, or none any more.
-    Role { role: String, is_there: bool },
+    Role { role: String, exists: bool },
     /// A user holds a role, or does not any more.
-    Grant { name: String, role: String, is_there: bool },
+    Grant { name: String, role: String, exists: bool },
     /// A role has a permission, or has it no more.
     Permission { role: String, range: KeyRange, access: Option<Access> },
 }
@@ -54,10 +54,10 @@ impl Edit {
                 };
                 (key_of(USER_PREFIX, &[], name.as_bytes()), user.as_ref().map(value))
             }
-            Edit::Role { role, is_there } => {
+            Edit::Role { role, exists: is_there } => {
                 (key_of(ROLE_PREFIX, &[], role.as_bytes()), is_there.then(Vec::new))
             }
-            Edit::Grant { name, role, is_there } => {
+            Edit::Grant { name, role, exists: is_there } => {
                 let key = key_of(GRANT_PREFIX, &[name.as_bytes()], role.as_bytes());
                 (key, is_there.then(Vec::new))
             }
@@ -68,7 +68,7 @@ impl Edit {
         };
         match value {
             Some(value) => {
-                system.insert(store, &key, &value, Mark::default())?;
+                system.insert(store, &key, &value, EntryFlags::default())?;
             }
             None => {
                 let was_there = system.remove(store, &key)?;
@@ -178,7 +178,8 @@ impl Auth {
         for_each(store, system, PERMISSION_PREFIX, &mut |mut rest, access| {
             let role = text(take_part(&mut rest));
             let range = (take_part(&mut rest).to_vec(), rest.to_vec());
-            let access = Access::of(access[0]).expect("the access was checked when decoded");
+            let access =
+                Access::from_number(access[0]).expect("the access was checked when decoded");
             let permissions = auth.roles.get_mut(&role).expect("a permission is a role's");
             permissions.insert(range, access);
         })?;

@@ -77,7 +77,7 @@ pub(super) fn take<'a>(reader: &mut Reader<'a>) -> Result<AuthChange<'a>, Malfor
             AuthChange::Authenticate { name, password_hash: password_hash()?, nonce }
         }
         _ => {
-            let access = Access::of(kind - 9).expect("9 to 11 are left");
+            let access = Access::from_number(kind - 9).expect("9 to 11 are left");
             let [_, key, range_end] = parts;
             check_key(key)?;
             AuthChange::RoleGrantPermission { role: text(0)?, access, key, range_end }

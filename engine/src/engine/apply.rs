@@ -6,16 +6,16 @@
 
 use api::{
     AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
-    EventListMark, Form, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response,
-    ResponseOp, TxnResponse,
+    EventListMark, MemoryBudget, ProposalId, PutRequest, Reject, RequestOp, Response, ResponseOp,
+    TxnResponse, VersionLayout,
 };
 
 use super::changed_ranges::changed_ranges;
-use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome, Running, Stage};
+use super::{Applied, ApplyError, Engine, EventsState, Genesis, LongEntry, Outcome, Stage};
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
-    LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL,
+    FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,
 };
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::open_txn::OpenTxn;
@@ -23,17 +23,17 @@ use crate::mvcc::read::range::check_in_txn;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::metered::ResponseMeter;
-use crate::mvcc::write::preflight::{Outlook, Prefetch};
-use crate::mvcc::write::run::{EventFeed, OpRun, RunContext, put_at};
-use crate::mvcc::write::txn::{PathRun, assemble, flatten, has_put};
+use crate::mvcc::write::preflight::{Preflight, PreflightContext};
+use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext, put_at};
+use crate::mvcc::write::txn::{PathResolver, assemble, flatten, has_put};
 use crate::mvcc::{compaction, members, system};
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
-use crate::tree::APPROACH_KEYS_MAX;
+use crate::tree::PREFETCH_KEYS_MAX;
 
 /// Who calls, if the entry says so, and what for.
-fn parted<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {
+fn split_caller<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {
     match command {
-        Command::Of { caller, command } => (Some(caller), &**command),
+        Command::AsUser { caller, command } => (Some(caller), &**command),
         command => (None, command),
     }
 }
@@ -42,8 +42,8 @@ impl<M: PageMap> Engine<M> {
     /// Only proposals of this member's life get answers with key-values (prev_kv, ranges in write
     /// transactions); in others they are left out. Without this call all get them. Pages do not
     /// depend on it.
-    pub fn answer_only(&mut self, member_id: u64, incarnation: u64) {
-        self.answered = Some((member_id, incarnation));
+    pub fn respond_only_to(&mut self, member_id: u64, incarnation: u64) {
+        self.local_proposer = Some((member_id, incarnation));
     }
 
     /// Counts the responses of writes against `memory`; see [`Outcome::memory`]. Pages do not depend
@@ -54,7 +54,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Whether a long entry is under way.
     pub fn is_applying(&self) -> bool {
-        self.running.is_some()
+        self.long_entry.is_some()
     }
 
     /// Moves past an entry that is not the state machine's (a configuration change).
@@ -65,27 +65,30 @@ impl<M: PageMap> Engine<M> {
 
     /// Reads what applying `entry` may read, so that apply does not meet a broken page. A malformed
     /// entry names nothing.
-    pub fn prefetch(&self, entry: &[u8]) -> Result<(), Corruption> {
+    pub fn preflight(&self, entry: &[u8]) -> Result<(), Corruption> {
         let mut budget = WorkBudget::unlimited();
-        let is_done = self.prefetch_step(entry, &mut Prefetch::default(), &mut budget)?;
+        let is_done = self.preflight_step(entry, &mut Preflight::default(), &mut budget)?;
         assert!(is_done, "an unlimited budget is never spent");
         Ok(())
     }
 
     /// One slice of [`Engine::prefetch`]; true when it is done. The same `entry` is handed in with
     /// every step.
-    pub fn prefetch_step(
+    pub fn preflight_step(
         &self,
         entry: &[u8],
-        run: &mut Prefetch,
+        run: &mut Preflight,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         match command::decode(entry) {
             Ok((_, command)) => {
-                let (caller, command) = parted(&command);
+                let (caller, command) = split_caller(&command);
                 self.auth_reject(caller, command)?;
-                let buried_keys_min = self.buried_keys_min();
-                let outlook = Outlook { revision: self.revision, buried_keys_min };
+                let buried_keys_min = self.range_tombstone_keys_min();
+                let outlook = PreflightContext {
+                    revision: self.revision,
+                    range_tombstone_keys_min: buried_keys_min,
+                };
                 run.step(&self.trees, command, outlook, budget)
             }
             Err(_) => Ok(true),
@@ -94,10 +97,10 @@ impl<M: PageMap> Engine<M> {
 
     /// Fetches what the first of the entries that are to be applied next will read, so that applying
     /// them does not wait for memory; says how many were looked at. Worth it for several at once.
-    pub fn approach<'e>(&mut self, entries: impl Iterator<Item = &'e [u8]>) -> usize {
-        let mut keys: [&[u8]; APPROACH_KEYS_MAX] = [&[]; APPROACH_KEYS_MAX];
+    pub fn prefetch<'e>(&mut self, entries: impl Iterator<Item = &'e [u8]>) -> usize {
+        let mut keys: [&[u8]; PREFETCH_KEYS_MAX] = [&[]; PREFETCH_KEYS_MAX];
         let (mut looked_at, mut count) = (0, 0);
-        for entry in entries.take(APPROACH_KEYS_MAX) {
+        for entry in entries.take(PREFETCH_KEYS_MAX) {
             looked_at += 1;
             if let Some(key) = command::put_key(entry) {
                 keys[count] = key;
@@ -105,7 +108,7 @@ impl<M: PageMap> Engine<M> {
             }
         }
         if 1 < count {
-            self.trees.approach(&keys[..count]);
+            self.trees.prefetch(&keys[..count]);
         }
         looked_at
     }
@@ -131,7 +134,7 @@ impl<M: PageMap> Engine<M> {
             return Ok(Applied::Done(self.outcome(ProposalId::default(), self.done())));
         }
         let (proposal, command) = command::decode(entry)?;
-        let (caller, command) = parted(&command);
+        let (caller, command) = split_caller(&command);
         if self.genesis.is_none() && !matches!(command, Command::Genesis { .. }) {
             return Err(ApplyError::Genesis);
         }
@@ -144,7 +147,7 @@ impl<M: PageMap> Engine<M> {
             return Ok(self.finish(index, term, outcome));
         }
         // With `?` the place of a stage would be copied for short commands too.
-        let mut stage = match self.apply_at_once(command, &mut outcome, &mut feed, budget) {
+        let mut stage = match self.start_command(command, &mut outcome, &mut feed, budget) {
             Ok(None) => return Ok(self.finish(index, term, outcome)),
             Ok(Some(stage)) => stage,
             Err(error) => return Err(error),
@@ -152,7 +155,7 @@ impl<M: PageMap> Engine<M> {
         match self.advance(command, &mut stage, &mut outcome, &mut feed, budget)? {
             true => Ok(self.finish(index, term, outcome)),
             false => {
-                self.running = Some(Running {
+                self.long_entry = Some(LongEntry {
                     index,
                     term,
                     entry: entry.to_vec(),
@@ -171,21 +174,21 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
         events: Option<&mut EventList>,
     ) -> Result<Applied, ApplyError> {
-        let mut running = self.running.take().expect("a long entry is under way");
+        let mut running = self.long_entry.take().expect("a long entry is under way");
         let (proposal, command) = command::decode(&running.entry)?;
-        let (_, command) = parted(&command);
+        let (_, command) = split_caller(&command);
         let mut feed = EventFeed::new(events, running.events_start, running.too_many_events);
         let mut outcome = self.outcome(proposal, self.done());
         if self.advance(command, &mut running.stage, &mut outcome, &mut feed, budget)? {
             return Ok(self.finish(running.index, running.term, outcome));
         }
         running.too_many_events = feed.too_many;
-        self.running = Some(running);
+        self.long_entry = Some(running);
         Ok(Applied::More)
     }
 
     fn begin(&self, index: u64, term: u64) {
-        assert!(self.running.is_none(), "a long entry is applied to its end first");
+        assert!(self.long_entry.is_none(), "a long entry is applied to its end first");
         assert!(index == self.applied_index + 1, "entries are applied without a gap");
         assert!(self.applied_term <= term);
     }
@@ -218,16 +221,16 @@ impl<M: PageMap> Engine<M> {
         Applied::Done(outcome)
     }
 
-    fn context(&self, proposal: ProposalId) -> RunContext {
+    fn context(&self, proposal: ProposalId) -> WriteContext {
         let proposer = (proposal.member_id, proposal.incarnation);
-        RunContext {
+        WriteContext {
             revision: self.revision,
-            wants_answer: self.answered.is_none_or(|answered| answered == proposer),
+            wants_response: self.local_proposer.is_none_or(|answered| answered == proposer),
         }
     }
 
     /// Makes the changes of a run visible: one revision, or none if there was no change.
-    fn publish(&mut self, run: &OpRun, context: RunContext) -> i64 {
+    fn publish(&mut self, run: &OpExecutor, context: WriteContext) -> i64 {
         let revision = run.revision(context);
         assert!(self.revision == context.revision && revision - self.revision <= 1);
         self.revision = revision;
@@ -236,7 +239,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Applies short commands to their end; of long ones, makes the first checks and returns the
     /// stage to go on from, boxed: it is large, and most commands have none.
-    fn apply_at_once(
+    fn start_command(
         &mut self,
         command: &Command<'_>,
         outcome: &mut Outcome,
@@ -250,23 +253,29 @@ impl<M: PageMap> Engine<M> {
         outcome.response = match command {
             Command::Put(put) => self.apply_put(put, outcome, feed, budget)?,
             Command::DeleteRange(delete)
-                if self.trees.buries(delete, self.buried_keys_min())? =>
+                if self.trees.uses_range_tombstone(delete, self.range_tombstone_keys_min())? =>
             {
                 let context = self.context(outcome.proposal);
-                let mut run = OpRun::default();
-                let response = run.bury(&mut self.trees, delete, context, feed, budget)?;
+                let mut run = OpExecutor::default();
+                let response = run.delete_with_range_tombstone(
+                    &mut self.trees,
+                    delete,
+                    context,
+                    feed,
+                    budget,
+                )?;
                 let revision = self.publish(&run, context);
                 assert!(response.revision == revision);
                 Response::DeleteRange(response)
             }
             Command::DeleteRange(_) => {
-                let stage = Stage::Ops { path: Vec::new(), run: OpRun::default() };
+                let stage = Stage::Ops { path: Vec::new(), run: OpExecutor::default() };
                 return Ok(Some(Box::new(stage)));
             }
-            Command::Txn(_) => return Ok(Some(Box::new(Stage::Path(PathRun::default())))),
+            Command::Txn(_) => return Ok(Some(Box::new(Stage::Path(PathResolver::default())))),
             Command::LeaseRevoke { id, .. } => {
                 if self.lease(*id)?.is_some() {
-                    return Ok(Some(Box::new(Stage::Revoke { run: OpRun::default() })));
+                    return Ok(Some(Box::new(Stage::Revoke { run: OpExecutor::default() })));
                 }
                 self.rejected(Reject::LeaseNotFound)
             }
@@ -299,7 +308,7 @@ impl<M: PageMap> Engine<M> {
                 self.done()
             }
             Command::LeaseRenew { ids } => self.apply_lease_renew(ids, budget)?,
-            Command::MembersFound { .. }
+            Command::MembersBootstrap { .. }
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
@@ -310,14 +319,14 @@ impl<M: PageMap> Engine<M> {
                 self.apply_member(command)?
             }
             Command::Checkpoint => {
-                self.checkpoint_asked = true;
+                self.checkpoint_requested = true;
                 self.done()
             }
             Command::Auth(change) => {
                 outcome.auth_changed = true;
                 self.apply_auth(change)?
             }
-            Command::Of { .. } => unreachable!("callers are parted from their commands"),
+            Command::AsUser { .. } => unreachable!("callers are parted from their commands"),
         };
         if feed.too_many {
             outcome.events = EventsState::TooMany;
@@ -356,8 +365,8 @@ impl<M: PageMap> Engine<M> {
         Ok(Response::Authenticated { revision: self.revision, name: name.to_string(), token })
     }
 
-    fn buried_keys_min(&self) -> u32 {
-        self.genesis.map_or(0, |genesis| genesis.buried_keys_min)
+    fn range_tombstone_keys_min(&self) -> u32 {
+        self.genesis.map_or(0, |genesis| genesis.range_tombstone_keys_min)
     }
 
     /// What an alarm forbids. CORRUPT stands above NOSPACE.
@@ -392,10 +401,12 @@ impl<M: PageMap> Engine<M> {
     fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, Corruption> {
         let Trees { store, system, .. } = &mut self.trees;
         let outcome = match command {
-            Command::MembersFound { founders } => members::found(store, system, founders)?,
+            Command::MembersBootstrap { initial_members: founders } => {
+                members::bootstrap(store, system, founders)?
+            }
             Command::MembersReset(founder) => members::reset(store, system, founder)?,
             Command::MemberPublish { member_id, name, client_urls, binary_urls } => {
-                let told = members::Told { name, client_urls, binary_urls };
+                let told = members::MemberAttributes { name, client_urls, binary_urls };
                 members::publish(store, system, *member_id, &told)?
             }
             Command::MemberAdd { member_id, peer_urls, is_learner } => {
@@ -422,15 +433,15 @@ impl<M: PageMap> Engine<M> {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            buried_keys_min,
-            form,
+            range_tombstone_keys_min: buried_keys_min,
+            version_layout: form,
         } = *command
         else {
             return Err(ApplyError::Genesis);
         };
-        let inline_bytes_max = match Form::BareEvents <= form {
+        let inline_bytes_max = match VersionLayout::BareEvents <= form {
             true => VALUE_INLINE_BYTES_MAX,
-            false => VALUE_INLINE_BYTES_MAX_OF_FULL,
+            false => FULL_EVENT_VALUE_INLINE_BYTES_MAX,
         };
         let served = page_size_bytes as usize == PAGE_SIZE_BYTES
             && value_inline_bytes_max as usize <= inline_bytes_max
@@ -444,10 +455,10 @@ impl<M: PageMap> Engine<M> {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            buried_keys_min,
+            range_tombstone_keys_min: buried_keys_min,
             form,
         };
-        self.trees.follow(&genesis);
+        self.trees.configure(&genesis);
         self.genesis = Some(genesis);
         Ok(self.done())
     }
@@ -607,7 +618,7 @@ impl<M: PageMap> Engine<M> {
             if !run.step(&mut self.trees, &[&op], context, feed, budget)? {
                 return Ok(false);
             }
-            let Some(ResponseOp::DeleteRange(response)) = run.answers.pop() else {
+            let Some(ResponseOp::DeleteRange(response)) = run.responses.pop() else {
                 panic!("a deletion has its answer");
             };
             let revision = self.publish(run, context);
@@ -658,14 +669,14 @@ impl<M: PageMap> Engine<M> {
                     return Ok(false);
                 }
             }
-            *stage = Stage::Ops { path: std::mem::take(path), run: OpRun::default() };
+            *stage = Stage::Ops { path: std::mem::take(path), run: OpExecutor::default() };
         }
         let Stage::Ops { path, run } = stage else { panic!("a checked transaction runs") };
         let context = self.context(outcome.proposal);
         if !run.step(&mut self.trees, &flatten(txn, path), context, feed, budget)? {
             return Ok(false);
         }
-        let (answers, open) = (std::mem::take(&mut run.answers), std::mem::take(&mut run.open));
+        let (answers, open) = (std::mem::take(&mut run.responses), std::mem::take(&mut run.open));
         let revision = self.publish(run, context);
         let mut response = assemble(txn, path, answers, revision);
         if !open.is_empty() {

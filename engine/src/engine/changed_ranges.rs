@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_names_what_the_branches_taken_change() {
+    fn a_transaction_reports_the_ranges_of_the_branches_taken() {
         let delete = DeleteRangeRequest { key: b"d", range_end: b"f", prev_kv: false };
         let read = RangeRequest { key: b"r", ..RangeRequest::default() };
         let nested = TxnRequest {
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn many_ranges_are_anywhere() {
+    fn too_many_ranges_are_not_listed() {
         let of = |count: usize| {
             let txn = TxnRequest { success: vec![put(b"k"); count], ..TxnRequest::default() };
             changed_ranges(&Command::Txn(txn), &[true])

@@ -12,10 +12,10 @@ use super::{Engine, Genesis};
 use crate::auth::Auth;
 use crate::lease::{self, Lease};
 use crate::mvcc::system::{self, GroupState};
-use crate::mvcc::trees::{Change, Trees, Unheard};
+use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
-use crate::tree::Mark;
+use crate::tree::EntryFlags;
 
 impl<M: PageMap> Engine<M> {
     /// Writes a version as another store kept it: a put or a deletion. A deletion becomes an event even
@@ -28,11 +28,11 @@ impl<M: PageMap> Engine<M> {
         kv: KeyValue<'_>,
         is_deletion: bool,
     ) -> Result<(), Corruption> {
-        assert!(self.genesis.is_some() && self.running.is_none());
+        assert!(self.genesis.is_some() && self.long_entry.is_none());
         assert!(self.revision <= at.main && self.compact_revision() < 0);
         let change = if is_deletion { Change::LoadedDeletion } else { Change::Loaded(kv) };
         self.revision = at.main;
-        self.trees.change(at, kv.key, change, &mut Unheard).map(drop)
+        self.trees.change(at, kv.key, change, &mut NullSink).map(drop)
     }
 
     /// Raises the auth revision to that of a backup, and invalidates all tokens from before it.
@@ -44,14 +44,14 @@ impl<M: PageMap> Engine<M> {
     /// Raises the revision, where the last ones of a store left no version behind. A lower one than now
     /// changes nothing.
     pub fn load_revision(&mut self, revision: i64) {
-        assert!(self.running.is_none());
+        assert!(self.long_entry.is_none());
         self.revision = self.revision.max(revision);
     }
 
     /// Gives an empty store the genesis of the one that it is rebuilt from.
     pub(crate) fn load_genesis(&mut self, genesis: Option<Genesis>) {
         assert!(self.applied_index == 0);
-        genesis.iter().for_each(|genesis| self.trees.follow(genesis));
+        genesis.iter().for_each(|genesis| self.trees.configure(genesis));
         self.genesis = genesis;
     }
 
@@ -65,7 +65,7 @@ impl<M: PageMap> Engine<M> {
     ) -> Result<(), Corruption> {
         let Trees { store, system, .. } = &mut self.trees;
         for (key, value) in records {
-            system.insert(store, key, value, Mark::default())?;
+            system.insert(store, key, value, EntryFlags::default())?;
         }
         self.alarms = system::alarms(store, system)?;
         self.auth = Auth::load(store, system)?;

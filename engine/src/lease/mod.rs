@@ -13,7 +13,7 @@ use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
-use crate::tree::{Mark, Tree};
+use crate::tree::{EntryFlags, Tree};
 
 /// A lease as it is replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ fn store_lease<M: PageMap>(
         // The next tick also counts time that passed before this entry.
         value.extend_from_slice(&(clock_ms + u64::from(LEASE_TICK_MS_MAX)).to_le_bytes());
     }
-    system.insert(store, &lease_key(LEASE_PREFIX, lease.id), &value, Mark::default())
+    system.insert(store, &lease_key(LEASE_PREFIX, lease.id), &value, EntryFlags::default())
 }
 
 /// Adds a lease that is not there. `clock_ms` is the lease clock, if the group has one.
@@ -165,7 +165,7 @@ pub(crate) fn attach<M: PageMap>(
     id: i64,
     key: &[u8],
 ) -> Result<bool, Corruption> {
-    system.insert(store, &attached_key(id, key), &[], Mark::default())
+    system.insert(store, &attached_key(id, key), &[], EntryFlags::default())
 }
 
 /// Detaches a key from the lease it is attached to.
@@ -181,7 +181,7 @@ pub(crate) fn detach<M: PageMap>(
 }
 
 /// Detaches a key that was buried, if the lease has not ended since.
-pub(crate) fn forget<M: PageMap>(
+pub(crate) fn detach_if_attached<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: i64,
@@ -191,14 +191,14 @@ pub(crate) fn forget<M: PageMap>(
 }
 
 /// Reads the pages that attaching or detaching a key may read.
-pub(crate) fn warm<M: PageMap>(
+pub(crate) fn preflight<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     id: i64,
     key: &[u8],
 ) -> Result<(), Corruption> {
-    system.warm(store, &lease_key(LEASE_PREFIX, id))?;
-    system.warm(store, &attached_key(id, key))?;
+    system.preflight(store, &lease_key(LEASE_PREFIX, id))?;
+    system.preflight(store, &attached_key(id, key))?;
     Ok(())
 }
 

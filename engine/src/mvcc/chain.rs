@@ -8,7 +8,7 @@
 //! what is looked for, so never to what was compacted; no answer depends on which jumps there are.
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).
 
-use api::Form;
+use api::VersionLayout;
 
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
@@ -41,10 +41,10 @@ impl<M: PageMap> Trees<M> {
     /// The place of a new version behind `replaced`.
     #[inline]
     pub(super) fn chain_after(&self, replaced: Option<&Version<'_>>) -> Result<Chain, Corruption> {
-        let Some(replaced) = replaced.filter(|version| self.is_linked_on(version)) else {
+        let Some(replaced) = replaced.filter(|version| self.continues_chain(version)) else {
             return Ok(Chain::default());
         };
-        if self.form < Form::SparseJumps {
+        if self.form < VersionLayout::SparseJumps {
             return self.dense_chain_after(replaced);
         }
         let depth = replaced.chain.depth + 1;
@@ -59,13 +59,13 @@ impl<M: PageMap> Trees<M> {
     /// The jump that a version's event repeats. Between anchors its undo record says as much.
     #[inline]
     pub(super) fn jump_of_event(&self, chain: &Chain) -> Option<Link> {
-        chain.jump.filter(|_| self.form < Form::SparseJumps || is_anchor(chain.depth))
+        chain.jump.filter(|_| self.form < VersionLayout::SparseJumps || is_anchor(chain.depth))
     }
 
     /// Reads what the next changes of a key will read of history, up to its next anchor: several may be on
     /// their way. Answers the units of work that it took.
-    pub(super) fn warm_chain(&self, newest: &Version<'_>) -> Result<u32, Corruption> {
-        if self.form < Form::SparseJumps {
+    pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, Corruption> {
+        if self.form < VersionLayout::SparseJumps {
             let far = newest.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
             return far.map_or(Ok(0), |far| self.record(far.at).map(|_| 1));
         }
@@ -75,7 +75,7 @@ impl<M: PageMap> Trees<M> {
     /// Whether a version's chain goes on behind it. That of a key which is never at rest when compaction
     /// passes has to end some time too: undo records lead on from the next one.
     #[inline]
-    fn is_linked_on(&self, version: &Version<'_>) -> bool {
+    fn continues_chain(&self, version: &Version<'_>) -> bool {
         self.compact_revision <= version.at.main && version.chain.depth < CHAIN_DEPTH_MAX
     }
 
@@ -99,13 +99,13 @@ impl<M: PageMap> Trees<M> {
     /// Where every version is in the list: it jumps either to the one before it, or, when the two stretches
     /// behind that one are equally long, over both of them.
     fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, Corruption> {
-        assert!(self.form < Form::SparseJumps);
+        assert!(self.form < VersionLayout::SparseJumps);
         let before = replaced.chain;
         let depth = before.depth + 1;
         if depth < CHAIN_JUMP_DEPTH_MIN {
             return Ok(Chain { depth, jump: None, next_jump: None });
         }
-        if let Some(far) = before.equal_stretches() {
+        if let Some(far) = before.equal_spans() {
             let compacted = far.at.main < self.compact_revision;
             let next_jump = if compacted { None } else { self.record(far.at)?.jump };
             return Ok(Chain { depth, jump: Some(far), next_jump });

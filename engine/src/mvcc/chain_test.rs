@@ -3,58 +3,59 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::mvcc::trees::{Change, Unheard};
+use crate::mvcc::trees::{Change, NullSink};
 use crate::page::heap::HeapPages;
 use crate::page::map::{Checksum, PageNumber};
 use crate::page::store::Store;
-use crate::tree::{Mark, Tree};
+use crate::tree::{EntryFlags, Tree};
 
 /// Counts the durable pages that are asked for.
-struct Counted {
+struct CountingPages {
     pages: HeapPages,
     reads: Cell<u64>,
 }
 
-impl PageMap for Counted {
+impl PageMap for CountingPages {
     fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
         self.reads.set(self.reads.get() + 1);
         self.pages.pages(first, count, sum)
     }
 }
 
-const DENSE_AND_SPARSE: [Form; 2] = [Form::ForgetsReplaced, Form::SparseJumps];
+const DENSE_AND_SPARSE: [VersionLayout; 2] =
+    [VersionLayout::CompactsReplaced, VersionLayout::SparseJumps];
 
-fn empty(form: Form) -> Trees<Counted> {
-    let map = Counted { pages: HeapPages::new(), reads: Cell::new(0) };
+fn empty(form: VersionLayout) -> Trees<CountingPages> {
+    let map = CountingPages { pages: HeapPages::new(), reads: Cell::new(0) };
     let store = Store::create(map, 1).without_verified_copies();
     Trees { form, ..Trees::new(store, [Tree::EMPTY; 3], 0) }
 }
 
-fn put(trees: &mut Trees<Counted>, main: i64) {
+fn put(trees: &mut Trees<CountingPages>, main: i64) {
     let value = main.to_le_bytes();
     let change = Change::Put { value: Some(&value), lease: None };
-    assert!(trees.change(Position::first_of(main), b"k", change, &mut Unheard).unwrap());
+    assert!(trees.change(Position::first_of(main), b"k", change, &mut NullSink).unwrap());
 }
 
 /// Afterwards every page is read through the map.
-fn checkpoint(trees: &mut Trees<Counted>) {
+fn checkpoint(trees: &mut Trees<CountingPages>) {
     trees.close_history();
     let mut roots = trees.roots();
     let plan = trees.store.end_interval(&mut roots, 1, &[]);
-    trees.seal_roots(&roots);
+    trees.adopt_roots(&roots);
     trees.store.map_mut().pages.write_plan(&plan);
     trees.store.checkpoint_durable(plan.interval);
 }
 
 /// Searches of history that `work` takes, given the newest version.
-fn searches<'s>(trees: &'s Trees<Counted>, work: impl FnOnce(Version<'s>)) -> u64 {
+fn searches<'s>(trees: &'s Trees<CountingPages>, work: impl FnOnce(Version<'s>)) -> u64 {
     let newest = trees.newest(b"k").unwrap().unwrap();
     trees.store.map().reads.set(0);
     work(newest);
     trees.store.map().reads.get() / u64::from(trees.history.height)
 }
 
-fn read_at(trees: &Trees<Counted>, revision: i64) -> u64 {
+fn read_at(trees: &Trees<CountingPages>, revision: i64) -> u64 {
     searches(trees, |newest| {
         let version = trees.version_at(newest, revision).unwrap().unwrap();
         let content = version.content.unwrap();
@@ -64,7 +65,7 @@ fn read_at(trees: &Trees<Counted>, revision: i64) -> u64 {
 }
 
 #[test]
-fn storage_versions_5_old_reads_stay_cheap_with_and_without_compactions() {
+fn old_reads_stay_cheap_with_and_without_compactions() {
     for form in DENSE_AND_SPARSE {
         for (changes, kept) in [(30, 30), (1_000, 1_000), (20_000, 20_000), (20_000, 700_i64)] {
             let mut trees = empty(form);
@@ -84,7 +85,7 @@ fn storage_versions_5_old_reads_stay_cheap_with_and_without_compactions() {
 }
 
 #[test]
-fn few_changes_read_history_and_none_more_than_was_warmed() {
+fn few_changes_read_history_and_none_more_than_its_preflight() {
     let [dense, sparse] = DENSE_AND_SPARSE.map(|form| {
         let mut trees = empty(form);
         let mut total = 0;
@@ -92,7 +93,7 @@ fn few_changes_read_history_and_none_more_than_was_warmed() {
             put(&mut trees, main);
             checkpoint(&mut trees);
             let read = searches(&trees, |newest| assert!(trees.chain_after(Some(&newest)).is_ok()));
-            let warmed = searches(&trees, |newest| assert!(trees.warm_chain(&newest).is_ok()));
+            let warmed = searches(&trees, |newest| assert!(trees.preflight_chain(&newest).is_ok()));
             assert!(read <= warmed && warmed <= 2);
             total += read;
         }
@@ -111,9 +112,9 @@ fn a_key_may_change_more_often_than_its_chain_can_count() {
         let chain = Chain { depth: CHAIN_DEPTH_MAX, jump: None, next_jump: None };
         let mut bytes = Vec::new();
         Version { chain, ..newest }.encode(&mut bytes);
-        let mark = Mark { weighs: true, visit: false };
+        let mark = EntryFlags { has_weight: true, visit: false };
         assert!(trees.keys.insert(&mut trees.store, b"k", &bytes, mark).unwrap());
-        trees.warm_change(b"k", 0).unwrap();
+        trees.preflight_change(b"k", 0).unwrap();
 
         (21..=60).for_each(|main| put(&mut trees, main));
         assert_eq!(trees.newest(b"k").unwrap().unwrap().chain.depth, 39);
@@ -124,7 +125,7 @@ fn a_key_may_change_more_often_than_its_chain_can_count() {
 }
 
 #[test]
-fn jumps_go_to_the_one_before_or_over_two_equal_stretches() {
+fn a_jump_goes_to_the_predecessor_or_over_two_equal_spans() {
     let mut jumps = vec![0_usize];
     for before in 0..5_000 {
         let (near, far) = (jumps[before], jumps[jumps[before]]);

@@ -5,13 +5,13 @@
 //! Source: fact sheet of etcd's behaviour, section 11; replication.md, Membership;
 //! `docs/format/versions.md`.
 
-use api::{Founder, Member, Reject};
+use api::{BootstrapMember, Member, Reject};
 
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
-use crate::tree::{Mark, Tree};
+use crate::tree::{EntryFlags, Tree};
 
 const MEMBER_PREFIX: u8 = b'M';
 const REMOVED_PREFIX: u8 = b'R';
@@ -19,10 +19,10 @@ const REMOVED_PREFIX: u8 = b'R';
 const RECORD_SIZE_BYTES_MAX: usize = (2 << 20) + 4096;
 
 /// The group's first members. A second founding changes nothing.
-pub(crate) fn found<M: PageMap>(
+pub(crate) fn bootstrap<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
-    founders: &[Founder<'_>],
+    founders: &[BootstrapMember<'_>],
 ) -> Result<Result<(), Reject>, Corruption> {
     if !members(store, system)?.is_empty() {
         return Ok(Ok(()));
@@ -45,7 +45,7 @@ pub(crate) fn found<M: PageMap>(
 pub(crate) fn reset<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
-    founder: &Founder<'_>,
+    founder: &BootstrapMember<'_>,
 ) -> Result<Result<(), Reject>, Corruption> {
     let (id, name) = (founder.member_id, founder.name.to_string());
     let member = Member { id, name, peer_urls: owned(&founder.peer_urls), ..Member::default() };
@@ -60,7 +60,7 @@ pub(crate) fn reset<M: PageMap>(
 }
 
 /// What a member tells of itself.
-pub(crate) struct Told<'a> {
+pub(crate) struct MemberAttributes<'a> {
     /// Its name.
     pub name: &'a str,
     /// Where it serves etcd's API.
@@ -74,7 +74,7 @@ pub(crate) fn publish<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: u64,
-    told: &Told<'_>,
+    told: &MemberAttributes<'_>,
 ) -> Result<Result<(), Reject>, Corruption> {
     let Some(mut member) = member(store, system, id)? else {
         return Ok(Err(Reject::MemberNotFound));
@@ -100,7 +100,7 @@ pub(crate) fn add<M: PageMap>(
     if others.iter().any(|member| member.id == id) {
         return Ok(Err(Reject::MemberExists));
     }
-    if takes_url(&others, id, peer_urls) {
+    if is_url_taken(&others, id, peer_urls) {
         return Ok(Err(Reject::PeerUrlExists));
     }
     let peer_urls = owned(peer_urls);
@@ -127,7 +127,7 @@ pub(crate) fn remove<M: PageMap>(
     if let Some(run) = run {
         store.free_run(&run);
     }
-    system.insert(store, &removed_key(id), &[], Mark::default())?;
+    system.insert(store, &removed_key(id), &[], EntryFlags::default())?;
     Ok(Ok(()))
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn update<M: PageMap>(
     let Some(member) = others.iter().find(|member| member.id == id) else {
         return Ok(Err(Reject::MemberNotFound));
     };
-    if takes_url(&others, id, peer_urls) {
+    if is_url_taken(&others, id, peer_urls) {
         return Ok(Err(Reject::PeerUrlExists));
     }
     let member = Member { peer_urls: owned(peer_urls), ..member.clone() };
@@ -233,7 +233,7 @@ fn is_removed<M: PageMap>(store: &Store<M>, system: &Tree, id: u64) -> Result<bo
     Ok(system.get(store, &removed_key(id))?.is_some())
 }
 
-fn takes_url(members: &[Member], id: u64, peer_urls: &[&str]) -> bool {
+fn is_url_taken(members: &[Member], id: u64, peer_urls: &[&str]) -> bool {
     let others = members.iter().filter(|member| member.id != id);
     others.flat_map(|member| &member.peer_urls).any(|url| peer_urls.contains(&url.as_str()))
 }
@@ -262,7 +262,7 @@ fn store_member<M: PageMap>(
         value = [&[flags | IN_RUN][..], &run.encode()].concat();
         assert!(value.len() == 1 + RUN_REF_BYTES);
     }
-    system.insert(store, &key, &value, Mark::default())?;
+    system.insert(store, &key, &value, EntryFlags::default())?;
     if let Some(run) = old_run {
         store.free_run(&run);
     }

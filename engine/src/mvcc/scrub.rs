@@ -11,29 +11,29 @@ use super::trees::Trees;
 use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
 use super::version::Position;
 use crate::page::map::{Corruption, PageMap};
-use crate::tree::{Piece, Tree};
+use crate::tree::{ScrubBatch, Tree};
 
 /// A scrub under way.
 #[derive(Clone, Debug, Default)]
 pub struct Scrub {
-    part: Part,
+    phase: Phase,
     /// The key to go on from.
     from: Vec<u8>,
     /// The runs of the entries there are on their way from the disk.
-    are_runs_foreseen: bool,
+    are_runs_prefetched: bool,
     pages: u64,
 }
 
 /// What is being read.
 #[derive(Clone, Copy, Debug, Default)]
-enum Part {
+enum Phase {
     #[default]
     Keys,
     /// Up to this revision: later events own what was read with the keys, or is new.
     History(i64),
     System,
     /// The oldest buried tree of this revision or a later one.
-    Buried(i64),
+    RangeTombstone(i64),
 }
 
 impl Scrub {
@@ -52,17 +52,17 @@ impl Scrub {
     ) -> Result<bool, Corruption> {
         let Some((tree, kind, behind)) = self.tree(trees, revision) else { return Ok(true) };
         let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
-        let mut piece = Piece {
+        let mut piece = ScrubBatch {
             owned_run: &owned_run,
             pages_max: pages_max.into(),
             pages: 0,
-            are_runs_foreseen: self.are_runs_foreseen,
+            are_runs_prefetched: self.are_runs_prefetched,
         };
         let from = tree.scrub(&trees.store, &self.from, &mut piece)?;
         self.pages += piece.pages;
-        let has_foreseen = piece.are_runs_foreseen && !self.are_runs_foreseen;
-        self.are_runs_foreseen = piece.are_runs_foreseen;
-        match from.filter(|from| !self.is_behind_history(from)) {
+        let has_foreseen = piece.are_runs_prefetched && !self.are_runs_prefetched;
+        self.are_runs_prefetched = piece.are_runs_prefetched;
+        match from.filter(|from| !self.is_past_history_end(from)) {
             Some(from) => {
                 assert!(
                     self.from < from || (has_foreseen && self.from == from),
@@ -71,37 +71,42 @@ impl Scrub {
                 self.from = from;
             }
             None => {
-                (self.part, self.are_runs_foreseen) = (behind, false);
+                (self.phase, self.are_runs_prefetched) = (behind, false);
                 self.from.clear();
             }
         }
         if let Some((tree, ..)) = self.tree(trees, revision) {
-            tree.foresee_scrub(&trees.store, &self.from, pages_max as usize);
+            tree.prefetch_scrub(&trees.store, &self.from, pages_max as usize);
         }
         Ok(false)
     }
 
     /// Whether all events are read that may own something unread.
-    fn is_behind_history(&self, from: &[u8]) -> bool {
-        matches!(self.part, Part::History(end) if Position::last_of(end).to_key().as_slice() < from)
+    fn is_past_history_end(&self, from: &[u8]) -> bool {
+        matches!(self.phase, Phase::History(end) if Position::last_of(end).to_key().as_slice() < from)
     }
 
     /// The tree to read, by whose rules its values own runs, and what comes behind it; `None` at the end.
-    fn tree<M: PageMap>(&mut self, trees: &Trees<M>, revision: i64) -> Option<(Tree, usize, Part)> {
-        Some(match self.part {
+    fn tree<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        revision: i64,
+    ) -> Option<(Tree, usize, Phase)> {
+        Some(match self.phase {
             // An entry of the next revision may be half applied.
-            Part::Keys => (trees.keys, KEYS, Part::History(revision + 1)),
-            Part::History(_) => (trees.history, HISTORY, Part::System),
-            Part::System => (trees.system, SYSTEM, Part::Buried(0)),
-            Part::Buried(revision) => {
-                let buried = trees.buried.iter().find(|buried| revision <= buried.revision)?;
+            Phase::Keys => (trees.keys, KEYS, Phase::History(revision + 1)),
+            Phase::History(_) => (trees.history, HISTORY, Phase::System),
+            Phase::System => (trees.system, SYSTEM, Phase::RangeTombstone(0)),
+            Phase::RangeTombstone(revision) => {
+                let buried =
+                    trees.range_tombstones.iter().find(|buried| revision <= buried.revision)?;
                 if revision < buried.revision {
                     // The one that was being read is gone.
-                    self.part = Part::Buried(buried.revision);
+                    self.phase = Phase::RangeTombstone(buried.revision);
                     self.from.clear();
-                    self.are_runs_foreseen = false;
+                    self.are_runs_prefetched = false;
                 }
-                (buried.keys, KEYS, Part::Buried(buried.revision + 1))
+                (buried.keys, KEYS, Phase::RangeTombstone(buried.revision + 1))
             }
         })
     }

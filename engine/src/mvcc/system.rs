@@ -2,13 +2,13 @@
 //!
 //! Source: fact sheet of etcd's behaviour, section 13; `docs/format/versions.md`.
 
-use api::{AlarmType, ClusterVersion, Form};
+use api::{AlarmType, ClusterVersion, VersionLayout};
 
 use super::version::Position;
 use crate::engine::Genesis;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
-use crate::tree::{Mark, Tree};
+use crate::tree::{EntryFlags, Tree};
 
 const ALARM_PREFIX: u8 = b'A';
 
@@ -26,7 +26,7 @@ pub(crate) fn raise_alarm<M: PageMap>(
     member_id: u64,
     alarm: AlarmType,
 ) -> Result<bool, Corruption> {
-    Ok(!system.insert(store, &alarm_key(member_id, alarm), &[], Mark::default())?)
+    Ok(!system.insert(store, &alarm_key(member_id, alarm), &[], EntryFlags::default())?)
 }
 
 /// Clears an alarm; whether it was up.
@@ -70,7 +70,7 @@ pub(crate) struct GroupState {
     pub(crate) applied_term: u64,
     pub(crate) genesis: Option<Genesis>,
     /// Revisions of the buried trees, in the order of their roots.
-    pub(crate) buried: Vec<i64>,
+    pub(crate) range_tombstones: Vec<i64>,
     pub(crate) cluster_version: ClusterVersion,
     /// The lease clock; 0 in cluster version 1.
     pub(crate) lease_clock_ms: u64,
@@ -85,7 +85,7 @@ impl GroupState {
             compact_mark: Position::default(),
             applied_term: 0,
             genesis: None,
-            buried: Vec::new(),
+            range_tombstones: Vec::new(),
             cluster_version: ClusterVersion::V1,
             lease_clock_ms: 0,
         }
@@ -94,13 +94,15 @@ impl GroupState {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let form = match self.genesis {
             None => NO_GENESIS,
-            Some(Genesis { form: Form::FullEvents, buried_keys_min: 0, .. }) => PLAIN,
-            Some(Genesis { form: Form::FullEvents, .. }) => BURIES,
-            Some(Genesis { form: Form::BareEvents, .. }) => BARE_EVENTS,
-            Some(Genesis { form: Form::ForgetsReplaced, .. }) => FORGETS,
-            Some(Genesis { form: Form::SparseJumps, .. }) => SPARSE_JUMPS,
+            Some(Genesis {
+                form: VersionLayout::FullEvents, range_tombstone_keys_min: 0, ..
+            }) => PLAIN,
+            Some(Genesis { form: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
+            Some(Genesis { form: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
+            Some(Genesis { form: VersionLayout::CompactsReplaced, .. }) => DROPS_REPLACED,
+            Some(Genesis { form: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
         };
-        assert!(BURIES <= form || self.buried.is_empty());
+        assert!(RANGE_TOMBSTONES <= form || self.range_tombstones.is_empty());
         let version = u8::try_from(self.cluster_version.number()).expect("versions are few");
         let mut out = vec![version, form];
         for field in [self.revision, self.compact_revision, self.compact_mark.main] {
@@ -116,10 +118,12 @@ impl GroupState {
             ];
             fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
             out.extend_from_slice(&genesis.interval_bytes_max.to_le_bytes());
-            if BURIES <= form {
-                out.extend_from_slice(&genesis.buried_keys_min.to_le_bytes());
-                out.push(self.buried.len() as u8);
-                self.buried.iter().for_each(|main| out.extend_from_slice(&main.to_le_bytes()));
+            if RANGE_TOMBSTONES <= form {
+                out.extend_from_slice(&genesis.range_tombstone_keys_min.to_le_bytes());
+                out.push(self.range_tombstones.len() as u8);
+                self.range_tombstones
+                    .iter()
+                    .for_each(|main| out.extend_from_slice(&main.to_le_bytes()));
             }
         }
         if ClusterVersion::V2 <= self.cluster_version {
@@ -153,27 +157,27 @@ impl GroupState {
                     value_inline_bytes_max: u32::from_le_bytes(take(&mut rest)?),
                     interval_pages_max: u32::from_le_bytes(take(&mut rest)?),
                     interval_bytes_max: u64::from_le_bytes(take(&mut rest)?),
-                    buried_keys_min: match form {
+                    range_tombstone_keys_min: match form {
                         PLAIN => 0,
                         _ => u32::from_le_bytes(take(&mut rest)?),
                     },
                     form: match form {
-                        PLAIN | BURIES => Form::FullEvents,
-                        BARE_EVENTS => Form::BareEvents,
-                        FORGETS => Form::ForgetsReplaced,
-                        SPARSE_JUMPS => Form::SparseJumps,
+                        PLAIN | RANGE_TOMBSTONES => VersionLayout::FullEvents,
+                        BARE_EVENTS => VersionLayout::BareEvents,
+                        DROPS_REPLACED => VersionLayout::CompactsReplaced,
+                        SPARSE_JUMPS => VersionLayout::SparseJumps,
                         _ => return None,
                     },
                 }),
             },
-            buried: Vec::new(),
+            range_tombstones: Vec::new(),
             cluster_version,
             lease_clock_ms: 0,
         };
-        if BURIES <= form {
+        if RANGE_TOMBSTONES <= form {
             let [count] = take(&mut rest)?;
             for _ in 0..count {
-                state.buried.push(i64::from_le_bytes(take(&mut rest)?));
+                state.range_tombstones.push(i64::from_le_bytes(take(&mut rest)?));
             }
         }
         if ClusterVersion::V2 <= cluster_version {
@@ -183,8 +187,8 @@ impl GroupState {
             && 1 <= state.revision
             && -1 <= state.compact_revision
             && state.compact_revision <= state.revision
-            && state.buried.is_sorted_by(|one, other| one < other)
-            && state.buried.last().is_none_or(|last| *last <= state.revision);
+            && state.range_tombstones.is_sorted_by(|one, other| one < other)
+            && state.range_tombstones.last().is_none_or(|last| *last <= state.revision);
         sound.then_some(state)
     }
 }
@@ -193,11 +197,11 @@ impl GroupState {
 const NO_GENESIS: u8 = 0;
 const PLAIN: u8 = 1;
 /// Large deletions bury trees.
-const BURIES: u8 = 2;
+const RANGE_TOMBSTONES: u8 = 2;
 /// Events are bare, and large deletions may bury trees.
 const BARE_EVENTS: u8 = 3;
 /// The same, and compactions take away what events at their revision replaced.
-const FORGETS: u8 = 4;
+const DROPS_REPLACED: u8 = 4;
 /// The same, and jumps are sparse.
 const SPARSE_JUMPS: u8 = 5;
 
@@ -206,14 +210,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_of_a_group_comes_back_and_other_bytes_do_not() {
+    fn group_state_round_trips_and_invalid_bytes_are_rejected() {
         let genesis = Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max: 640,
             interval_pages_max: 3,
             interval_bytes_max: 1 << 40,
-            buried_keys_min: 0,
-            form: Form::FullEvents,
+            range_tombstone_keys_min: 0,
+            form: VersionLayout::FullEvents,
         };
         let mark = Position { main: 3, sub: 9 };
         let full = GroupState {
@@ -225,12 +229,16 @@ mod tests {
             ..GroupState::fresh()
         };
         let buries = GroupState {
-            genesis: Some(Genesis { buried_keys_min: 9, ..genesis }),
-            buried: vec![4, 7],
+            genesis: Some(Genesis { range_tombstone_keys_min: 9, ..genesis }),
+            range_tombstones: vec![4, 7],
             ..full.clone()
         };
-        let later = [Form::BareEvents, Form::ForgetsReplaced, Form::SparseJumps]
-            .map(|form| GroupState { genesis: Some(Genesis { form, ..genesis }), ..full.clone() });
+        let later = [
+            VersionLayout::BareEvents,
+            VersionLayout::CompactsReplaced,
+            VersionLayout::SparseJumps,
+        ]
+        .map(|form| GroupState { genesis: Some(Genesis { form, ..genesis }), ..full.clone() });
         let mut unknown = later[0].encode();
         unknown[1] = SPARSE_JUMPS + 1;
         assert_eq!(GroupState::decode(&unknown), None);

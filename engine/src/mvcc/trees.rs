@@ -5,18 +5,18 @@
 //! entries weigh 1, tombstones 0.
 //! Source: the model in `tests/model.rs`.
 
-use api::{Form, KeyValue, MemoryBudget};
+use api::{KeyValue, MemoryBudget, VersionLayout};
 
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
-use super::write::prefetch::{Trails, Ways};
-use super::write::range_tombstone::Buried;
+use super::write::prefetch::{HintCache, HintQueue};
+use super::write::range_tombstone::RangeTombstone;
 use crate::engine::Genesis;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
-use crate::tree::{Edge, Mark, Place, Trail, Tree};
+use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
 
 /// The trees of a group with the store of their pages, and what bounds the versions in them.
 #[derive(Debug)]
@@ -31,25 +31,25 @@ pub(crate) struct Trees<M> {
     /// Leases, attachments, alarms, members.
     pub(crate) system: Tree,
     /// What deletions of many keys took away, oldest first.
-    pub(crate) buried: Vec<Buried>,
+    pub(crate) range_tombstones: Vec<RangeTombstone>,
     /// Events before this main revision may be gone. Invariant: no read goes below.
     pub(crate) compact_revision: i64,
     /// Longest value kept inline, from the group's first entry.
     pub(crate) value_inline_bytes_max: usize,
     /// How versions are kept, from there too.
-    pub(crate) form: Form,
+    pub(crate) form: VersionLayout,
     /// What responses may hold. Pages never depend on it.
     pub(crate) memory: MemoryBudget,
     /// Lent to the change that is under way.
     pub(super) scratch: Option<Box<Scratch>>,
-    pub(super) trails: Trails,
-    pub(super) ways: Ways,
+    pub(super) hint_queue: HintQueue,
+    pub(super) hint_cache: HintCache,
 }
 
 /// Buffers of a change, reused.
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
-    place: Place,
+    location: Location,
     replaced: Vec<u8>,
     pub(super) version: Vec<u8>,
     pub(super) record: Vec<u8>,
@@ -83,9 +83,9 @@ pub(crate) trait ChangeSink {
 }
 
 /// Nobody hears of a change: the store is being filled.
-pub(crate) struct Unheard;
+pub(crate) struct NullSink;
 
-impl ChangeSink for Unheard {
+impl ChangeSink for NullSink {
     fn wants_previous(&self) -> bool {
         false
     }
@@ -108,19 +108,19 @@ impl<M: PageMap> Trees<M> {
             history,
             edge: Edge::default(),
             system,
-            buried: Vec::new(),
+            range_tombstones: Vec::new(),
             compact_revision,
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
-            form: Form::FullEvents,
+            form: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
             scratch: None,
-            trails: Trails::default(),
-            ways: Ways::default(),
+            hint_queue: HintQueue::default(),
+            hint_cache: HintCache::default(),
         }
     }
 
     /// Takes over what the group's first entry says of versions.
-    pub(crate) fn follow(&mut self, genesis: &Genesis) {
+    pub(crate) fn configure(&mut self, genesis: &Genesis) {
         self.value_inline_bytes_max = genesis.value_inline_bytes_max as usize;
         assert!(self.value_inline_bytes_max <= VALUE_INLINE_BYTES_MAX);
         self.form = genesis.form;
@@ -128,13 +128,13 @@ impl<M: PageMap> Trees<M> {
 
     /// All trees, in the order of the meta page.
     pub(crate) fn roots(&self) -> Vec<Tree> {
-        let buried = self.buried.iter().map(|buried| buried.keys);
-        [self.keys, self.whole_history(), self.system].into_iter().chain(buried).collect()
+        let buried = self.range_tombstones.iter().map(|buried| buried.keys);
+        [self.keys, self.settled_history(), self.system].into_iter().chain(buried).collect()
     }
 
     /// History with the sums of all its entries: it hears of new ones late.
-    pub(crate) fn whole_history(&self) -> Tree {
-        self.edge.whole(&self.history)
+    pub(crate) fn settled_history(&self) -> Tree {
+        self.edge.settled(&self.history)
     }
 
     /// Tells history's pages of all its entries. To be called before anything but an append changes
@@ -144,15 +144,15 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Goes on from the trees of a checkpoint.
-    pub(crate) fn go_on_from(&mut self, trees: [Tree; 3], buried: Vec<Buried>) {
+    pub(crate) fn restore(&mut self, trees: [Tree; 3], buried: Vec<RangeTombstone>) {
         [self.keys, self.history, self.system] = trees;
         self.edge = Edge::default();
-        self.buried = buried;
+        self.range_tombstones = buried;
     }
 
     /// Takes the contents of the roots over, which are sealed now.
-    pub(crate) fn seal_roots(&mut self, roots: &[Tree]) {
-        let buried = self.buried.iter_mut().map(|buried| &mut buried.keys);
+    pub(crate) fn adopt_roots(&mut self, roots: &[Tree]) {
+        let buried = self.range_tombstones.iter_mut().map(|buried| &mut buried.keys);
         let trees = [&mut self.keys, &mut self.history, &mut self.system].into_iter().chain(buried);
         for (tree, root) in trees.zip(roots) {
             assert!(tree.root == root.root);
@@ -242,36 +242,36 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads the pages that a change of `key`, with its lease, may read, and remembers the way to the key.
-    pub(crate) fn warm_change(&self, key: &[u8], lease: i64) -> Result<(), Corruption> {
+    pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), Corruption> {
         let Trees { store, keys, history, edge, system, .. } = self;
-        let mut trail = Trail::default();
-        let newest = keys.warm_way(store, key, &mut trail)?.map(Version::decode);
+        let mut trail = PathHint::default();
+        let newest = keys.preflight_with_hint(store, key, &mut trail)?.map(Version::decode);
         if !edge.is_open() {
-            history.warm_right_edge(store)?;
+            history.preflight_append(store)?;
         }
         if lease != 0 {
-            lease::warm(store, system, lease, key)?;
+            lease::preflight(store, system, lease, key)?;
         }
         if let Some(newest) = newest {
-            self.ways.keep(key, trail);
-            self.warm_version(key, &newest)?;
+            self.hint_cache.insert(key, trail);
+            self.preflight_version(key, &newest)?;
         }
         Ok(())
     }
 
     /// Reads what replacing `version` of `key` may read beside its leaf; answers the units of work
     /// that it took.
-    pub(crate) fn warm_version(
+    pub(crate) fn preflight_version(
         &self,
         key: &[u8],
         version: &Version<'_>,
     ) -> Result<u32, Corruption> {
-        let mut units = self.warm_chain(version)?;
+        let mut units = self.preflight_chain(version)?;
         let Some(content) = version.content else { return Ok(units) };
         let value = self.value(content.value)?;
         units += (value.len() / WORK_UNIT_SIZE_BYTES) as u32;
         if content.lease != 0 {
-            lease::warm(&self.store, &self.system, content.lease, key)?;
+            lease::preflight(&self.store, &self.system, content.lease, key)?;
             units += 1;
         }
         Ok(units)
@@ -290,10 +290,11 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<bool, Corruption> {
         assert!(!key.is_empty() && self.compact_revision < at.main);
         let mut scratch = self.scratch.take().unwrap_or_default();
-        let Scratch { place, replaced: replaced_bytes, .. } = &mut *scratch;
+        let Scratch { location: place, replaced: replaced_bytes, .. } = &mut *scratch;
         replaced_bytes.clear();
-        let trail = self.trails.take();
-        let replaced = trail.and_then(|trail| self.keys.locate_by(&self.store, key, &trail, place));
+        let trail = self.hint_queue.take();
+        let replaced =
+            trail.and_then(|trail| self.keys.locate_by_hint(&self.store, key, &trail, place));
         let replaced = match replaced {
             None => self.keys.locate(&self.store, key, place)?,
             found => found,
@@ -315,7 +316,9 @@ impl<M: PageMap> Trees<M> {
         sink: &mut dyn ChangeSink,
         scratch: &mut Scratch,
     ) -> Result<bool, Corruption> {
-        let Scratch { place, replaced: undo, version: version_bytes, record: event, .. } = scratch;
+        let Scratch {
+            location: place, replaced: undo, version: version_bytes, record: event, ..
+        } = scratch;
         // Lent from here on: a version is too long to be copied about.
         let replaced = (!undo.is_empty()).then(|| Version::decode(undo));
         let replaced = replaced.as_ref();
@@ -348,27 +351,27 @@ impl<M: PageMap> Trees<M> {
                 (Some(content), Some(value))
             }
         };
-        self.tell(at, key, content.as_ref(), replaced, sink)?;
+        self.notify_sink(at, key, content.as_ref(), replaced, sink)?;
 
         let chain = self.chain_after(replaced)?;
         let content = content.map(|content| Content {
-            value: self.place_value(new_value.expect("a put has a value")),
+            value: self.store_value(new_value.expect("a put has a value")),
             ..content
         });
         Version { at, chain, content }.encode(version_bytes);
-        let mark = Mark { weighs: content.is_some(), visit: false };
+        let mark = EntryFlags { has_weight: content.is_some(), visit: false };
         self.keys.insert_at(&mut self.store, place, key, version_bytes, mark)?;
         let record = Record {
             key: self.borrowed_key(key)?,
             depth: chain.depth,
             jump: self.jump_of_event(&chain),
             is_deletion: content.is_none(),
-            content: content.filter(|_| self.form == Form::FullEvents),
+            content: content.filter(|_| self.form == VersionLayout::FullEvents),
             undo: None,
         };
         record.encode_before(undo, event);
         let visit = Record::needs_visit(content.is_none(), replaced);
-        let mark = Mark { weighs: false, visit };
+        let mark = EntryFlags { has_weight: false, visit };
         let event = [event.as_slice(), undo.as_slice()];
         let Trees { store, history, edge, .. } = self;
         history.append_along(store, edge, &at.to_key(), event, mark)?;
@@ -381,7 +384,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Shows the sink what is about to change.
-    pub(super) fn tell(
+    pub(super) fn notify_sink(
         &self,
         at: Position,
         key: &[u8],
@@ -416,7 +419,7 @@ impl<M: PageMap> Trees<M> {
         Ok(())
     }
 
-    fn place_value<'v>(&mut self, value: &'v [u8]) -> ValueRef<'v> {
+    fn store_value<'v>(&mut self, value: &'v [u8]) -> ValueRef<'v> {
         if value.len() <= self.value_inline_bytes_max {
             ValueRef::Inline(value)
         } else {
@@ -451,7 +454,10 @@ impl<M: PageMap> Trees<M> {
         }
         if new != 0 {
             let was_attached = lease::attach(&mut self.store, &mut self.system, new, key)?;
-            assert!(!was_attached || !self.buried.is_empty(), "only a burial leaves attachments");
+            assert!(
+                !was_attached || !self.range_tombstones.is_empty(),
+                "only a burial leaves attachments"
+            );
         }
         Ok(())
     }

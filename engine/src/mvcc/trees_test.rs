@@ -7,16 +7,16 @@ use crate::page::limits::CUT_HEIGHT_MAX;
 fn put(trees: &mut Trees<HeapPages>, key: &[u8], main: i64) {
     let value = main.to_le_bytes();
     let change = Change::Put { value: Some(&value), lease: None };
-    assert!(trees.change(Position::first_of(main), key, change, &mut Unheard).unwrap());
+    assert!(trees.change(Position::first_of(main), key, change, &mut NullSink).unwrap());
 }
 
 #[test]
-fn nothing_is_buried_out_of_a_tree_that_is_high_already() {
+fn no_range_tombstone_is_cut_from_a_tree_at_the_height_limit() {
     let store = Store::create(HeapPages::new(), 1);
     let mut trees = Trees::new(store, [Tree::EMPTY; 3], 0);
     (1..=20).for_each(|main| put(&mut trees, &[main as u8], main));
     let delete = DeleteRangeRequest { key: &[1], range_end: &[9], prev_kv: false };
-    assert!(trees.buries(&delete, 8).unwrap());
+    assert!(trees.uses_range_tombstone(&delete, 8).unwrap());
     trees.keys.height = CUT_HEIGHT_MAX as u8;
-    assert!(!trees.buries(&delete, 8).unwrap());
+    assert!(!trees.uses_range_tombstone(&delete, 8).unwrap());
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use api::Form;
+use api::VersionLayout;
 
 use super::members;
 use super::trees::Trees;
@@ -29,12 +29,12 @@ pub(crate) const SYSTEM: usize = 2;
 /// Panics if an invariant is broken.
 pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     let mut owned = Runs::new();
-    let open = (HISTORY, trees.edge.late_entries());
+    let open = (HISTORY, trees.edge.uncounted_entries());
     verify::verify_open(&trees.store, &trees.roots(), open, &mut |entry, runs| {
         let first = runs.len();
         match owned_run(entry.tree, entry.key, entry.value) {
             Some(run) => runs.push(run),
-            None => assert!(!is_of_keys(entry.tree) || !entry.mark.visit),
+            None => assert!(!holds_versions(entry.tree) || !entry.flags.visit),
         }
         for run in &runs[first..] {
             let other = owned.insert(run.first().0, *run);
@@ -44,7 +44,7 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     let mut long_keys = Runs::new();
     let mut newest = BTreeMap::new();
     let mut last_revision = 0;
-    for buried in &trees.buried {
+    for buried in &trees.range_tombstones {
         let is_going = buried.revision < trees.compact_revision;
         assert!(last_revision < buried.revision && (is_going || 0 < buried.keys.weight));
         last_revision = buried.revision;
@@ -56,7 +56,7 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
 }
 
 /// Whether a tree, by its place among the roots, is that of the keys or a buried one.
-fn is_of_keys(tree: usize) -> bool {
+fn holds_versions(tree: usize) -> bool {
     tree != HISTORY && tree != SYSTEM
 }
 
@@ -98,7 +98,7 @@ fn verify_keys<M: PageMap>(
     let mut on_entry = cursor.seek_first()?;
     while on_entry {
         let (key, version) = (cursor.key()?, Version::decode(cursor.value()));
-        assert!(cursor.mark().weighs != version.is_tombstone());
+        assert!(cursor.flags().has_weight != version.is_tombstone());
         let found = tree.get(&trees.store, key)?.map(Version::decode);
         assert!(found.is_some_and(|found| found.at == version.at), "a search finds its key");
         assert!(burial.is_none_or(|burial| version.at.main < burial), "burials end a key's life");
@@ -139,8 +139,8 @@ fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
         let mut sink = |key: &[u8]| keys.push(key.to_vec());
         lease::for_each_key(&trees.store, &trees.system, lease.id, &mut sink)?;
         for key in keys {
-            let mut is_named = trees.is_held(lease.id, &key)?;
-            for buried in &trees.buried {
+            let mut is_named = trees.is_leased_by(lease.id, &key)?;
+            for buried in &trees.range_tombstones {
                 let version = buried.keys.get(&trees.store, &key)?.map(Version::decode);
                 let content = version.and_then(|version| version.content);
                 is_named |= content.is_some_and(|content| content.lease == lease.id);
@@ -164,7 +164,7 @@ fn verify_history<M: PageMap>(
         let at = Position::from_key(cursor.key()?);
         let record = Record::decode(cursor.value());
         let visit = Record::needs_visit(record.is_deletion, record.undo.as_ref());
-        assert!(cursor.mark().visit == visit && !cursor.mark().weighs);
+        assert!(cursor.flags().visit == visit && !cursor.flags().has_weight);
         if let Some(Content { value: ValueRef::Run(run), .. }) = record.content {
             assert!(is_in(owned, run), "an event borrows a value that no one owns");
         }
@@ -173,14 +173,17 @@ fn verify_history<M: PageMap>(
         }
         assert!(record.undo.is_none_or(|undo| undo.at < at));
         let key = trees.event_key(record.key)?;
-        assert!(record.is_deletion || record.content.is_some() == (trees.form == Form::FullEvents));
+        assert!(
+            record.is_deletion
+                || record.content.is_some() == (trees.form == VersionLayout::FullEvents)
+        );
         if !record.is_deletion && trees.compact_revision <= at.main {
             let content = trees.content_of(key, at)?;
             assert!(record.content.is_none_or(|repeated| repeated == content));
         }
         let newest = newest.get(key).and_then(|newest| newest.last());
         assert!(newest.is_some_and(|newest| at <= *newest), "an event's key has no entry");
-        let is_buried = trees.buried.iter().any(|buried| buried.revision == at.main);
+        let is_buried = trees.range_tombstones.iter().any(|buried| buried.revision == at.main);
         assert!(!is_buried, "the revision of a burial has no other events");
         on_entry = cursor.next()?;
     }

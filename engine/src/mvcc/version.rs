@@ -8,7 +8,9 @@
 //! inline key and values fits a leaf.
 //! Source: `docs/format/versions.md`.
 
-use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX_OF_FULL};
+use crate::limits::{
+    FULL_EVENT_VALUE_INLINE_BYTES_MAX, KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX,
+};
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits as page_limits;
 
@@ -77,7 +79,7 @@ pub struct Chain {
 impl Chain {
     /// Where its jump's jump leads, if both go over equally many changes: a version behind it jumps
     /// there at once.
-    pub fn equal_stretches(&self) -> Option<Link> {
+    pub fn equal_spans(&self) -> Option<Link> {
         let (near, far) = (self.jump?, self.next_jump?);
         assert!(far.depth < near.depth && near.depth < self.depth);
         (self.depth - near.depth == near.depth - far.depth).then_some(far)
@@ -249,7 +251,7 @@ impl<'a> Record<'a> {
         if let Some(content) = &self.content {
             put_content(content, out);
             match content.value {
-                ValueRef::Inline(value) => put_short(value, VALUE_INLINE_BYTES_MAX_OF_FULL, out),
+                ValueRef::Inline(value) => put_short(value, FULL_EVENT_VALUE_INLINE_BYTES_MAX, out),
                 ValueRef::Run(run) => out.extend_from_slice(&run.encode()),
             }
         }
@@ -327,22 +329,22 @@ fn put_short(bytes: &[u8], size_bytes_max: usize, out: &mut Vec<u8>) {
 
 /// Whether bytes that anybody may have made are a version's.
 pub fn check_version(bytes: &[u8]) -> bool {
-    let mut unread = Unread { rest: bytes };
+    let mut unread = Validator { rest: bytes };
     unread.version().is_some() && unread.rest.is_empty()
 }
 
 /// Whether bytes that anybody may have made are a record's.
 pub fn check_record(bytes: &[u8]) -> bool {
-    let mut unread = Unread { rest: bytes };
+    let mut unread = Validator { rest: bytes };
     unread.record().is_some() && unread.rest.is_empty()
 }
 
 /// As [`Fields`], of bytes that were not made here: `None` where some are missing.
-struct Unread<'a> {
+struct Validator<'a> {
     rest: &'a [u8],
 }
 
-impl Unread<'_> {
+impl Validator<'_> {
     fn skip(&mut self, size: usize) -> Option<&[u8]> {
         let (skipped, rest) = self.rest.split_at_checked(size)?;
         self.rest = rest;
@@ -463,7 +465,7 @@ const FULL_RECORD_SIZE_BYTES_MAX: usize = RECORD_FIXED_BYTES
     + CONTENT_SIZE_BYTES
     + 2
     + VERSION_FIXED_BYTES
-    + 2 * VALUE_INLINE_BYTES_MAX_OF_FULL;
+    + 2 * FULL_EVENT_VALUE_INLINE_BYTES_MAX;
 
 const _: () = {
     assert!(RECORD_SIZE_BYTES_MAX <= page_limits::VALUE_INLINE_BYTES_MAX);
@@ -482,13 +484,13 @@ mod tests {
     }
 
     #[test]
-    fn versions_and_records_come_back_and_the_longest_fits() {
+    fn versions_and_records_round_trip_and_the_longest_fits() {
         let run = RunRef::new(crate::page::map::PageNumber(9), 5000, Default::default());
         let long = vec![7; VALUE_INLINE_BYTES_MAX];
         let key = vec![1; KEY_INLINE_BYTES_MAX];
         let link = Link { at: Position { main: 4, sub: 1 }, depth: 2 };
         let (mut version_bytes, mut record_bytes) = (Vec::new(), Vec::new());
-        let of_full = &long[..VALUE_INLINE_BYTES_MAX_OF_FULL];
+        let of_full = &long[..FULL_EVENT_VALUE_INLINE_BYTES_MAX];
         let values = [
             ValueRef::Inline(&long),
             ValueRef::Inline(of_full),
@@ -546,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_history_sort_as_positions_do() {
+    fn history_keys_sort_like_positions() {
         let positions = [(1, 0), (1, 1), (1, 300), (2, 0), (256, 0), (1 << 40, 5)];
         let keys = positions.map(|(main, sub)| Position { main, sub }.to_key());
         assert!(keys.is_sorted());

@@ -9,7 +9,7 @@
 
 use std::hint::black_box;
 
-use super::cache::{fetch, fetch_at};
+use super::cache::{prefetch, prefetch_at};
 use super::checkpoint::PageBytes;
 use super::layout::PAGE_HEADER_BYTES;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
@@ -19,21 +19,21 @@ use super::table::PageTable;
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     open: PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>,
-    sealed: PageTable<Sealed, SEALED_CHUNK_PAGES>,
+    checksummed: PageTable<Checksummed, CHECKSUMMED_CHUNK_PAGES>,
     bytes: u64,
     /// Seals that a change undid since an interval last ended.
-    seals_undone: usize,
+    checksums_invalidated: usize,
     /// Memory of pages that were let go.
     spare: Vec<Memory>,
     /// New pages for which the allocator holds memory ready.
-    foreseen_pages: usize,
+    reserved_pages: usize,
 }
 
 #[derive(Debug)]
-struct Sealed {
+struct Checksummed {
     memory: Memory,
     /// What its parent keeps of the content.
-    seal: Checksum,
+    checksum: Checksum,
 }
 
 /// Where the bytes of an image lie.
@@ -41,7 +41,7 @@ struct Sealed {
 enum Memory {
     /// One of the current interval. To ask at each change whether somebody shares it would be an atomic
     /// exchange, which waits for all writes before it.
-    Own(Box<[u8]>),
+    Owned(Box<[u8]>),
     /// One of an earlier interval.
     Shared(PageBytes),
 }
@@ -50,7 +50,7 @@ impl Memory {
     #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
-            Memory::Own(bytes) => bytes,
+            Memory::Owned(bytes) => bytes,
             Memory::Shared(bytes) => bytes,
         }
     }
@@ -62,14 +62,14 @@ impl Arena {
     pub fn image(&self, page: PageNumber) -> Option<&[u8]> {
         match self.open.get(page) {
             Some(image) => Some(&image[..]),
-            None => self.sealed.get(page).map(|image| image.memory.bytes()),
+            None => self.checksummed.get(page).map(|image| image.memory.bytes()),
         }
     }
 
     /// Asks for the memory that [`Arena::image`] will read first.
     #[inline]
-    pub fn fetch_place(&self, page: PageNumber) {
-        self.open.fetch(page);
+    pub fn prefetch_slot(&self, page: PageNumber) {
+        self.open.prefetch(page);
     }
 
     /// Whether there is an image at `page` without a seal.
@@ -80,22 +80,29 @@ impl Arena {
 
     /// Whether there is an image at `page`, of the current interval.
     #[inline]
-    pub fn is_own(&self, page: PageNumber) -> bool {
+    pub fn is_dirty(&self, page: PageNumber) -> bool {
         self.is_open(page)
-            || self.sealed.get(page).is_some_and(|image| matches!(image.memory, Memory::Own(_)))
+            || self
+                .checksummed
+                .get(page)
+                .is_some_and(|image| matches!(image.memory, Memory::Owned(_)))
     }
 
     /// Checksum of a sealed image's content.
     #[inline]
-    pub fn seal_of(&self, page: PageNumber) -> Option<Checksum> {
-        self.sealed.get(page).map(|image| image.seal)
+    pub fn checksum_of(&self, page: PageNumber) -> Option<Checksum> {
+        self.checksummed.get(page).map(|image| image.checksum)
     }
 
     /// Seals the open image at `page` by what `seal` does with it.
-    pub fn seal(&mut self, page: PageNumber, seal: impl FnOnce(&mut [u8]) -> Checksum) -> Checksum {
+    pub fn set_checksum(
+        &mut self,
+        page: PageNumber,
+        seal: impl FnOnce(&mut [u8]) -> Checksum,
+    ) -> Checksum {
         let mut bytes = self.open.remove(page).expect("a page is sealed once");
         let seal = seal(&mut bytes[..]);
-        self.sealed.insert(page, Sealed { memory: Memory::Own(bytes), seal });
+        self.checksummed.insert(page, Checksummed { memory: Memory::Owned(bytes), checksum: seal });
         seal
     }
 
@@ -103,32 +110,32 @@ impl Arena {
     #[inline(always)]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
         if !self.is_open(page) {
-            self.unseal(page);
+            self.reopen(page);
         }
         &mut self.open.get_mut(page).expect("it is open by now")[..]
     }
 
     #[inline(never)]
-    fn unseal(&mut self, page: PageNumber) {
-        let image = self.sealed.remove(page).expect("a page to be changed was touched");
-        let Memory::Own(bytes) = image.memory else {
+    fn reopen(&mut self, page: PageNumber) {
+        let image = self.checksummed.remove(page).expect("a page to be changed was touched");
+        let Memory::Owned(bytes) = image.memory else {
             panic!("what a checkpoint holds is never changed")
         };
         self.open.insert(page, bytes.try_into().expect("a run is never changed"));
-        self.seals_undone += 1;
+        self.checksums_invalidated += 1;
     }
 
     /// How often a change undid a seal in the current interval.
-    pub fn seals_undone(&self) -> usize {
-        self.seals_undone
+    pub fn checksums_invalidated(&self) -> usize {
+        self.checksums_invalidated
     }
 
     /// Shares the image at `page` with the plan of the current interval, which ends.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
         assert!(!self.is_open(page), "all is sealed when an interval ends");
-        self.seals_undone = 0;
-        let image = self.sealed.get_mut(page)?;
-        let Memory::Own(bytes) = &mut image.memory else { panic!("an image is shared once") };
+        self.checksums_invalidated = 0;
+        let image = self.checksummed.get_mut(page)?;
+        let Memory::Owned(bytes) = &mut image.memory else { panic!("an image is shared once") };
         let shared = PageBytes::from(std::mem::take(bytes));
         image.memory = Memory::Shared(shared.clone());
         Some(shared)
@@ -140,7 +147,9 @@ impl Arena {
         assert!(self.image(page).is_none(), "a page in use was allocated");
         self.bytes += bytes.len() as u64;
         match seal {
-            Some(seal) => self.sealed.insert(page, Sealed { memory: Memory::Own(bytes), seal }),
+            Some(seal) => self
+                .checksummed
+                .insert(page, Checksummed { memory: Memory::Owned(bytes), checksum: seal }),
             None => self.open.insert(page, bytes.try_into().expect("a run comes sealed")),
         }
     }
@@ -148,8 +157,8 @@ impl Arena {
     /// Lets an image go and returns its size.
     pub fn remove(&mut self, page: PageNumber) -> usize {
         let memory = match self.open.remove(page) {
-            Some(bytes) => Memory::Own(bytes),
-            None => self.sealed.remove(page).expect("an image is removed once").memory,
+            Some(bytes) => Memory::Owned(bytes),
+            None => self.checksummed.remove(page).expect("an image is removed once").memory,
         };
         let size_bytes = memory.bytes().len();
         self.bytes -= size_bytes as u64;
@@ -160,39 +169,39 @@ impl Arena {
     }
 
     /// Asks for the ends of the memory that is taken next: a new page's header and first cell go there.
-    pub fn fetch_spare(&self) {
+    pub fn prefetch_spare(&self) {
         if let Some(memory) = self.spare.last() {
-            fetch_at(memory.bytes(), 0);
-            fetch_at(memory.bytes(), PAGE_HEADER_BYTES);
-            fetch(&memory.bytes()[PAGE_SIZE_BYTES - FIRST_CELL_BYTES..]);
+            prefetch_at(memory.bytes(), 0);
+            prefetch_at(memory.bytes(), PAGE_HEADER_BYTES);
+            prefetch(&memory.bytes()[PAGE_SIZE_BYTES - FIRST_CELL_BYTES..]);
         }
     }
 
     /// Memory for one page, with any content, if some was kept.
     pub fn take_spare(&mut self) -> Option<Box<[u8]>> {
         let spare = self.spare.pop().and_then(|memory| match memory {
-            Memory::Own(page) => Some(page),
+            Memory::Owned(page) => Some(page),
             // What a plan still shares is not ours yet: it is let go.
             Memory::Shared(page) => {
                 page.is_unique().then(|| Vec::<u8>::from(page).into_boxed_slice())
             }
         });
         if spare.is_none() {
-            self.foresee_pages();
+            self.reserve_heap();
         }
         spare
     }
 
     /// A thread's heap grows by what is missing, which for pages is one at a time, each by a call of
     /// the system. What was taken and given back stays with the heap: so it grows in strides.
-    fn foresee_pages(&mut self) {
-        if self.foreseen_pages == 0 {
-            self.foreseen_pages = STRIDE_PAGES;
+    fn reserve_heap(&mut self) {
+        if self.reserved_pages == 0 {
+            self.reserved_pages = STRIDE_PAGES;
             let page_size_bytes = PAGE_SIZE_BYTES + ALLOCATED_BYTES;
             let stride = Vec::<u8>::with_capacity(STRIDE_PAGES * page_size_bytes);
             drop(black_box(stride));
         }
-        self.foreseen_pages -= 1;
+        self.reserved_pages -= 1;
     }
 
     /// Gives back the memory of all but so many pages.
@@ -214,7 +223,7 @@ const ALLOCATED_BYTES: usize = 16;
 
 /// Pages of one chunk of each table, some 2 KiB: few, since the pages of an interval may lie far apart.
 const OPEN_CHUNK_PAGES: usize = 256;
-const SEALED_CHUNK_PAGES: usize = 32;
+const CHECKSUMMED_CHUNK_PAGES: usize = 32;
 
 /// A cell of middling size.
 const FIRST_CELL_BYTES: usize = 384;

@@ -8,18 +8,18 @@ use prefetch_index::prefetch_index;
 
 /// Asks for the line of memory in which `items[at]` begins; harmless if there is no such item.
 #[inline(always)]
-pub(crate) fn fetch_at<T>(items: &[T], at: usize) {
+pub(crate) fn prefetch_at<T>(items: &[T], at: usize) {
     prefetch_index(items, at);
 }
 
 /// Asks for all lines of `bytes`.
 #[inline(always)]
-pub(crate) fn fetch(bytes: &[u8]) {
+pub(crate) fn prefetch(bytes: &[u8]) {
     for line in 0..bytes.len().div_ceil(LINE_BYTES) {
-        fetch_at(bytes, line * LINE_BYTES);
+        prefetch_at(bytes, line * LINE_BYTES);
     }
     // They may begin anywhere in a line, and so reach into one more.
-    fetch_at(bytes, bytes.len().saturating_sub(1));
+    prefetch_at(bytes, bytes.len().saturating_sub(1));
 }
 
 /// What the processor fetches at once.

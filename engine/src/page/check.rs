@@ -115,8 +115,8 @@ mod tests {
     use crate::page::layout::{header_mut, start_page};
     use crate::page::map::{Checksum, PageNumber};
     use crate::page::node::{
-        BranchCell, LeafCell, Mark, StoredKey, Summary, insert_first_child, maybe_insert_bytes,
-        maybe_insert_leaf, remove_cell,
+        BranchCell, EntryFlags, LeafCell, StoredKey, Summary, insert_first_child,
+        maybe_insert_bytes, maybe_insert_leaf, remove_cell,
     };
 
     fn page(kind: PageKind, level: u8) -> Vec<u8> {
@@ -131,7 +131,7 @@ mod tests {
         for number in 0..30_u8 {
             let inline = [b"prefix-".as_slice(), &[number; 20]].concat();
             let key = StoredKey { inline: &inline, run: run.filter(|_| number % 5 == 0) };
-            let cell = LeafCell { key, value: &[number; 40], mark: Mark::default() };
+            let cell = LeafCell { key, value: &[number; 40], flags: EntryFlags::default() };
             assert!(maybe_insert_leaf(&mut page, usize::from(number), &cell));
         }
         remove_cell(&mut page, 11);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_here_passes_and_what_is_no_page_does_not() {
+    fn valid_pages_pass_and_malformed_ones_do_not() {
         for page in [leaf(), branch(), page(PageKind::Leaf, 0)] {
             read_all(check_node(&page).expect("it is a page"));
             assert!(check_node(&page[..4_095]).is_err());
@@ -196,7 +196,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 4_000, ..ProptestConfig::default() })]
 
         #[test]
-        fn no_bytes_make_a_reader_panic(
+        fn altered_pages_never_make_a_reader_panic(
             changes in proptest::collection::vec((0_usize..PAGE_SIZE_BYTES, any::<u8>()), 0..4),
             in_head in proptest::collection::vec((24_usize..240, any::<u8>()), 0..3),
             is_branch in any::<bool>(),
@@ -211,7 +211,7 @@ mod tests {
         }
 
         #[test]
-        fn nor_does_noise(bytes in proptest::collection::vec(any::<u8>(), PAGE_SIZE_BYTES)) {
+        fn random_bytes_never_make_a_reader_panic(bytes in proptest::collection::vec(any::<u8>(), PAGE_SIZE_BYTES)) {
             let mut bytes = bytes;
             for (kind, level) in [(PageKind::Leaf, 0), (PageKind::Branch, 1)] {
                 (bytes[24], bytes[25]) = (kind as u8, level);

@@ -36,7 +36,7 @@ pub(super) struct Extent {
 #[derive(Debug)]
 pub(super) struct Bitmap {
     /// Where it was sealed last, and when touched since, its new number.
-    pub place: PageRef,
+    pub reference: PageRef,
     /// Whether it has a number of this interval.
     pub touched: bool,
     pub words: Box<[u64; BITMAP_WORDS]>,
@@ -50,7 +50,7 @@ pub(super) struct Bitmap {
 /// An index page.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Index {
-    pub place: PageRef,
+    pub reference: PageRef,
     pub touched: bool,
 }
 
@@ -82,7 +82,14 @@ impl Bitmap {
     /// As sealed at `place`.
     pub fn with_words(place: PageRef, words: Box<[u64; BITMAP_WORDS]>) -> Bitmap {
         let free = words.iter().map(|word| word.count_ones() as u64).sum();
-        Bitmap { place, touched: false, words, free, word_hint: 0, run_hint: BITMAP_PAGES }
+        Bitmap {
+            reference: place,
+            touched: false,
+            words,
+            free,
+            word_hint: 0,
+            run_hint: BITMAP_PAGES,
+        }
     }
 
     fn take_lowest(&mut self) -> u64 {
@@ -226,13 +233,13 @@ impl Freelist {
         let index = slot / INDEX_BITMAPS;
         if !self.indexes[index].touched {
             self.indexes[index].touched = true;
-            let before = self.indexes[index].place;
+            let before = self.indexes[index].reference;
             self.free_later_if_any(before);
-            self.indexes[index].place = PageRef::new(self.take_one(), Default::default());
+            self.indexes[index].reference = PageRef::new(self.take_one(), Default::default());
         }
-        let before = self.bitmaps[slot].place;
+        let before = self.bitmaps[slot].reference;
         self.free_later_if_any(before);
-        self.bitmaps[slot].place = PageRef::new(self.take_one(), Default::default());
+        self.bitmaps[slot].reference = PageRef::new(self.take_one(), Default::default());
     }
 
     fn free_later_if_any(&mut self, place: PageRef) {
@@ -321,8 +328,8 @@ impl Freelist {
         for extent in self.pending.iter().chain(&self.pending_before) {
             show(PageNumber(extent.first), extent.pages);
         }
-        let bitmaps = self.bitmaps.iter().map(|bitmap| bitmap.place);
-        let indexes = self.indexes.iter().map(|index| index.place);
+        let bitmaps = self.bitmaps.iter().map(|bitmap| bitmap.reference);
+        let indexes = self.indexes.iter().map(|index| index.reference);
         for place in bitmaps.chain(indexes).filter(|place| !place.is_none()) {
             show(place.page(), 1);
         }

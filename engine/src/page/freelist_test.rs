@@ -103,8 +103,8 @@ fn the_lowest_number_is_taken_first() {
     assert_eq!(freelist.free, 7);
     // The first page taken gives the index page and the bitmap page new numbers: 20 and 21.
     assert_eq!(freelist.take_run(3).0, 22);
-    assert_eq!(freelist.indexes[0].place.page().0, 20);
-    assert_eq!(freelist.bitmaps[0].place.page().0, 21);
+    assert_eq!(freelist.indexes[0].reference.page().0, 20);
+    assert_eq!(freelist.bitmaps[0].reference.page().0, 21);
     assert_eq!([freelist.take_one().0, freelist.take_one().0], [50, 80]);
     assert_eq!(freelist.free, 0);
 }
@@ -127,11 +127,11 @@ fn a_file_of_several_index_pages() {
     end_interval(&mut freelist);
     let taken = freelist.take_run(RUN_PAGES_MAX - 8);
     assert!(first.0 <= taken.0 && taken.0 <= first.0 + 8, "the first run is the lowest");
-    assert!(freelist.indexes.iter().all(|index| !index.place.is_none()));
+    assert!(freelist.indexes.iter().all(|index| !index.reference.is_none()));
 }
 
 #[test]
-fn a_run_across_two_bitmap_pages_comes_back() {
+fn a_run_across_two_bitmap_pages_is_reused() {
     let mut freelist = Freelist::new();
     while freelist.page_count < BITMAP_PAGES - 10 {
         freelist.take_one();

@@ -21,12 +21,12 @@ pub struct HeapPages {
     changed: u64,
     /// By page: the last one of its own, and what was found when the run that it begins was read
     /// last. Pages behind the end of this were not looked at.
-    looks: Vec<(u64, Cell<Option<Look>>)>,
+    verifications: Vec<(u64, Cell<Option<Verification>>)>,
 }
 
 /// A run was found to be what a parent said.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Verification {
     expected: Checksum,
     count: u32,
     /// The last change before.
@@ -61,27 +61,27 @@ impl HeapPages {
     pub fn set_length(&mut self, pages: usize) {
         let before = self.bytes.len() / PAGE_SIZE_BYTES;
         self.bytes.resize(pages * PAGE_SIZE_BYTES, 0);
-        self.looks.resize_with(pages, Default::default);
+        self.verifications.resize_with(pages, Default::default);
         self.on_change(before.min(pages), pages.saturating_sub(before));
     }
 
     fn on_change(&mut self, first: usize, count: usize) {
         self.changes += 1;
         let look = || (self.changes, Cell::new(None));
-        self.looks.resize_with(self.bytes.len() / PAGE_SIZE_BYTES, look);
-        self.looks[first..first + count].iter_mut().for_each(|look| look.0 = self.changes);
+        self.verifications.resize_with(self.bytes.len() / PAGE_SIZE_BYTES, look);
+        self.verifications[first..first + count].iter_mut().for_each(|look| look.0 = self.changes);
     }
 
     /// Whether a run was found to be that, and has not changed since.
-    fn is_known(&self, first: usize, count: usize, expected: Checksum) -> bool {
-        let Some(look) = self.looks.get(first).and_then(|(_, look)| look.get()) else {
+    fn is_verified(&self, first: usize, count: usize, expected: Checksum) -> bool {
+        let Some(look) = self.verifications.get(first).and_then(|(_, look)| look.get()) else {
             return false;
         };
         let is_that = look.expected == expected && look.count as usize == count;
-        let is_as_it_was = |(change, _): &(u64, Cell<Option<Look>>)| *change <= look.change;
+        let is_as_it_was = |(change, _): &(u64, Cell<Option<Verification>>)| *change <= look.change;
         is_that
             && self.changed <= look.change
-            && self.looks[first..].iter().take(count).all(is_as_it_was)
+            && self.verifications[first..].iter().take(count).all(is_as_it_was)
     }
 
     /// Writes pages at their place.
@@ -102,7 +102,7 @@ impl HeapPages {
     }
 
     /// From now on a page cannot be read, until it is written again.
-    pub fn break_page(&mut self, page: PageNumber) {
+    pub fn make_unreadable(&mut self, page: PageNumber) {
         self.unreadable.insert(page.0);
     }
 
@@ -143,15 +143,15 @@ impl PageMap for HeapPages {
         if self.unreadable.range(pages).next().is_some() {
             return Err(unreadable);
         }
-        if self.is_known(first.0 as usize, count as usize, expected) {
+        if self.is_verified(first.0 as usize, count as usize, expected) {
             return Ok(bytes);
         }
         let found = checksum(bytes);
         if found != expected {
             return Err(Corruption { found: Some(found), ..unreadable });
         }
-        if let Some((_, look)) = self.looks.get(first.0 as usize) {
-            look.set(Some(Look { expected, count, change: self.changes }));
+        if let Some((_, look)) = self.verifications.get(first.0 as usize) {
+            look.set(Some(Verification { expected, count, change: self.changes }));
         }
         Ok(bytes)
     }
@@ -228,7 +228,7 @@ mod tests {
             let broken = pages.pages(PageNumber(1), 3, run).expect_err("another one now");
             assert_eq!(broken.found, found, "{how}");
             pages.pages(PageNumber(0), 1, other).expect("nobody touched it");
-            pages.break_page(PageNumber(0));
+            pages.make_unreadable(PageNumber(0));
             assert!(pages.pages(PageNumber(0), 1, other).is_err(), "{how}");
         }
     }

@@ -219,7 +219,7 @@ pub fn start_page(page: &mut [u8], number: PageNumber, birth: u64, kind: PageKin
 }
 
 /// Writes the page's own checksum and returns the one its parent keeps.
-pub fn seal_page(page: &mut [u8]) -> Checksum {
+pub fn checksum_page(page: &mut [u8]) -> Checksum {
     assert!(page.len() == PAGE_SIZE_BYTES);
     let own = checksum(&page[8..]);
     header_mut(page).checksum = U64::new(own.0);

@@ -14,7 +14,7 @@ pub const TREES: usize = 3;
 
 /// Trees of keys that single deletions took away, in a meta page: a deletion that would need one more
 /// goes leaf by leaf.
-pub const BURIED_TREES_MAX: usize = 32;
+pub const RANGE_TOMBSTONES_MAX: usize = 32;
 
 /// Levels of a tree, leaves included.
 pub const TREE_HEIGHT_MAX: usize = 24;
@@ -73,7 +73,7 @@ pub const PAGES_MAX: u64 = BITMAP_PAGES * INDEX_BITMAPS as u64 * META_INDEXES_MA
 pub const MERGE_BELOW_BYTES: usize = PAGE_CONTENT_BYTES * 2 / 5;
 
 /// A neighbour with this much room takes over cells before a full page splits.
-pub const SPREAD_ROOM_BYTES_MIN: usize = PAGE_CONTENT_BYTES / 5;
+pub const SPREAD_FREE_BYTES_MIN: usize = PAGE_CONTENT_BYTES / 5;
 
 const _: () = {
     assert!(KEY_SIZE_BYTES_MAX <= RUN_SIZE_BYTES_MAX);

@@ -60,7 +60,7 @@ pub trait PageMap {
 
     /// A verified copy of `count` pages from `first`, for a reader that will not need them again: a
     /// transfer to another member, or a scrub.
-    fn copy_for_other(
+    fn read_copy(
         &self,
         first: PageNumber,
         count: u32,

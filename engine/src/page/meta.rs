@@ -11,7 +11,8 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 
 use super::layout::PageRef;
 use super::limits::{
-    BURIED_TREES_MAX, META_INDEXES_MAX, META_STATE_BYTES_MAX, PAGE_FORMAT_VERSION, PAGES_MAX, TREES,
+    META_INDEXES_MAX, META_STATE_BYTES_MAX, PAGE_FORMAT_VERSION, PAGES_MAX, RANGE_TOMBSTONES_MAX,
+    TREES,
 };
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 
@@ -47,7 +48,7 @@ pub struct Meta {
     /// The trees: keys, history, system.
     pub trees: [Tree; TREES],
     /// Trees of keys that deletions took away, oldest first; at most `BURIED_TREES_MAX`, none empty.
-    pub buried: Vec<Tree>,
+    pub range_tombstones: Vec<Tree>,
     /// The caller's own bytes.
     pub state: Vec<u8>,
     /// First page of the list of what was freed in `interval`.
@@ -64,17 +65,17 @@ pub enum SlotState {
     /// A whole meta page.
     Valid,
     /// Neither: torn, altered, of another format, or of the other slot.
-    Broken,
+    Corrupt,
 }
 
 /// No meta page can be read although one was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MetaBroken {
+pub struct MetaCorrupt {
     /// What the two slots hold; at least one is broken and none is valid.
     pub slots: [SlotState; 2],
 }
 
-impl fmt::Display for MetaBroken {
+impl fmt::Display for MetaCorrupt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "no meta page is whole: slots are {:?} and {:?}", self.slots[0], self.slots[1])
     }
@@ -86,12 +87,12 @@ impl fmt::Display for MetaBroken {
 /// the middle of a checkpoint leaves, and costs nothing: the log is kept from the older one on. A
 /// broken one beside one never written may be a first checkpoint that was torn: the caller may
 /// start again only if its log begins at the first entry.
-pub fn choose_meta(slot_0: &[u8], slot_1: &[u8]) -> Result<Option<Meta>, MetaBroken> {
+pub fn choose_meta(slot_0: &[u8], slot_1: &[u8]) -> Result<Option<Meta>, MetaCorrupt> {
     let metas = [check_meta(slot_0, 0), check_meta(slot_1, 1)];
     let slots = [slot_state(slot_0, &metas[0]), slot_state(slot_1, &metas[1])];
     let newest = metas.into_iter().flatten().max_by_key(|meta| meta.interval);
     if newest.is_none() && slots != [SlotState::NeverWritten; 2] {
-        return Err(MetaBroken { slots });
+        return Err(MetaCorrupt { slots });
     }
     Ok(newest)
 }
@@ -100,7 +101,7 @@ fn slot_state(slot: &[u8], meta: &Option<Meta>) -> SlotState {
     match meta {
         Some(_) => SlotState::Valid,
         None if slot.iter().all(|&byte| byte == 0) => SlotState::NeverWritten,
-        None => SlotState::Broken,
+        None => SlotState::Corrupt,
     }
 }
 
@@ -126,7 +127,12 @@ pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
         applied_index: page.applied_index.get(),
         page_count: page.page_count.get(),
         trees: page.trees.map(|root| root.tree()),
-        buried: page.buried.iter().map(TreeRoot::tree).take_while(|tree| 0 < tree.height).collect(),
+        range_tombstones: page
+            .range_tombstones
+            .iter()
+            .map(TreeRoot::tree)
+            .take_while(|tree| 0 < tree.height)
+            .collect(),
         state: page.state[..state_size_bytes].to_vec(),
         pending: page.pending,
         indexes: page.indexes,
@@ -141,15 +147,18 @@ impl Meta {
 
     /// All trees: keys, history, system, then the buried ones.
     pub fn roots(&self) -> impl Iterator<Item = &Tree> {
-        self.trees.iter().chain(&self.buried)
+        self.trees.iter().chain(&self.range_tombstones)
     }
 
     /// The bytes of the meta page.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.state.len() <= META_STATE_BYTES_MAX);
         assert!(2 <= self.page_count && self.page_count <= PAGES_MAX);
-        assert!(self.buried.len() <= BURIED_TREES_MAX);
-        assert!(self.buried.iter().all(|tree| 0 < tree.height), "an empty tree is not kept");
+        assert!(self.range_tombstones.len() <= RANGE_TOMBSTONES_MAX);
+        assert!(
+            self.range_tombstones.iter().all(|tree| 0 < tree.height),
+            "an empty tree is not kept"
+        );
         let mut page = MetaPage::new_zeroed();
         page.magic = U64::new(META_MAGIC);
         page.format_version = U32::new(PAGE_FORMAT_VERSION);
@@ -159,7 +168,7 @@ impl Meta {
         page.applied_index = U64::new(self.applied_index);
         page.page_count = U64::new(self.page_count);
         page.trees = self.trees.map(|tree| TreeRoot::of(&tree));
-        for (root, tree) in page.buried.iter_mut().zip(&self.buried) {
+        for (root, tree) in page.range_tombstones.iter_mut().zip(&self.range_tombstones) {
             *root = TreeRoot::of(tree);
         }
         page.pending = self.pending;
@@ -227,13 +236,13 @@ struct MetaPage {
     indexes: [PageRef; META_INDEXES_MAX],
     state_size_bytes: U16,
     state: [u8; META_STATE_BYTES_MAX],
-    buried: [TreeRoot; BURIED_TREES_MAX],
+    range_tombstones: [TreeRoot; RANGE_TOMBSTONES_MAX],
     reserved: [u8; META_RESERVED_BYTES],
 }
 
 const META_RESERVED_BYTES: usize = PAGE_SIZE_BYTES
     - 7 * 8
-    - (TREES + BURIED_TREES_MAX) * 40
+    - (TREES + RANGE_TOMBSTONES_MAX) * 40
     - 16
     - META_INDEXES_MAX * 16
     - 2

@@ -11,7 +11,7 @@
 
 use zerocopy::little_endian::U16;
 
-use super::cache::{fetch, fetch_at};
+use super::cache::{prefetch, prefetch_at};
 use super::cells::CellList;
 use super::layout::{
     BRANCH_CELL_FIXED_BYTES, LEAF_CELL_FIXED_BYTES, PAGE_CONTENT_BYTES, PAGE_HEADER_BYTES,
@@ -25,9 +25,9 @@ const CELL_FRONT_BYTES: usize = 48;
 
 /// What an entry adds to its branches' sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct EntryFlags {
     /// Weight 1 instead of 0.
-    pub weighs: bool,
+    pub has_weight: bool,
     /// A removal of whole subtrees must see this entry.
     pub visit: bool,
 }
@@ -86,7 +86,7 @@ pub struct LeafCell<'p> {
     /// Its value.
     pub value: &'p [u8],
     /// Its mark.
-    pub mark: Mark,
+    pub flags: EntryFlags,
 }
 
 /// A child, borrowed from a page or a list of cells.
@@ -117,8 +117,9 @@ impl<'p> LeafCell<'p> {
             bytes.split_first_chunk::<LEAF_CELL_FIXED_BYTES>().expect("a cell is whole");
         let flags = fixed[4];
         let (key, rest) = parse_key(rest, read_u16(fixed, 0), flags & FLAG_LONG != 0);
-        let mark = Mark { weighs: flags & FLAG_WEIGHS != 0, visit: flags & FLAG_VISIT != 0 };
-        LeafCell { key, value: &rest[..read_u16(fixed, 2)], mark }
+        let mark =
+            EntryFlags { has_weight: flags & FLAG_WEIGHT != 0, visit: flags & FLAG_VISIT != 0 };
+        LeafCell { key, value: &rest[..read_u16(fixed, 2)], flags: mark }
     }
 
     /// Writes it to bytes of exactly its size.
@@ -127,15 +128,15 @@ impl<'p> LeafCell<'p> {
         assert!(bytes.len() == self.size_bytes());
         write_u16(bytes, 0, self.key.inline.len());
         write_u16(bytes, 2, self.value.len());
-        bytes[4] = leaf_flags(self.mark, self.key.run.is_some());
+        bytes[4] = leaf_flags(self.flags, self.key.run.is_some());
         let value_start = write_key(bytes, LEAF_CELL_FIXED_BYTES, &self.key);
         bytes[value_start..].copy_from_slice(self.value);
     }
 
     /// What it adds to its branches.
     pub fn summary(&self) -> Summary {
-        let visit = self.mark.visit || self.key.run.is_some();
-        Summary { entries: 1, weight: self.mark.weighs as u64, visit }
+        let visit = self.flags.visit || self.key.run.is_some();
+        Summary { entries: 1, weight: self.flags.has_weight as u64, visit }
     }
 }
 
@@ -217,7 +218,7 @@ impl<'p> Node<'p> {
 
     /// Whether one more cell of `size_bytes` fits.
     #[inline]
-    pub fn has_room(&self, size_bytes: usize) -> bool {
+    pub fn has_space(&self, size_bytes: usize) -> bool {
         self.used_bytes() + size_bytes + SLOT_BYTES <= PAGE_CONTENT_BYTES
     }
 
@@ -255,19 +256,19 @@ impl<'p> Node<'p> {
 
     /// Asks for the memory of a cell's beginning, if there is such a cell.
     #[inline(always)]
-    pub fn fetch_cell(&self, slot: usize) {
+    pub fn prefetch_cell(&self, slot: usize) {
         if slot < self.count() {
             let start = self.cell_start(slot);
-            fetch_at(self.page, start);
-            fetch_at(self.page, start + CELL_FRONT_BYTES);
+            prefetch_at(self.page, start);
+            prefetch_at(self.page, start + CELL_FRONT_BYTES);
         }
     }
 
     /// Asks for the memory that a new cell of `size_bytes` would take.
     #[inline]
-    pub fn fetch_room(&self, size_bytes: usize) {
+    pub fn prefetch_free_space(&self, size_bytes: usize) {
         let end = header(self.page).heap_start.get() as usize;
-        fetch(&self.page[end.saturating_sub(size_bytes)..end]);
+        prefetch(&self.page[end.saturating_sub(size_bytes)..end]);
     }
 
     /// The head of a cell's key.
@@ -309,7 +310,7 @@ impl<'p> Node<'p> {
 
     /// Where a cell's key begins, how much of it stands there, and whether all of it lies in a run.
     #[inline(always)]
-    fn key_place(&self, slot: usize, is_leaf: bool) -> (usize, usize, bool) {
+    fn key_extent(&self, slot: usize, is_leaf: bool) -> (usize, usize, bool) {
         if is_leaf {
             let (start, cell) = self.front::<LEAF_CELL_FIXED_BYTES>(slot);
             return (start + LEAF_CELL_FIXED_BYTES, read_u16(cell, 0), cell[4] & FLAG_LONG != 0);
@@ -324,7 +325,7 @@ impl<'p> Node<'p> {
     /// knows the kind of the page.
     #[inline(always)]
     pub fn inline_key(&self, slot: usize, is_leaf: bool) -> (&'p [u8], bool) {
-        let (start, size, is_long) = self.key_place(slot, is_leaf);
+        let (start, size, is_long) = self.key_extent(slot, is_leaf);
         (&self.page[start..start + size], is_long)
     }
 
@@ -332,7 +333,7 @@ impl<'p> Node<'p> {
     /// `None` where the key lies in a run, or stands too near the page's end to be read at once.
     #[inline(always)]
     pub fn key_word(&self, slot: usize, is_leaf: bool, prefix_size: usize) -> Option<(u64, usize)> {
-        let (start, size, is_long) = self.key_place(slot, is_leaf);
+        let (start, size, is_long) = self.key_extent(slot, is_leaf);
         let rest_size = size.checked_sub(prefix_size).filter(|_| !is_long)?;
         let at = start + prefix_size;
         let word: &[u8; 8] = self.page.get(at..at + 8).and_then(|word| word.first_chunk())?;
@@ -403,7 +404,7 @@ impl<'p> Node<'p> {
         if self.level() == 0 {
             for slot in 0..slot {
                 let flags = self.page[self.cell_start(slot) + 4];
-                sum.weight += (flags & FLAG_WEIGHS) as u64;
+                sum.weight += (flags & FLAG_WEIGHT) as u64;
                 sum.visit |= flags & (FLAG_VISIT | FLAG_LONG) != 0;
             }
             sum.entries = slot as u64;
@@ -481,7 +482,7 @@ pub fn fill_cells(page: &mut [u8], cells: &CellList, from: usize, to: usize) {
     header.count = U16::new(count as u16);
     header.heap_start = U16::new(start as u16);
     index_keys(page);
-    clear_room(page);
+    zero_free_space(page);
 }
 
 /// Sets prefix and heads of a page from all its keys.
@@ -515,12 +516,12 @@ fn maybe_open_cell(page: &mut [u8], slot: usize, size_bytes: usize) -> Option<&m
     let node = Node::new(page);
     let count = node.count();
     assert!(slot <= count);
-    if !node.has_room(size_bytes) {
+    if !node.has_space(size_bytes) {
         return None;
     }
     let slots_end = PAGE_HEADER_BYTES + SLOT_BYTES * count;
     if (header(page).heap_start.get() as usize) < slots_end + SLOT_BYTES + size_bytes {
-        squeeze(page);
+        defragment(page);
     }
     let start = header(page).heap_start.get() as usize - size_bytes;
     assert!(slots_end + SLOT_BYTES <= start);
@@ -637,13 +638,13 @@ pub fn clear_cells(page: &mut [u8]) {
 }
 
 /// Clears what lies between slots and cells.
-pub fn clear_room(page: &mut [u8]) {
+pub fn zero_free_space(page: &mut [u8]) {
     let (count, start) = (header(page).count.get(), header(page).heap_start.get());
     page[PAGE_HEADER_BYTES + SLOT_BYTES * count as usize..start as usize].fill(0);
 }
 
 /// Moves the cells together at the page's end, so that all free bytes are contiguous.
-fn squeeze(page: &mut [u8]) {
+fn defragment(page: &mut [u8]) {
     let mut copy = [0u8; PAGE_SIZE_BYTES];
     copy.copy_from_slice(page);
     let old = Node::new(&copy);
@@ -657,11 +658,11 @@ fn squeeze(page: &mut [u8]) {
     let header = header_mut(page);
     header.heap_start = U16::new(start as u16);
     header.garbage = U16::new(0);
-    clear_room(page);
+    zero_free_space(page);
 }
 
 /// Replaces value and mark of an entry by a value of the same length.
-pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], mark: Mark) {
+pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], mark: EntryFlags) {
     let node = Node::new(page);
     let start = node.cell_start(slot);
     let cell = node.leaf_cell(slot);
@@ -680,7 +681,7 @@ pub fn replace_child(page: &mut [u8], slot: usize, child: PageNumber) {
 }
 
 /// Puts the content of a sealed child into a branch's cell.
-pub fn seal_child(page: &mut [u8], slot: usize, checksum: Checksum) {
+pub fn set_child_checksum(page: &mut [u8], slot: usize, checksum: Checksum) {
     let start = Node::new(page).cell_start(slot);
     write_u64(page, start + 6, checksum.0);
 }
@@ -708,8 +709,8 @@ pub fn adjust_summary(page: &mut [u8], slot: usize, entries: i64, weight: i64) {
     }
 }
 
-fn leaf_flags(mark: Mark, is_long: bool) -> u8 {
-    let weighs = if mark.weighs { FLAG_WEIGHS } else { 0 };
+fn leaf_flags(mark: EntryFlags, is_long: bool) -> u8 {
+    let weighs = if mark.has_weight { FLAG_WEIGHT } else { 0 };
     let visit = if mark.visit { FLAG_VISIT } else { 0 };
     let long = if is_long { FLAG_LONG } else { 0 };
     weighs | visit | long
@@ -783,6 +784,6 @@ pub(super) const BRANCH_KEY_AT: usize = 26;
 pub(super) const BRANCH_VISIT: usize = 1 << 15;
 pub(super) const BRANCH_LONG: usize = 1 << 14;
 
-const FLAG_WEIGHS: u8 = 1;
+const FLAG_WEIGHT: u8 = 1;
 const FLAG_VISIT: u8 = 2;
 pub(super) const FLAG_LONG: u8 = 4;

@@ -13,21 +13,21 @@ use zerocopy::{FromBytes, IntoBytes};
 use super::checkpoint::{CheckpointPlan, PageBytes, PageWrite};
 use super::freelist::{BITMAP_WORDS, Bitmap, Extent, Freelist, Index, PENDING_ENTRIES};
 use super::layout::{
-    PAGE_HEADER_BYTES, PageKind, PageRef, header, header_mut, seal_page, start_page,
+    PAGE_HEADER_BYTES, PageKind, PageRef, checksum_page, header, header_mut, start_page,
 };
 use super::limits::{
     BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, META_STATE_BYTES_MAX, TREE_HEIGHT_MAX,
 };
 use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
 use super::meta::{Meta, Tree};
-use super::node::{Node, clear_room, seal_child};
+use super::node::{Node, set_child_checksum, zero_free_space};
 use super::store::Store;
 
 /// Seals a tree's page. Between its slots and its cells there may be bytes of a page that had the
 /// memory before: they are cleared here, when little room is left, and not when it is allocated.
-pub(super) fn seal_node(page: &mut [u8]) -> Checksum {
-    clear_room(page);
-    seal_page(page)
+pub(super) fn checksum_node(page: &mut [u8]) -> Checksum {
+    zero_free_space(page);
+    checksum_page(page)
 }
 
 /// Makes a copied page's header that of a new page.
@@ -40,84 +40,91 @@ pub(super) fn renew_header(page: &mut [u8], number: PageNumber, birth: u64) {
 
 /// How far the sealing of an interval's pages came. Pages are sealed children first.
 #[derive(Debug, Default)]
-pub(super) struct Sealing {
+pub(super) struct ChecksumProgress {
     /// Contents of the roots of the trees that are sealed.
     roots: Vec<Checksum>,
     /// The way to the page that comes next: in each branch the child that comes next.
-    way: Vec<(PageNumber, usize)>,
+    path: Vec<(PageNumber, usize)>,
     /// Pages that are done.
-    sealed: u64,
+    pages_done: u64,
     /// What that took, in parts of a page's checksums.
     work: u64,
 }
 
 /// Parts of work that a page's checksums take, where to name a leaf that was sealed ahead takes one.
-const SEAL_WORK: u64 = 8;
+const CHECKSUM_WORK: u64 = 8;
 
 /// Seals up to `pages_max` pages; true when all of the interval are sealed. Nothing of the interval
 /// may change from the first call on.
-pub(super) fn seal_some<M: PageMap>(store: &mut Store<M>, trees: &[Tree], pages_max: u64) -> bool {
-    let mut sealing = store.sealing.take().unwrap_or_default();
-    let work_max = sealing.work.saturating_add(pages_max.saturating_mul(SEAL_WORK));
+pub(super) fn checksum_some<M: PageMap>(
+    store: &mut Store<M>,
+    trees: &[Tree],
+    pages_max: u64,
+) -> bool {
+    let mut sealing = store.checksum_progress.take().unwrap_or_default();
+    let work_max = sealing.work.saturating_add(pages_max.saturating_mul(CHECKSUM_WORK));
     while sealing.roots.len() < trees.len() && sealing.work < work_max {
         let tree = &trees[sealing.roots.len()];
-        if sealing.way.is_empty() {
-            if tree.height == 0 || !store.is_own(tree.root) {
+        if sealing.path.is_empty() {
+            if tree.height == 0 || !store.is_dirty(tree.root) {
                 sealing.roots.push(tree.checksum);
                 continue;
             }
             assert!(tree.height as usize <= TREE_HEIGHT_MAX);
-            sealing.way.push((tree.root, 0));
+            sealing.path.push((tree.root, 0));
         }
-        seal_next(store, &mut sealing);
+        checksum_next(store, &mut sealing);
     }
     let is_done = sealing.roots.len() == trees.len();
     if is_done {
-        assert!(sealing.sealed == store.dirty_tree_pages, "a page of this interval has no parent");
+        assert!(
+            sealing.pages_done == store.dirty_tree_pages,
+            "a page of this interval has no parent"
+        );
     }
-    store.sealing = Some(sealing);
+    store.checksum_progress = Some(sealing);
     is_done
 }
 
 /// Goes on to the next child of the page at the end of the way, or seals that page.
-fn seal_next<M: PageMap>(store: &mut Store<M>, sealing: &mut Sealing) {
-    let (page, from) = *sealing.way.last().expect("the way ends at a page");
-    let node = Node::new(store.own_image(page));
+fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgress) {
+    let (page, from) = *sealing.path.last().expect("the way ends at a page");
+    let node = Node::new(store.dirty_image(page));
     let (level, count) = (node.level(), node.count());
     if 0 < level {
         for slot in from..count {
-            let (child, _) = Node::new(store.own_image(page)).child(slot);
-            if !store.is_own(child) {
+            let (child, _) = Node::new(store.dirty_image(page)).child(slot);
+            if !store.is_dirty(child) {
                 continue;
             }
-            if let Some(sum) = store.arena.seal_of(child) {
+            if let Some(sum) = store.arena.checksum_of(child) {
                 assert!(level == 1, "only leaves are sealed ahead");
-                seal_child(store.arena.image_mut(page), slot, sum);
-                sealing.sealed += 1;
+                set_child_checksum(store.arena.image_mut(page), slot, sum);
+                sealing.pages_done += 1;
                 sealing.work += 1;
                 continue;
             }
-            sealing.way.last_mut().expect("looked at above").1 = slot;
-            sealing.way.push((child, 0));
+            sealing.path.last_mut().expect("looked at above").1 = slot;
+            sealing.path.push((child, 0));
             return;
         }
     }
-    let sum = match store.arena.seal_of(page) {
+    let sum = match store.arena.checksum_of(page) {
         Some(sum) => {
-            assert!(level == 0 && sealing.way.len() == 1, "only a root comes here sealed ahead");
+            assert!(level == 0 && sealing.path.len() == 1, "only a root comes here sealed ahead");
             sum
         }
-        None => store.arena.seal(page, |image| {
+        None => store.arena.set_checksum(page, |image| {
             assert!(header(image).page.get() == page.0);
-            seal_node(image)
+            checksum_node(image)
         }),
     };
-    sealing.sealed += 1;
-    sealing.work += SEAL_WORK;
-    sealing.way.pop();
-    match sealing.way.last_mut() {
+    sealing.pages_done += 1;
+    sealing.work += CHECKSUM_WORK;
+    sealing.path.pop();
+    match sealing.path.last_mut() {
         Some((parent, slot)) => {
-            seal_child(store.arena.image_mut(*parent), *slot, sum);
+            set_child_checksum(store.arena.image_mut(*parent), *slot, sum);
             *slot += 1;
         }
         None => {
@@ -135,18 +142,18 @@ pub(super) fn end_interval<M: PageMap>(
     state: &[u8],
 ) -> CheckpointPlan {
     assert!(state.len() <= META_STATE_BYTES_MAX);
-    assert!(seal_some(store, trees, u64::MAX));
-    let sealing = store.sealing.take().expect("sealed on the line above");
+    assert!(checksum_some(store, trees, u64::MAX));
+    let sealing = store.checksum_progress.take().expect("sealed on the line above");
     for (tree, checksum) in trees.iter_mut().zip(sealing.roots) {
         tree.checksum = checksum;
     }
     let mut writes = share_dirty(store);
     store.freelist.end_interval();
-    let pending = seal_freelist(&mut store.freelist, store.interval, &mut writes);
+    let pending = write_freelist(&mut store.freelist, store.interval, &mut writes);
     writes.sort_unstable_by_key(|write| write.first);
     let mut indexes = [PageRef::NONE; META_INDEXES_MAX];
     for (slot, index) in store.freelist.indexes.iter().enumerate() {
-        indexes[slot] = index.place;
+        indexes[slot] = index.reference;
     }
     let (first, buried) = trees.split_first_chunk().expect("a group has its three trees");
     let meta = Meta {
@@ -155,7 +162,7 @@ pub(super) fn end_interval<M: PageMap>(
         applied_index,
         page_count: store.freelist.page_count,
         trees: *first,
-        buried: buried.to_vec(),
+        range_tombstones: buried.to_vec(),
         state: state.to_vec(),
         pending,
         indexes,
@@ -195,37 +202,37 @@ fn share_dirty<M: PageMap>(store: &mut Store<M>) -> Vec<PageWrite> {
 }
 
 /// Builds and seals the freelist's pages of this interval; returns the pending list's first.
-fn seal_freelist(freelist: &mut Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
-    let pending = seal_pending(freelist, interval, writes);
+fn write_freelist(freelist: &mut Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
+    let pending = write_pending_list(freelist, interval, writes);
     for bitmap in freelist.bitmaps.iter_mut().filter(|bitmap| bitmap.touched) {
         bitmap.touched = false;
-        let page = bitmap.place.page();
+        let page = bitmap.reference.page();
         let sum = write_page(page, interval, PageKind::Bitmap, writes, |content| {
             for (bytes, word) in content.chunks_exact_mut(8).zip(bitmap.words.iter()) {
                 bytes.copy_from_slice(&word.to_le_bytes());
             }
             0
         });
-        bitmap.place = PageRef::new(page, sum);
+        bitmap.reference = PageRef::new(page, sum);
     }
     for (slot, index) in freelist.indexes.iter_mut().enumerate().filter(|(_, i)| i.touched) {
         index.touched = false;
-        let page = index.place.page();
+        let page = index.reference.page();
         let first = slot * INDEX_BITMAPS;
         let end = freelist.bitmaps.len().min(first + INDEX_BITMAPS);
         let sum = write_page(page, interval, PageKind::Index, writes, |content| {
             for (bytes, bitmap) in content.chunks_exact_mut(16).zip(&freelist.bitmaps[first..end]) {
-                bytes.copy_from_slice(bitmap.place.as_bytes());
+                bytes.copy_from_slice(bitmap.reference.as_bytes());
             }
             (end - first) as u16
         });
-        index.place = PageRef::new(page, sum);
+        index.reference = PageRef::new(page, sum);
     }
     pending
 }
 
 /// The list of freed pages, last page first because each names the next.
-fn seal_pending(freelist: &Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
+fn write_pending_list(freelist: &Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
     let mut next = PageRef::NONE;
     for (slot, &page) in freelist.list_pages.iter().enumerate().rev() {
         let start = (slot * PENDING_ENTRIES).min(freelist.pending_before.len());
@@ -255,7 +262,7 @@ fn write_page(
     start_page(&mut bytes, page, interval, kind, 0);
     let count = fill(&mut bytes[PAGE_HEADER_BYTES..]);
     header_mut(&mut bytes).count = U16::new(count);
-    let sum = seal_page(&mut bytes);
+    let sum = checksum_page(&mut bytes);
     writes.push(PageWrite { first: page, bytes: PageBytes::copy_from_slice(&bytes) });
     sum
 }
@@ -265,7 +272,7 @@ pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist
     let mut freelist = Freelist { page_count: meta.page_count, ..Freelist::default() };
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
     for place in &meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)] {
-        freelist.indexes.push(Index { place: *place, touched: false });
+        freelist.indexes.push(Index { reference: *place, touched: false });
         let first = freelist.bitmaps.len();
         let count = INDEX_BITMAPS.min(bitmaps - first);
         let mut places = [PageRef::NONE; INDEX_BITMAPS];

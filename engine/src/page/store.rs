@@ -17,7 +17,7 @@ use super::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, start_page};
 use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
 use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
-use super::seal::{self, Sealing};
+use super::seal::{self, ChecksumProgress};
 use super::verified::VerifiedPages;
 
 /// The page file of one group, with the changes of the current interval in its arena.
@@ -39,11 +39,11 @@ pub struct Store<M> {
     /// So many of them were looked at, to be sealed ahead.
     pub(super) dirty_seen: usize,
     /// The sealing of this interval's pages, once begun.
-    pub(super) sealing: Option<Sealing>,
+    pub(super) checksum_progress: Option<ChecksumProgress>,
     /// Images that the last plan shares.
     pub(super) in_flight: Vec<PageNumber>,
     /// Images that a durable checkpoint has on disk: they are let go little by little.
-    leaving: Vec<PageNumber>,
+    to_release: Vec<PageNumber>,
     /// Buffers of the trees' operations, kept so that they are not allocated for each.
     pub(crate) scratch: [CellList; 2],
 }
@@ -79,9 +79,9 @@ impl<M: PageMap> Store<M> {
             dirty_seen: 0,
             dirty_tree_pages: 0,
             dirty_run_pages: 0,
-            sealing: None,
+            checksum_progress: None,
             in_flight: Vec::new(),
-            leaving: Vec::new(),
+            to_release: Vec::new(),
             scratch: Default::default(),
         }
     }
@@ -154,9 +154,9 @@ impl<M: PageMap> Store<M> {
         self.dirty_seen = 0;
         self.dirty_tree_pages = 0;
         self.dirty_run_pages = 0;
-        self.sealing = None;
+        self.checksum_progress = None;
         self.in_flight.clear();
-        self.leaving.clear();
+        self.to_release.clear();
         Ok(())
     }
 
@@ -184,21 +184,21 @@ impl<M: PageMap> Store<M> {
     /// Verifies a run in the page file without mapping it into memory.
     pub(crate) fn scrub_run(&self, run: &RunRef) -> Result<(), Corruption> {
         if self.arena.image(run.first()).is_none() {
-            self.map.copy_for_other(run.first(), run.pages(), run.checksum())?;
+            self.map.read_copy(run.first(), run.pages(), run.checksum())?;
         }
         Ok(())
     }
 
     /// Asks for the memory in which [`Store::page`] will look this page up.
     #[inline]
-    pub(crate) fn fetch_place(&self, page: PageNumber) {
-        self.arena.fetch_place(page);
+    pub(crate) fn prefetch_slot(&self, page: PageNumber) {
+        self.arena.prefetch_slot(page);
     }
 
     /// Whether the page (or the run that begins there) is of this interval.
     #[inline]
-    pub fn is_own(&self, page: PageNumber) -> bool {
-        self.arena.is_own(page)
+    pub fn is_dirty(&self, page: PageNumber) -> bool {
+        self.arena.is_dirty(page)
     }
 
     /// Makes the page this interval's own and returns its number: the same one if it is already,
@@ -208,7 +208,7 @@ impl<M: PageMap> Store<M> {
         page: PageNumber,
         checksum: Checksum,
     ) -> Result<PageNumber, Corruption> {
-        if self.is_own(page) {
+        if self.is_dirty(page) {
             return Ok(page);
         }
         let image = match self.arena.take_spare() {
@@ -243,35 +243,36 @@ impl<M: PageMap> Store<M> {
     /// A tree's page of this interval, to change it in place: its seal, if it has one, is gone.
     #[inline]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
-        assert!(self.sealing.is_none(), "nothing changes while an interval is sealed");
+        assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
         self.arena.image_mut(page)
     }
 
     /// A page of this interval, to read it.
     #[inline]
-    pub fn own_image(&self, page: PageNumber) -> &[u8] {
+    pub fn dirty_image(&self, page: PageNumber) -> &[u8] {
         self.arena.image(page).expect("a page of this interval has an image")
     }
 
     /// Seals a leaf of this interval ahead of the interval's end, if it is not sealed. To be called when
     /// the leaf is not expected to change again: a change undoes it.
-    pub(crate) fn seal_leaf(&mut self, page: PageNumber) {
-        if self.arena.seal_of(page).is_some() {
+    pub(crate) fn checksum_leaf(&mut self, page: PageNumber) {
+        if self.arena.checksum_of(page).is_some() {
             return;
         }
-        self.arena.seal(page, |image| {
+        self.arena.set_checksum(page, |image| {
             assert!(super::layout::header(image).level == 0, "only leaves are sealed ahead");
-            seal::seal_node(image)
+            seal::checksum_node(image)
         });
     }
 
     /// Seals leaves of this interval ahead, in the order in which they became its own, until so many
     /// thousandths of its pages were looked at, or `pages_max` of them now. It gives up for the interval where
     /// changes have undone a quarter of that: few leaves are changed over and over.
-    pub fn seal_ahead(&mut self, due_permille: u64, pages_max: usize) {
+    pub fn checksum_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
-        let is_in_vain = self.dirty_seen.max(AHEAD_SAMPLE_PAGES) < 4 * self.arena.seals_undone();
-        if self.sealing.is_some() || is_in_vain {
+        let is_in_vain =
+            self.dirty_seen.max(AHEAD_SAMPLE_PAGES) < 4 * self.arena.checksums_invalidated();
+        if self.checksum_progress.is_some() || is_in_vain {
             return;
         }
         let due = self.dirty.len() * due_permille as usize / 1_000;
@@ -281,8 +282,8 @@ impl<M: PageMap> Store<M> {
             self.dirty_seen += 1;
             // It may have been given back since.
             let is_open = self.arena.is_open(page);
-            if is_open && super::layout::header(self.own_image(page)).level == 0 {
-                self.seal_leaf(page);
+            if is_open && super::layout::header(self.dirty_image(page)).level == 0 {
+                self.checksum_leaf(page);
             }
         }
     }
@@ -301,23 +302,23 @@ impl<M: PageMap> Store<M> {
     }
 
     fn insert(&mut self, first: PageNumber, image: Box<[u8]>, seal: Option<Checksum>) {
-        assert!(self.sealing.is_none(), "nothing changes while an interval is sealed");
-        self.let_go(LEAVING_PER_PAGE);
+        assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
+        self.release_images(RELEASED_PER_PAGE);
         self.arena.insert(first, image, seal);
-        self.arena.fetch_spare();
+        self.arena.prefetch_spare();
         self.dirty.push(first);
     }
 
     /// Gives a page back: at once if it is of this interval, else for the interval after the next.
     pub fn free(&mut self, page: PageNumber) {
-        if self.is_own(page) {
+        if self.is_dirty(page) {
             self.dirty_tree_pages -= 1;
         }
         self.free_pages(page, 1);
     }
 
     fn free_pages(&mut self, first: PageNumber, pages: u32) {
-        if !self.is_own(first) {
+        if !self.is_dirty(first) {
             self.freelist.free_later(first, pages);
             return;
         }
@@ -367,7 +368,7 @@ impl<M: PageMap> Store<M> {
 
     /// Gives a run's pages back, by the rule of [`Store::free`]; reads nothing.
     pub fn free_run(&mut self, run: &RunRef) {
-        if self.is_own(run.first()) {
+        if self.is_dirty(run.first()) {
             self.dirty_run_pages -= run.pages() as u64;
         }
         self.free_pages(run.first(), run.pages());
@@ -380,8 +381,8 @@ impl<M: PageMap> Store<M> {
 
     /// Seals up to `pages_max` pages of the interval, so that its end is short; true when all are.
     /// From the first call to [`Store::end_interval`] nothing may be changed.
-    pub fn seal_some(&mut self, trees: &[Tree], pages_max: u64) -> bool {
-        seal::seal_some(self, trees, pages_max)
+    pub fn checksum_some(&mut self, trees: &[Tree], pages_max: u64) -> bool {
+        seal::checksum_some(self, trees, pages_max)
     }
 
     /// Ends the interval: seals its pages bottom-up, puts the roots' checksums into `trees`, and
@@ -397,7 +398,7 @@ impl<M: PageMap> Store<M> {
         state: &[u8],
     ) -> CheckpointPlan {
         assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
-        self.let_go(usize::MAX);
+        self.release_images(usize::MAX);
         let plan = seal::end_interval(self, trees, applied_index, state);
         for write in &plan.writes {
             self.map.forget(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
@@ -412,17 +413,17 @@ impl<M: PageMap> Store<M> {
         self.durable = interval;
         // Many of the copies are of pages that were replaced.
         self.verified.clear();
-        assert!(self.leaving.is_empty(), "the end of the interval let all of the last one go");
-        std::mem::swap(&mut self.leaving, &mut self.in_flight);
-        self.arena.keep_spare(self.leaving.len());
-        self.let_go(LEAVING_AT_ONCE);
+        assert!(self.to_release.is_empty(), "the end of the interval let all of the last one go");
+        std::mem::swap(&mut self.to_release, &mut self.in_flight);
+        self.arena.keep_spare(self.to_release.len());
+        self.release_images(RELEASED_AT_ONCE);
     }
 
     /// Lets go of up to `pages_max` images that are on disk. A store that is changed lets them go by
     /// and by: all at once would be a long step.
-    fn let_go(&mut self, pages_max: usize) {
-        for _ in 0..pages_max.min(self.leaving.len()) {
-            let page = self.leaving.pop().expect("as many as there are");
+    fn release_images(&mut self, pages_max: usize) {
+        for _ in 0..pages_max.min(self.to_release.len()) {
+            let page = self.to_release.pop().expect("as many as there are");
             let size_bytes = self.arena.remove(page);
             self.map.wrote(page, (size_bytes / PAGE_SIZE_BYTES) as u32);
         }
@@ -456,7 +457,7 @@ impl<M: PageMap> Store<M> {
     }
 
     /// Pages of trees that are of this interval.
-    pub(crate) fn own_tree_pages(&self) -> u64 {
+    pub(crate) fn dirty_tree_page_count(&self) -> u64 {
         self.dirty_tree_pages
     }
 
@@ -508,10 +509,10 @@ fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corrup
 const AHEAD_SAMPLE_PAGES: usize = 2_048;
 
 /// Images of a durable checkpoint that are let go at once.
-const LEAVING_AT_ONCE: usize = 4096;
+const RELEASED_AT_ONCE: usize = 4096;
 
 /// And with every new page.
-const LEAVING_PER_PAGE: usize = 4;
+const RELEASED_PER_PAGE: usize = 4;
 
 /// A buffer of zeros.
 fn zeros(size_bytes: usize) -> Box<[u8]> {
@@ -550,17 +551,17 @@ mod tests {
     }
 
     #[test]
-    fn sealing_ahead_is_given_up_for_many_hot_leaves_but_not_for_few() {
+    fn early_checksumming_stops_for_many_hot_leaves_but_not_for_few() {
         for (hot_leaves, goes_on) in [(100, true), (AHEAD_SAMPLE_PAGES / 2, false)] {
             let mut store = Store::create(HeapPages::new(), 1);
             let leaves: Vec<_> =
                 (0..=hot_leaves).map(|_| store.allocate(PageKind::Leaf, 0)).collect();
             for leaf in &leaves[..hot_leaves] {
-                store.seal_ahead(1_000, 1);
+                store.checksum_ahead(1_000, 1);
                 store.image_mut(*leaf);
             }
-            store.seal_ahead(1_000, leaves.len());
-            assert_eq!(store.arena.seal_of(leaves[hot_leaves]).is_some(), goes_on);
+            store.checksum_ahead(1_000, leaves.len());
+            assert_eq!(store.arena.checksum_of(leaves[hot_leaves]).is_some(), goes_on);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a chunk counts its entries, and exists only while it has any.
 
-use super::cache::fetch_at;
+use super::cache::prefetch_at;
 use super::map::PageNumber;
 
 /// Entries by page number, in chunks of `PAGES` neighbours.
@@ -27,29 +27,29 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
     /// The entry of `page`.
     #[inline(always)]
     pub fn get(&self, page: PageNumber) -> Option<&T> {
-        let (number, slot) = Self::place(page);
+        let (number, slot) = Self::locate(page);
         self.chunks.get(number)?.as_deref()?.entries[slot].as_ref()
     }
 
     /// The same, to change it.
     #[inline(always)]
     pub fn get_mut(&mut self, page: PageNumber) -> Option<&mut T> {
-        let (number, slot) = Self::place(page);
+        let (number, slot) = Self::locate(page);
         self.chunks.get_mut(number)?.as_deref_mut()?.entries[slot].as_mut()
     }
 
     /// Asks for the memory that [`PageTable::get`] will read.
     #[inline(always)]
-    pub fn fetch(&self, page: PageNumber) {
-        let (number, slot) = Self::place(page);
+    pub fn prefetch(&self, page: PageNumber) {
+        let (number, slot) = Self::locate(page);
         if let Some(Some(chunk)) = self.chunks.get(number) {
-            fetch_at(&chunk.entries, slot);
+            prefetch_at(&chunk.entries, slot);
         }
     }
 
     /// Gives `page` an entry; it had none.
     pub fn insert(&mut self, page: PageNumber, entry: T) {
-        let (number, slot) = Self::place(page);
+        let (number, slot) = Self::locate(page);
         if self.chunks.len() <= number {
             self.chunks.resize_with(number + 1, || None);
         }
@@ -62,7 +62,7 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
 
     /// Takes the entry of `page` out.
     pub fn remove(&mut self, page: PageNumber) -> Option<T> {
-        let (number, slot) = Self::place(page);
+        let (number, slot) = Self::locate(page);
         let place = self.chunks.get_mut(number)?;
         let chunk = place.as_deref_mut()?;
         let entry = chunk.entries[slot].take()?;
@@ -76,7 +76,7 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
 
     /// The chunk of a page, and its place there.
     #[inline(always)]
-    fn place(page: PageNumber) -> (usize, usize) {
+    fn locate(page: PageNumber) -> (usize, usize) {
         (page.0 as usize / PAGES, page.0 as usize % PAGES)
     }
 }

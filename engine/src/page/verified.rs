@@ -177,8 +177,8 @@ mod tests {
         heat(&cache, &map, new, new_sum);
         cache.evict();
         cache.read(&map, new, new_sum).expect("the page is intact");
-        map.break_page(old);
-        map.break_page(new);
+        map.make_unreadable(old);
+        map.make_unreadable(new);
         assert!(cache.read(&map, old, old_sum).is_err());
         assert!(cache.read(&map, new, new_sum).is_ok());
     }

@@ -71,14 +71,14 @@ impl Losses {
     }
 
     /// Takes the key of an attachment without its first byte: a lease's id and the attached key.
-    pub(super) fn note_attachment(&mut self, attachment: &[u8]) {
+    pub(super) fn record_attachment(&mut self, attachment: &[u8]) {
         let (id, key) = attachment.split_first_chunk().expect("an attachment names its lease");
         if self.has_keys_in(key, &[]) {
             self.leases_of_lost_keys.insert(i64::from_be_bytes(*id));
         }
     }
 
-    pub(super) fn note_system_gaps(&mut self, gaps: &[Gap]) {
+    pub(super) fn record_system_gaps(&mut self, gaps: &[Gap]) {
         for gap in gaps {
             let has_prefix = |prefix: u8| gap.overlaps(&[prefix], Some(&[prefix + 1]));
             self.are_attachments_lost |= has_prefix(ATTACHMENT_PREFIX);
@@ -107,7 +107,7 @@ impl Losses {
         // Alarms, leases and permissions decide whether a request is accepted.
         let are_rules_lost = !self.records.is_empty();
         match command {
-            Command::Of { command, .. } => self.affect_command(command, true),
+            Command::AsUser { command, .. } => self.affect_command(command, true),
             Command::Put(put) => are_rules_lost || self.affect_put(put, has_caller),
             Command::DeleteRange(delete) => {
                 are_rules_lost || self.has_keys_in(delete.key, delete.range_end)
@@ -121,7 +121,7 @@ impl Losses {
             Command::Genesis { .. }
             | Command::CompactStep { .. }
             | Command::Alarm { .. }
-            | Command::MembersFound { .. }
+            | Command::MembersBootstrap { .. }
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }

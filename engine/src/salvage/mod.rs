@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::KeyValue;
 pub use losses::{Losses, LostRecords, RecordKind};
 pub use walk::Gap;
-use walk::{CellPlace, read_run, walk};
+use walk::{CellLocation, read_run, walk};
 
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
@@ -34,7 +34,7 @@ pub struct Rebuild<'a, S> {
     meta: &'a Meta,
     state: GroupState,
     /// The live keys that are still to be copied, newest first.
-    keys: Vec<(Position, Box<[u8]>, CellPlace)>,
+    keys: Vec<(Position, Box<[u8]>, CellLocation)>,
     /// The leases that copied keys name.
     leases: BTreeSet<i64>,
     lost_keys: Vec<Gap>,
@@ -93,13 +93,13 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
         let gaps = walk(self.source, system_tree, |sums| sums.entries, &mut |key, value, _| {
             match key {
                 // Loading the keys has made their attachments again.
-                [ATTACHMENT_PREFIX, rest @ ..] => losses.note_attachment(rest),
+                [ATTACHMENT_PREFIX, rest @ ..] => losses.record_attachment(rest),
                 // A backup has no members, and their records may refer to pages of the old file.
                 [MEMBER_PREFIX, ..] => {}
                 _ => drop(records.insert(key.to_vec(), value.to_vec())),
             }
         });
-        losses.note_system_gaps(&gaps);
+        losses.record_system_gaps(&gaps);
         crate::auth::reconcile_records(&mut records);
         target.load_checkpoint(&records, &self.state, self.meta.applied_index)?;
         if losses.has_lost(RecordKind::Leases) {
@@ -117,10 +117,10 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
 fn read_version<'v, S: PageMap>(
     source: &S,
     key: &'v [u8],
-    place: CellPlace,
+    place: CellLocation,
     value: &'v mut Vec<u8>,
 ) -> Result<KeyValue<'v>, Corruption> {
-    let leaf = source.copy_for_other(place.page, 1, place.checksum)?;
+    let leaf = source.read_copy(place.page, 1, place.checksum)?;
     let version = Version::decode(Node::new(&leaf).leaf_cell(place.slot).value);
     let content = version.content.expect("only live keys are listed");
     *value = match content.value {

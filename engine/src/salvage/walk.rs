@@ -37,14 +37,14 @@ impl Gap {
 
 /// Where an entry can be read again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CellPlace {
+pub(super) struct CellLocation {
     pub page: PageNumber,
     pub checksum: Checksum,
     pub slot: usize,
 }
 
 /// Takes the key, value and place of an entry.
-type Visit<'v> = dyn FnMut(&[u8], &[u8], CellPlace) + 'v;
+type Visit<'v> = dyn FnMut(&[u8], &[u8], CellLocation) + 'v;
 
 /// Visits the readable entries of `tree` in key order and returns the gaps. `count` says how many of
 /// the entries below a page matter; where none does, a corrupt page leaves no gap.
@@ -64,7 +64,7 @@ pub(super) fn walk<S: PageMap>(
 
 /// The bytes of an overflow run.
 pub(super) fn read_run<S: PageMap>(source: &S, run: &RunRef) -> Result<Vec<u8>, Corruption> {
-    let mut bytes = source.copy_for_other(run.first(), run.pages(), run.checksum())?;
+    let mut bytes = source.read_copy(run.first(), run.pages(), run.checksum())?;
     bytes.truncate(run.size_bytes());
     Ok(bytes)
 }
@@ -85,7 +85,7 @@ impl<S: PageMap> Walk<'_, '_, S> {
         start: &[u8],
         end: Option<&[u8]>,
     ) {
-        let bytes = match self.source.copy_for_other(page, 1, checksum) {
+        let bytes = match self.source.read_copy(page, 1, checksum) {
             Ok(bytes) => bytes,
             Err(cause) => return self.lose(start, end, sums, cause),
         };
@@ -93,8 +93,10 @@ impl<S: PageMap> Walk<'_, '_, S> {
         for slot in 0..node.count() {
             if node.level() == 0 {
                 let cell = node.leaf_cell(slot);
-                match self.whole_key(cell.key) {
-                    Ok(key) => (self.visit)(&key, cell.value, CellPlace { page, checksum, slot }),
+                match self.full_key(cell.key) {
+                    Ok(key) => {
+                        (self.visit)(&key, cell.value, CellLocation { page, checksum, slot })
+                    }
                     Err(cause) => {
                         let prefix = cell.key.inline;
                         self.lose(prefix, prefix_end(prefix).as_deref(), cell.summary(), cause);
@@ -104,16 +106,16 @@ impl<S: PageMap> Walk<'_, '_, S> {
             }
             // Where a long separator is lost, the prefix in the page gives a wider bound.
             let cell = node.branch_cell(slot);
-            let from = self.whole_key(cell.key).unwrap_or_else(|_| cell.key.inline.to_vec());
+            let from = self.full_key(cell.key).unwrap_or_else(|_| cell.key.inline.to_vec());
             let next = (slot + 1 < node.count()).then(|| node.branch_key(slot + 1));
             let to =
-                next.and_then(|key| self.whole_key(key).ok().or_else(|| prefix_end(key.inline)));
+                next.and_then(|key| self.full_key(key).ok().or_else(|| prefix_end(key.inline)));
             let child = (cell.child, cell.checksum);
             self.subtree(child, cell.summary, start.max(&from), to.as_deref().or(end));
         }
     }
 
-    fn whole_key(&self, key: StoredKey<'_>) -> Result<Vec<u8>, Corruption> {
+    fn full_key(&self, key: StoredKey<'_>) -> Result<Vec<u8>, Corruption> {
         key.run.map_or_else(|| Ok(key.inline.to_vec()), |run| read_run(self.source, &run))
     }
 

@@ -18,7 +18,7 @@ use crate::wal::record::{EntryId, Install};
 
 /// A side file's own description.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Directory {
+pub struct Manifest {
     /// The last entry that the checkpoint holds.
     pub last: EntryId,
     /// Its meta page.
@@ -27,7 +27,7 @@ pub struct Directory {
     pub runs: Vec<(u64, u64)>,
 }
 
-impl Directory {
+impl Manifest {
     /// The pages to write into the side file, each with the number of its place.
     ///
     /// Panics if the meta page is none.
@@ -71,7 +71,7 @@ impl Directory {
     pub fn decode(
         install: Install,
         read: &mut dyn FnMut(u64, &mut [u8]) -> bool,
-    ) -> Option<Directory> {
+    ) -> Option<Manifest> {
         let mut slots = vec![0; 2 * PAGE_SIZE_BYTES];
         if !read(0, &mut slots) {
             return None;
@@ -102,7 +102,7 @@ impl Directory {
         let word = |bytes: &[u8]| U64::read_from_bytes(bytes).expect("eight bytes").get();
         let runs = list[..size_bytes].chunks_exact(RUN_SIZE_BYTES);
         let runs = runs.map(|run| (word(&run[..8]), word(&run[8..]))).collect();
-        let directory = Directory { last: install.last, meta_page, runs };
+        let directory = Manifest { last: install.last, meta_page, runs };
         (directory.checksum() == install.checksum).then_some(directory)
     }
 

@@ -17,7 +17,7 @@ use crate::page::node::{Node, StoredKey};
 
 /// A page, or a run of them, with the content that its parent names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RunRequest {
     /// Its first page.
     pub first: PageNumber,
     /// Pages in it, at least 1.
@@ -28,7 +28,7 @@ pub struct Wanted {
 
 /// What a page is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum PageRole {
     /// A page of one of the trees.
     Tree { tree: u8, level: u8 },
     /// Bytes only.
@@ -44,27 +44,28 @@ pub(super) enum Place {
 /// A page that is reached, and what it has to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
-    pub wanted: Wanted,
-    pub place: Place,
+    pub request: RunRequest,
+    pub role: PageRole,
 }
 
 /// A page that passed its checksum, but is not what its place needs, or names what cannot be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Misplaced;
+pub(super) struct InvalidPage;
 
 impl Link {
-    fn page(page: PageNumber, checksum: Checksum, place: Place) -> Link {
-        Link { wanted: Wanted { first: page, count: 1, checksum }, place }
+    fn page(page: PageNumber, checksum: Checksum, place: PageRole) -> Link {
+        Link { request: RunRequest { first: page, count: 1, checksum }, role: place }
     }
 
     fn run(run: &RunRef) -> Link {
-        let wanted = Wanted { first: run.first(), count: run.pages(), checksum: run.checksum() };
-        Link { wanted, place: Place::Run }
+        let wanted =
+            RunRequest { first: run.first(), count: run.pages(), checksum: run.checksum() };
+        Link { request: wanted, role: PageRole::Run }
     }
 
     /// Whether it lies within a file of so many pages.
     fn is_within(&self, page_count: u64) -> bool {
-        let Wanted { first, count, .. } = self.wanted;
+        let RunRequest { first, count, .. } = self.request;
         2 <= first.0
             && 1 <= count
             && count <= RUN_PAGES_MAX
@@ -74,74 +75,74 @@ impl Link {
 
     /// The interval in which the page was made; a run does not say.
     pub fn birth(&self, bytes: &[u8]) -> Option<u64> {
-        (self.place != Place::Run).then(|| header(bytes).birth.get())
+        (self.role != PageRole::Run).then(|| header(bytes).birth.get())
     }
 
     /// What the page names. `bytes` passed the link's checksum.
-    pub fn children(&self, bytes: &[u8], page_count: u64) -> Result<Vec<Link>, Misplaced> {
-        assert!(bytes.len() == self.wanted.count as usize * PAGE_SIZE_BYTES);
+    pub fn children(&self, bytes: &[u8], page_count: u64) -> Result<Vec<Link>, InvalidPage> {
+        assert!(bytes.len() == self.request.count as usize * PAGE_SIZE_BYTES);
         let mut links = Vec::new();
-        match self.place {
-            Place::Run | Place::Bitmap if self.is_sound(bytes) => {}
-            Place::Tree { tree, level } if self.is_sound(bytes) => {
-                let node = check_node(bytes).map_err(|Malformed| Misplaced)?;
-                tree_children(node, tree, level, &mut links).map_err(|Malformed| Misplaced)?;
+        match self.role {
+            PageRole::Run | PageRole::Bitmap if self.matches_role(bytes) => {}
+            PageRole::Tree { tree, level } if self.matches_role(bytes) => {
+                let node = check_node(bytes).map_err(|Malformed| InvalidPage)?;
+                tree_children(node, tree, level, &mut links).map_err(|Malformed| InvalidPage)?;
             }
-            Place::Index { bitmaps } if self.is_sound(bytes) => {
+            PageRole::Index { bitmaps } if self.matches_role(bytes) => {
                 let content = &bytes[PAGE_HEADER_BYTES..];
                 for reference in content.chunks_exact(PAGE_REF_BYTES).take(bitmaps.into()) {
-                    push_reference(read_reference(reference), Place::Bitmap, &mut links);
+                    push_reference(read_reference(reference), PageRole::Bitmap, &mut links);
                 }
             }
-            Place::Pending if self.is_sound(bytes) => {
+            PageRole::Pending if self.matches_role(bytes) => {
                 let content = &bytes[PAGE_HEADER_BYTES..];
                 let next = read_reference(&content[..PAGE_REF_BYTES]);
-                push_reference(next, Place::Pending, &mut links);
+                push_reference(next, PageRole::Pending, &mut links);
             }
-            _ => return Err(Misplaced),
+            _ => return Err(InvalidPage),
         }
         match links.iter().all(|link| link.is_within(page_count)) {
             true => Ok(links),
-            false => Err(Misplaced),
+            false => Err(InvalidPage),
         }
     }
 
-    fn is_sound(&self, bytes: &[u8]) -> bool {
-        let (kind, level) = match self.place {
-            Place::Run => return true,
-            Place::Tree { level: 0, .. } => (PageKind::Leaf, 0),
-            Place::Tree { level, .. } => (PageKind::Branch, level),
-            Place::Index { .. } => (PageKind::Index, 0),
-            Place::Bitmap => (PageKind::Bitmap, 0),
-            Place::Pending => (PageKind::Pending, 0),
+    fn matches_role(&self, bytes: &[u8]) -> bool {
+        let (kind, level) = match self.role {
+            PageRole::Run => return true,
+            PageRole::Tree { level: 0, .. } => (PageKind::Leaf, 0),
+            PageRole::Tree { level, .. } => (PageKind::Branch, level),
+            PageRole::Index { .. } => (PageKind::Index, 0),
+            PageRole::Bitmap => (PageKind::Bitmap, 0),
+            PageRole::Pending => (PageKind::Pending, 0),
         };
         let header = header(bytes);
-        header.page.get() == self.wanted.first.0
+        header.page.get() == self.request.first.0
             && header.kind == kind as u8
             && header.level == level
     }
 }
 
 /// What a meta page names: the roots of the trees and of the freelist.
-pub(super) fn roots(meta: &Meta) -> Result<Vec<Link>, Misplaced> {
+pub(super) fn roots(meta: &Meta) -> Result<Vec<Link>, InvalidPage> {
     let mut links = Vec::new();
     for (tree, root) in meta.roots().enumerate() {
         let Some(level) = root.height.checked_sub(1) else { continue };
         if TREE_HEIGHT_MAX < root.height.into() {
-            return Err(Misplaced);
+            return Err(InvalidPage);
         }
-        let place = Place::Tree { tree: tree as u8, level };
+        let place = PageRole::Tree { tree: tree as u8, level };
         links.push(Link::page(root.root, root.checksum, place));
     }
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
     for (slot, place) in meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)].iter().enumerate() {
         let count = INDEX_BITMAPS.min(bitmaps - slot * INDEX_BITMAPS);
-        push_reference(*place, Place::Index { bitmaps: count as u16 }, &mut links);
+        push_reference(*place, PageRole::Index { bitmaps: count as u16 }, &mut links);
     }
-    push_reference(meta.pending, Place::Pending, &mut links);
+    push_reference(meta.pending, PageRole::Pending, &mut links);
     match links.iter().all(|link| link.is_within(meta.page_count)) {
         true => Ok(links),
-        false => Err(Misplaced),
+        false => Err(InvalidPage),
     }
 }
 
@@ -161,14 +162,14 @@ fn tree_children(
         } else {
             let cell = node.branch_cell(slot);
             links.extend(key_run(cell.key));
-            let place = Place::Tree { tree, level: level - 1 };
+            let place = PageRole::Tree { tree, level: level - 1 };
             links.push(Link::page(cell.child, cell.checksum, place));
         }
     }
     Ok(())
 }
 
-fn push_reference(reference: PageRef, place: Place, links: &mut Vec<Link>) {
+fn push_reference(reference: PageRef, place: PageRole, links: &mut Vec<Link>) {
     if !reference.is_none() {
         links.push(Link::page(reference.page(), reference.checksum(), place));
     }
@@ -186,9 +187,9 @@ mod tests {
 
     use super::*;
     use crate::page::layout::start_page;
-    use crate::page::node::{LeafCell, Mark, maybe_insert_leaf};
+    use crate::page::node::{EntryFlags, LeafCell, maybe_insert_leaf};
 
-    fn link(place: Place) -> Link {
+    fn link(place: PageRole) -> Link {
         Link::page(PageNumber(9), Checksum(0), place)
     }
 
@@ -203,45 +204,48 @@ mod tests {
         let mut page = page(PageKind::Leaf, 0);
         for (slot, value) in values.iter().enumerate() {
             let key = StoredKey { inline: &[b'M', slot as u8], run: None };
-            let cell = LeafCell { key, value, mark: Mark::default() };
+            let cell = LeafCell { key, value, flags: EntryFlags::default() };
             assert!(maybe_insert_leaf(&mut page, slot, &cell));
         }
         page
     }
 
     #[test]
-    fn entries_that_are_none_of_their_tree_are_misplaced() {
+    fn entries_that_do_not_fit_their_tree_are_invalid() {
         let leaf = leaf(&[vec![3, 1, 2, 3]]);
         for tree in 0..5 {
-            let found = link(Place::Tree { tree, level: 0 }).children(&leaf, 100);
-            assert_eq!(found, Err(Misplaced), "tree {tree}");
+            let found = link(PageRole::Tree { tree, level: 0 }).children(&leaf, 100);
+            assert_eq!(found, Err(InvalidPage), "tree {tree}");
         }
-        assert_eq!(link(Place::Tree { tree: 0, level: 1 }).children(&leaf, 100), Err(Misplaced));
+        assert_eq!(
+            link(PageRole::Tree { tree: 0, level: 1 }).children(&leaf, 100),
+            Err(InvalidPage)
+        );
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
         #[test]
-        fn no_entries_make_a_receiver_panic(
+        fn arbitrary_entries_never_make_a_receiver_panic(
             values in proptest::collection::vec(
                 proptest::collection::vec(prop_oneof![0_u8..64, any::<u8>()], 0..120), 1..20),
             tree in 0_u8..5,
         ) {
-            let _ = link(Place::Tree { tree, level: 0 }).children(&leaf(&values), 100);
+            let _ = link(PageRole::Tree { tree, level: 0 }).children(&leaf(&values), 100);
         }
 
         #[test]
-        fn nor_do_any_bytes_with_a_right_checksum(
+        fn arbitrary_pages_never_make_a_receiver_panic(
             bytes in proptest::collection::vec(any::<u8>(), PAGE_SIZE_BYTES),
             place in 0_usize..5,
         ) {
             let (kind, level, place) = [
-                (PageKind::Leaf, 0, Place::Tree { tree: 0, level: 0 }),
-                (PageKind::Branch, 3, Place::Tree { tree: 1, level: 3 }),
-                (PageKind::Index, 0, Place::Index { bitmaps: u16::MAX }),
-                (PageKind::Bitmap, 0, Place::Bitmap),
-                (PageKind::Pending, 0, Place::Pending),
+                (PageKind::Leaf, 0, PageRole::Tree { tree: 0, level: 0 }),
+                (PageKind::Branch, 3, PageRole::Tree { tree: 1, level: 3 }),
+                (PageKind::Index, 0, PageRole::Index { bitmaps: u16::MAX }),
+                (PageKind::Bitmap, 0, PageRole::Bitmap),
+                (PageKind::Pending, 0, PageRole::Pending),
             ][place];
             let mut bytes = bytes;
             bytes[8..26].copy_from_slice(&page(kind, level)[8..26]);

@@ -11,4 +11,4 @@ mod link;
 pub mod sink;
 pub mod source;
 
-pub use link::Wanted;
+pub use link::RunRequest;

@@ -10,43 +10,43 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use super::Wanted;
-use super::link::{Link, Place, roots};
+use super::RunRequest;
+use super::link::{Link, PageRole, roots};
 use crate::page::limits::RUN_PAGES_MAX;
 use crate::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use crate::page::meta::{Meta, check_meta};
 
 /// Why a transfer cannot go on from what was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferError {
+pub enum SinkError {
     /// Not a meta page of this group.
     Meta,
     /// A page has other bytes than its parent says.
-    Broken(PageNumber),
+    ChecksumMismatch(PageNumber),
     /// A page is not what its place needs, or two parents name it.
-    Misplaced(PageNumber),
+    InvalidPage(PageNumber),
 }
 
-impl fmt::Display for TransferError {
+impl fmt::Display for SinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TransferError::Meta => write!(f, "what came is no meta page of this group"),
-            TransferError::Broken(page) => {
+            SinkError::Meta => write!(f, "what came is no meta page of this group"),
+            SinkError::ChecksumMismatch(page) => {
                 write!(f, "page {} came with other bytes than its parent says", page.0)
             }
-            TransferError::Misplaced(page) => {
+            SinkError::InvalidPage(page) => {
                 write!(f, "page {} is not what its place needs", page.0)
             }
         }
     }
 }
 
-impl std::error::Error for TransferError {}
+impl std::error::Error for SinkError {}
 
 /// A run in the side file.
 #[derive(Debug)]
-struct Held {
-    wanted: Wanted,
+struct StagedRun {
+    request: RunRequest,
     children: Box<[Link]>,
 }
 
@@ -55,14 +55,14 @@ struct Held {
 pub struct Sink {
     target: Option<Target>,
     /// What lies in the side file, by first page.
-    held: BTreeMap<u64, Held>,
+    staged: BTreeMap<u64, StagedRun>,
     /// Reached and not looked at yet; the next one last. Children go in backwards: what was written
     /// side by side is asked for, read, sent and written in that order.
     stack: Vec<Link>,
     /// Lacking, to be asked for.
-    lacking: VecDeque<Link>,
+    missing: VecDeque<Link>,
     /// Asked for, by first page.
-    asked: BTreeMap<u64, Link>,
+    requested: BTreeMap<u64, Link>,
     /// What of the side file the target reaches: first page and count.
     reached: Vec<(u64, u64)>,
     reached_pages: u64,
@@ -73,7 +73,7 @@ struct Target {
     meta: Meta,
     page: Vec<u8>,
     /// The newest checkpoint that is whole in the receiver's own file; 0 is none.
-    own_interval: u64,
+    local_interval: u64,
 }
 
 impl Sink {
@@ -82,16 +82,21 @@ impl Sink {
     ///
     /// # Errors
     /// [`TransferError::Meta`], [`TransferError::Misplaced`]: what was aimed at before stays.
-    pub fn aim(&mut self, page: &[u8], group: u64, own_interval: u64) -> Result<(), TransferError> {
+    pub fn set_target(
+        &mut self,
+        page: &[u8],
+        group: u64,
+        own_interval: u64,
+    ) -> Result<(), SinkError> {
         let meta = (0..2).find_map(|slot| check_meta(page, slot));
-        let meta = meta.filter(|meta| meta.group == group).ok_or(TransferError::Meta)?;
-        let stack = roots(&meta).map_err(|_| TransferError::Meta)?;
+        let meta = meta.filter(|meta| meta.group == group).ok_or(SinkError::Meta)?;
+        let stack = roots(&meta).map_err(|_| SinkError::Meta)?;
         self.stack = stack;
-        self.lacking.clear();
-        self.asked.clear();
+        self.missing.clear();
+        self.requested.clear();
         self.reached.clear();
         self.reached_pages = 0;
-        self.target = Some(Target { meta, page: page.to_vec(), own_interval });
+        self.target = Some(Target { meta, page: page.to_vec(), local_interval: own_interval });
         Ok(())
     }
 
@@ -110,96 +115,104 @@ impl Sink {
     ///
     /// # Errors
     /// A page of the own file is not what its place needs.
-    pub fn walk<M: PageMap>(&mut self, own: &M, pages_max: usize) -> Result<bool, TransferError> {
+    pub fn walk<M: PageMap>(&mut self, own: &M, pages_max: usize) -> Result<bool, SinkError> {
         let Some(target) = &self.target else { return Ok(false) };
         for _ in 0..pages_max {
-            if LACKING_MAX <= self.lacking.len() {
+            if MISSING_MAX <= self.missing.len() {
                 return Ok(false);
             }
             let Some(link) = self.stack.pop() else { return Ok(false) };
-            let wanted = link.wanted;
-            let held = self.held.get(&wanted.first.0).filter(|held| held.wanted == wanted);
+            let wanted = link.request;
+            let held = self.staged.get(&wanted.first.0).filter(|held| held.request == wanted);
             if let Some(held) = held {
                 self.stack.extend(held.children.iter().rev());
                 self.reached.push((wanted.first.0, u64::from(wanted.count)));
                 self.reached_pages += u64::from(wanted.count);
                 if target.meta.page_count < self.reached_pages {
-                    return Err(TransferError::Misplaced(wanted.first));
+                    return Err(SinkError::InvalidPage(wanted.first));
                 }
                 continue;
             }
-            match own_children(own, &link, target)? {
+            match local_children(own, &link, target)? {
                 Some(children) => self.stack.extend(children.into_iter().rev()),
-                None => self.lacking.push_back(link),
+                None => self.missing.push_back(link),
             }
         }
-        Ok(!self.stack.is_empty() && self.lacking.len() < LACKING_MAX)
+        Ok(!self.stack.is_empty() && self.missing.len() < MISSING_MAX)
     }
 
     /// Takes what is to be asked for: one run at least if there is any, then while it is no more
     /// than `pages_max` pages and `runs_max` runs. Each is asked for once.
-    pub fn take_wanted(&mut self, pages_max: u32, runs_max: usize, out: &mut Vec<Wanted>) -> u32 {
+    pub fn take_requests(
+        &mut self,
+        pages_max: u32,
+        runs_max: usize,
+        out: &mut Vec<RunRequest>,
+    ) -> u32 {
         let mut pages = 0;
-        while let Some(link) = self.lacking.front() {
-            let count = link.wanted.count;
+        while let Some(link) = self.missing.front() {
+            let count = link.request.count;
             if runs_max <= out.len() || (0 < pages && pages_max < pages + count) {
                 break;
             }
-            let link = self.lacking.pop_front().expect("just looked at");
+            let link = self.missing.pop_front().expect("just looked at");
             pages += count;
-            out.push(link.wanted);
-            self.asked.insert(link.wanted.first.0, link);
+            out.push(link.request);
+            self.requested.insert(link.request.first.0, link);
         }
         pages
     }
 
     /// Whether a run is awaited.
-    pub fn is_asked(&self, first: PageNumber) -> bool {
-        self.asked.contains_key(&first.0)
+    pub fn is_requested(&self, first: PageNumber) -> bool {
+        self.requested.contains_key(&first.0)
     }
 
     /// Takes a run in that was asked for: from now on it counts as lying in the side file.
     ///
     /// # Errors
     /// It is not what was asked for; nothing changes, and it is not asked for again by itself.
-    pub fn receive(&mut self, first: PageNumber, bytes: &[u8]) -> Result<(), TransferError> {
-        let (Some(target), Some(link)) = (&self.target, self.asked.get(&first.0).copied()) else {
-            return Err(TransferError::Misplaced(first));
+    pub fn receive(&mut self, first: PageNumber, bytes: &[u8]) -> Result<(), SinkError> {
+        let (Some(target), Some(link)) = (&self.target, self.requested.get(&first.0).copied())
+        else {
+            return Err(SinkError::InvalidPage(first));
         };
-        let size_bytes = link.wanted.count as usize * PAGE_SIZE_BYTES;
-        if bytes.len() != size_bytes || checksum(bytes) != link.wanted.checksum {
-            return Err(TransferError::Broken(first));
+        let size_bytes = link.request.count as usize * PAGE_SIZE_BYTES;
+        if bytes.len() != size_bytes || checksum(bytes) != link.request.checksum {
+            return Err(SinkError::ChecksumMismatch(first));
         }
         let children = link
             .children(bytes, target.meta.page_count)
-            .map_err(|_| TransferError::Misplaced(first))?;
-        self.asked.remove(&first.0);
-        self.displace(link.wanted);
-        self.held.insert(first.0, Held { wanted: link.wanted, children: children.into() });
+            .map_err(|_| SinkError::InvalidPage(first))?;
+        self.requested.remove(&first.0);
+        self.displace(link.request);
+        self.staged.insert(first.0, StagedRun { request: link.request, children: children.into() });
         // Looked at again in the walk, which finds it held.
         self.stack.push(link);
         Ok(())
     }
 
     /// What lay in the side file where a run is written now is gone.
-    fn displace(&mut self, wanted: Wanted) {
+    fn displace(&mut self, wanted: RunRequest) {
         let (first, end) = (wanted.first.0, wanted.first.0 + u64::from(wanted.count));
         let from = first.saturating_sub(u64::from(RUN_PAGES_MAX));
-        let overlaps = |held: &Held| first < held.wanted.first.0 + u64::from(held.wanted.count);
+        let overlaps =
+            |held: &StagedRun| first < held.request.first.0 + u64::from(held.request.count);
         let gone: Vec<u64> = self
-            .held
+            .staged
             .range(from..end)
             .filter(|(_, held)| overlaps(held))
             .map(|(page, _)| *page)
             .collect();
         for page in gone {
-            self.held.remove(&page);
+            self.staged.remove(&page);
         }
     }
 
     /// Whether everything that the target reaches is held here.
     pub fn is_complete(&self) -> bool {
-        let waits = !self.stack.is_empty() || !self.lacking.is_empty() || !self.asked.is_empty();
+        let waits =
+            !self.stack.is_empty() || !self.missing.is_empty() || !self.requested.is_empty();
         self.target.is_some() && !waits
     }
 
@@ -207,14 +220,14 @@ impl Sink {
     ///
     /// # Errors
     /// Two parents name one page: it is no checkpoint.
-    pub fn runs(&mut self) -> Result<Vec<(u64, u64)>, TransferError> {
+    pub fn runs(&mut self) -> Result<Vec<(u64, u64)>, SinkError> {
         assert!(self.is_complete());
         self.reached.sort_unstable();
         let mut runs: Vec<(u64, u64)> = Vec::new();
         for (first, count) in self.reached.iter().copied() {
             match runs.last_mut() {
                 Some((last, pages)) if first < *last + *pages => {
-                    return Err(TransferError::Misplaced(PageNumber(first)));
+                    return Err(SinkError::InvalidPage(PageNumber(first)));
                 }
                 Some((last, pages)) if first == *last + *pages => *pages += count,
                 _ => runs.push((first, count)),
@@ -224,31 +237,31 @@ impl Sink {
     }
 
     /// Runs in the side file, those of earlier targets too.
-    pub fn held_count(&self) -> usize {
-        self.held.len()
+    pub fn staged_count(&self) -> usize {
+        self.staged.len()
     }
 }
 
 /// What is below a page that the own file holds: nothing to look at if all of it is there too;
 /// `None` if the page itself is not.
-fn own_children<M: PageMap>(
+fn local_children<M: PageMap>(
     own: &M,
     link: &Link,
     target: &Target,
-) -> Result<Option<Vec<Link>>, TransferError> {
-    let Wanted { first, count, checksum: expected } = link.wanted;
-    if target.own_interval == 0 {
+) -> Result<Option<Vec<Link>>, SinkError> {
+    let RunRequest { first, count, checksum: expected } = link.request;
+    if target.local_interval == 0 {
         return Ok(None);
     }
-    let Ok(bytes) = own.copy_for_other(first, count, expected) else { return Ok(None) };
-    let is_old = |birth: u64| birth <= target.own_interval;
-    if link.place == Place::Run || link.birth(&bytes).is_some_and(is_old) {
+    let Ok(bytes) = own.read_copy(first, count, expected) else { return Ok(None) };
+    let is_old = |birth: u64| birth <= target.local_interval;
+    if link.role == PageRole::Run || link.birth(&bytes).is_some_and(is_old) {
         return Ok(Some(Vec::new()));
     }
     // Of a checkpoint that was never completed here: what is below it may be missing.
     let children = link.children(&bytes, target.meta.page_count);
-    children.map(Some).map_err(|_| TransferError::Misplaced(first))
+    children.map(Some).map_err(|_| SinkError::InvalidPage(first))
 }
 
 /// Runs that may wait to be asked for; the walk stops there.
-const LACKING_MAX: usize = 1024;
+const MISSING_MAX: usize = 1024;

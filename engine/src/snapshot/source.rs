@@ -5,7 +5,7 @@
 //! is told of the newest checkpoint has at least two intervals for it, and is told of a newer one
 //! when a page has gone. Invariant: what is handed out has the checksum that was asked for.
 
-use super::Wanted;
+use super::RunRequest;
 use crate::page::checkpoint::PageWrite;
 use crate::page::limits::RUN_PAGES_MAX;
 use crate::page::map::{PAGE_SIZE_BYTES, PageMap, checksum};
@@ -13,8 +13,8 @@ use crate::page::map::{PAGE_SIZE_BYTES, PageMap, checksum};
 /// The bytes of a run with the content that is asked for; `None` if the file does not hold it (any
 /// more). `in_flight` are the pages that are being written now, by ascending number: the file is not
 /// read there, whatever it held before, but what is on its way may be what is asked for.
-pub fn read<M: PageMap>(map: &M, wanted: &Wanted, in_flight: &[PageWrite]) -> Option<Vec<u8>> {
-    let Wanted { first, count, .. } = *wanted;
+pub fn read<M: PageMap>(map: &M, wanted: &RunRequest, in_flight: &[PageWrite]) -> Option<Vec<u8>> {
+    let RunRequest { first, count, .. } = *wanted;
     if first.0 < 2 || count == 0 || RUN_PAGES_MAX < count {
         return None;
     }
@@ -28,5 +28,5 @@ pub fn read<M: PageMap>(map: &M, wanted: &Wanted, in_flight: &[PageWrite]) -> Op
             && checksum(&write.bytes) == wanted.checksum;
         return is_wanted.then(|| write.bytes.to_vec());
     }
-    map.copy_for_other(first, count, wanted.checksum).ok()
+    map.read_copy(first, count, wanted.checksum).ok()
 }

@@ -10,7 +10,7 @@
 use super::change::{Delta, VisitDelta, leaf_depth};
 use super::regroup::Edit;
 use super::search::{Path, compare_bytes, descend_right};
-use super::{Mark, Summary, Tree};
+use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::PageKind;
 use crate::page::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
 use crate::page::map::{Checksum, Corruption, PageMap};
@@ -25,7 +25,7 @@ pub(crate) struct Edge {
     /// Without height while the edge is closed: then the tree is one like any other.
     path: Path,
     /// Entries of the leaf that the sums above it lack.
-    late_entries: u64,
+    uncounted_entries: u64,
     /// The sums above it are known to have the visit flag: one more such entry changes none.
     is_flagged: bool,
 }
@@ -38,13 +38,13 @@ impl Edge {
     }
 
     /// Entries of the tree that its sums lack.
-    pub(crate) fn late_entries(&self) -> u64 {
-        self.late_entries
+    pub(crate) fn uncounted_entries(&self) -> u64 {
+        self.uncounted_entries
     }
 
     /// The tree as its own sums are to be.
-    pub(crate) fn whole(&self, tree: &Tree) -> Tree {
-        Tree { entries: tree.entries + self.late_entries, ..*tree }
+    pub(crate) fn settled(&self, tree: &Tree) -> Tree {
+        Tree { entries: tree.entries + self.uncounted_entries, ..*tree }
     }
 }
 
@@ -58,7 +58,7 @@ impl Tree {
         store: &mut Store<M>,
         key: &[u8],
         value: &[u8],
-        mark: Mark,
+        mark: EntryFlags,
     ) -> Result<(), Corruption> {
         let mut edge = Edge::default();
         self.append_along(store, &mut edge, key, [value, &[]], mark)?;
@@ -73,7 +73,7 @@ impl Tree {
         edge: &mut Edge,
         key: &[u8],
         [value, more]: [&[u8]; 2],
-        mark: Mark,
+        mark: EntryFlags,
     ) -> Result<(), Corruption> {
         let value_size = value.len() + more.len();
         assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= VALUE_INLINE_BYTES_MAX);
@@ -85,7 +85,7 @@ impl Tree {
             }
             self.open_edge(store, edge)?;
         }
-        let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, mark };
+        let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, flags: mark };
         let image = store.image_mut(edge.path.leaf().page);
         let leaf = Node::new(image);
         let count = leaf.count();
@@ -96,13 +96,13 @@ impl Tree {
             return self.append_leaf(store, edge, &cell, more);
         }
         // The next one is likely to be as long, and nobody has touched that memory for an interval.
-        Node::new(image).fetch_room(cell.size_bytes() + more.len());
-        if mark.weighs || (mark.visit && !edge.is_flagged) {
+        Node::new(image).prefetch_free_space(cell.size_bytes() + more.len());
+        if mark.has_weight || (mark.visit && !edge.is_flagged) {
             let delta = Delta::between(Summary::default(), cell.summary());
-            self.settle_sums(store, &edge.path, leaf_depth(&edge.path), delta);
+            self.update_ancestors(store, &edge.path, leaf_depth(&edge.path), delta);
             edge.is_flagged |= mark.visit;
         } else {
-            edge.late_entries += 1;
+            edge.uncounted_entries += 1;
         }
         Ok(())
     }
@@ -111,17 +111,17 @@ impl Tree {
     /// its pages are sealed.
     pub(crate) fn close_edge<M: PageMap>(&mut self, store: &mut Store<M>, edge: &mut Edge) {
         if edge.is_open() {
-            self.settle_late(store, edge);
+            self.count_appended(store, edge);
             *edge = Edge::default();
         }
     }
 
     /// Tells the sums above the last leaf of the entries that they lack.
-    fn settle_late<M: PageMap>(&mut self, store: &mut Store<M>, edge: &Edge) {
-        if 0 < edge.late_entries {
-            let entries = edge.late_entries as i64;
+    fn count_appended<M: PageMap>(&mut self, store: &mut Store<M>, edge: &Edge) {
+        if 0 < edge.uncounted_entries {
+            let entries = edge.uncounted_entries as i64;
             let delta = Delta { entries, weight: 0, visit: VisitDelta::Same };
-            self.settle_sums(store, &edge.path, leaf_depth(&edge.path), delta);
+            self.update_ancestors(store, &edge.path, leaf_depth(&edge.path), delta);
         }
     }
 
@@ -149,17 +149,17 @@ impl Tree {
         cell: &LeafCell<'_>,
         more: &[u8],
     ) -> Result<(), Corruption> {
-        self.settle_late(store, edge);
+        self.count_appended(store, edge);
         let Edge { mut path, .. } = std::mem::take(edge);
         let leaf = path.leaf().page;
-        let full = Node::new(store.own_image(leaf));
+        let full = Node::new(store.dirty_image(leaf));
         let common = common_prefix(full.leaf_key(full.count() - 1).inline, cell.key.inline);
         let page = store.allocate(PageKind::Leaf, 0);
         let fits = maybe_insert_joined(store.image_mut(page), 0, cell, more);
         assert!(fits, "an empty page has room");
-        Node::new(store.own_image(page)).fetch_room(cell.size_bytes() + more.len());
+        Node::new(store.dirty_image(page)).prefetch_free_space(cell.size_bytes() + more.len());
         // It stays as it is until it is trimmed, and it is in the processor's cache now.
-        store.seal_leaf(leaf);
+        store.checksum_leaf(leaf);
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
         given.push_branch(&BranchCell {
@@ -194,7 +194,7 @@ mod tests {
     /// Entries with all marks, over several leaves, intervals and trims: the pages are those of a tree
     /// whose sums are never late.
     #[test]
-    fn an_open_edge_changes_no_page() {
+    fn an_open_edge_produces_the_same_pages() {
         let mut stores = [1, 1].map(|group| Store::create(HeapPages::new(), group));
         let mut trees = [Tree::EMPTY; 2];
         let mut edge = Edge::default();
@@ -202,20 +202,22 @@ mod tests {
         for number in 1..=8_000_u64 {
             let value = vec![number as u8; (number * 37 % 300) as usize];
             let parts = value.split_at(value.len() / 2);
-            let mark =
-                Mark { weighs: number.is_multiple_of(101), visit: number.is_multiple_of(17) };
+            let mark = EntryFlags {
+                has_weight: number.is_multiple_of(101),
+                visit: number.is_multiple_of(17),
+            };
             let key = number.to_be_bytes();
             trees[0]
                 .append_along(&mut stores[0], &mut edge, &key, [parts.0, parts.1], mark)
                 .unwrap();
             trees[1].append(&mut stores[1], &key, &value, mark).unwrap();
-            let sums = [edge.whole(&trees[0]), trees[1]]
+            let sums = [edge.settled(&trees[0]), trees[1]]
                 .map(|tree| (tree.height, tree.entries, tree.weight, tree.visit));
             assert_eq!(sums[0], sums[1]);
-            late_entries_max = late_entries_max.max(edge.late_entries());
+            late_entries_max = late_entries_max.max(edge.uncounted_entries());
             if number.is_multiple_of(501) {
-                let roots = [Tree::EMPTY, edge.whole(&trees[0]), Tree::EMPTY];
-                let open = (1, edge.late_entries());
+                let roots = [Tree::EMPTY, edge.settled(&trees[0]), Tree::EMPTY];
+                let open = (1, edge.uncounted_entries());
                 verify_open(&stores[0], &roots, open, &mut |_, _| ()).unwrap();
             }
             let (trims, ends) = (number.is_multiple_of(1_300), number.is_multiple_of(2_000));

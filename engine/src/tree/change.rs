@@ -7,8 +7,8 @@
 //! that cannot be done inside its leaf goes on in `regroup`.
 
 use super::regroup::Edit;
-use super::search::{Path, Place, Step, descend};
-use super::{Mark, Summary, Tree};
+use super::search::{Location, Path, Step, descend};
+use super::{EntryFlags, Summary, Tree};
 use crate::page::cells::CellList;
 use crate::page::layout::{PageKind, RunRef};
 use crate::page::limits::{
@@ -38,7 +38,7 @@ pub(super) enum VisitDelta {
     /// There is one below now.
     Set,
     /// There may be one less: the page must be asked.
-    Ask,
+    Recompute,
 }
 
 impl Delta {
@@ -46,7 +46,7 @@ impl Delta {
     pub fn between(before: Summary, after: Summary) -> Delta {
         let visit = match (before.visit, after.visit) {
             (false, true) => VisitDelta::Set,
-            (true, false) => VisitDelta::Ask,
+            (true, false) => VisitDelta::Recompute,
             _ => VisitDelta::Same,
         };
         Delta {
@@ -56,7 +56,7 @@ impl Delta {
         }
     }
 
-    fn is_nothing(&self) -> bool {
+    fn is_zero(&self) -> bool {
         self.entries == 0 && self.weight == 0 && self.visit == VisitDelta::Same
     }
 
@@ -68,7 +68,7 @@ impl Delta {
             visit: match self.visit {
                 VisitDelta::Same => sum.visit,
                 VisitDelta::Set => true,
-                VisitDelta::Ask => visit(),
+                VisitDelta::Recompute => visit(),
             },
         };
         if after.visit == sum.visit {
@@ -87,9 +87,9 @@ impl Tree {
         store: &mut Store<M>,
         key: &[u8],
         value: &[u8],
-        mark: Mark,
+        mark: EntryFlags,
     ) -> Result<bool, Corruption> {
-        let mut place = Place::default();
+        let mut place = Location::default();
         self.locate(store, key, &mut place)?;
         self.insert_at(store, &mut place, key, value, mark)
     }
@@ -99,16 +99,16 @@ impl Tree {
     pub fn insert_at<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        place: &mut Place,
+        place: &mut Location,
         key: &[u8],
         value: &[u8],
-        mark: Mark,
+        mark: EntryFlags,
     ) -> Result<bool, Corruption> {
         assert!(key.len() <= KEY_SIZE_BYTES_MAX && value.len() <= VALUE_INLINE_BYTES_MAX);
         let path = &mut place.path;
         assert!(path.height == self.height as usize);
         if self.height == 0 {
-            self.plant(store, path);
+            self.create_root(store, path);
         }
         if path.found {
             self.replace(store, path, value, mark)?;
@@ -117,11 +117,11 @@ impl Tree {
         self.touch_path(store, path)?;
         let run = write_long_key(store, key);
         let inline = if run.is_some() { &key[..LONG_KEY_PREFIX_BYTES] } else { key };
-        let cell = LeafCell { key: StoredKey { inline, run }, value, mark };
+        let cell = LeafCell { key: StoredKey { inline, run }, value, flags: mark };
         let leaf = path.leaf();
         let delta = Delta::between(Summary::default(), cell.summary());
         if maybe_insert_leaf(store.image_mut(leaf.page), leaf.slot, &cell) {
-            self.settle(store, path, leaf_depth(path), delta);
+            self.update_summaries(store, path, leaf_depth(path), delta);
             return Ok(false);
         }
         let mut given = std::mem::take(&mut store.scratch[0]);
@@ -133,7 +133,7 @@ impl Tree {
     }
 
     /// Gives an empty tree its first leaf.
-    fn plant<M: PageMap>(&mut self, store: &mut Store<M>, path: &mut Path) {
+    fn create_root<M: PageMap>(&mut self, store: &mut Store<M>, path: &mut Path) {
         self.root = store.allocate(PageKind::Leaf, 0);
         self.height = 1;
         path.height = 1;
@@ -145,24 +145,24 @@ impl Tree {
         store: &mut Store<M>,
         path: &mut Path,
         value: &[u8],
-        mark: Mark,
+        mark: EntryFlags,
     ) -> Result<(), Corruption> {
         self.touch_path(store, path)?;
         let leaf = path.leaf();
         let image = store.image_mut(leaf.page);
         let before = Node::new(image).leaf_cell(leaf.slot);
-        let cell = LeafCell { key: before.key, value, mark };
+        let cell = LeafCell { key: before.key, value, flags: mark };
         let delta = Delta::between(before.summary(), cell.summary());
         if before.value.len() == value.len() {
             overwrite_entry(image, leaf.slot, value, mark);
-            self.settle(store, path, leaf_depth(path), delta);
+            self.update_summaries(store, path, leaf_depth(path), delta);
             return Ok(());
         }
         let mut given = std::mem::take(&mut store.scratch[0]);
         let image = store.image_mut(leaf.page);
         let key = Node::new(image).leaf_cell(leaf.slot).key;
         given.clear();
-        given.push_leaf(&LeafCell { key, value, mark });
+        given.push_leaf(&LeafCell { key, value, flags: mark });
         let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 1 };
         self.apply(store, path, edit, given, delta)
     }
@@ -172,7 +172,7 @@ impl Tree {
     pub(crate) fn replace_run<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        place: &mut Place,
+        place: &mut Location,
         cells: &CellList,
         weight_change: i64,
     ) -> Result<(), Corruption> {
@@ -213,15 +213,15 @@ impl Tree {
             store.free_run(&run);
         }
         if is_low {
-            self.apply_low(store, &mut path, delta)?;
+            self.merge_underfull(store, &mut path, delta)?;
         } else {
-            self.settle(store, &path, leaf_depth(&path), delta);
+            self.update_summaries(store, &path, leaf_depth(&path), delta);
         }
         Ok(true)
     }
 
     /// Settles a leaf that lost cells, joining it with a neighbour if it became low.
-    pub(super) fn apply_low<M: PageMap>(
+    pub(super) fn merge_underfull<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
         path: &mut Path,
@@ -241,7 +241,7 @@ impl Tree {
         path: &mut Path,
     ) -> Result<(), Corruption> {
         // Then its parents are too.
-        if store.is_own(path.leaf().page) {
+        if store.is_dirty(path.leaf().page) {
             return Ok(());
         }
         self.touch_pages(store, path)
@@ -256,7 +256,7 @@ impl Tree {
     ) -> Result<(), Corruption> {
         for depth in 0..path.height {
             let page = path.steps[depth].page;
-            if store.is_own(page) {
+            if store.is_dirty(page) {
                 continue;
             }
             if depth == 0 {
@@ -276,7 +276,7 @@ impl Tree {
 
     /// Corrects the sums above the page at `depth`, and the tree's own.
     #[inline(always)]
-    pub(super) fn settle<M: PageMap>(
+    pub(super) fn update_summaries<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
         path: &Path,
@@ -284,13 +284,13 @@ impl Tree {
         delta: Delta,
     ) {
         // A value in place of another mostly changes none.
-        if !delta.is_nothing() {
-            self.settle_sums(store, path, depth, delta);
+        if !delta.is_zero() {
+            self.update_ancestors(store, path, depth, delta);
         }
     }
 
     /// The rest of [`Tree::settle`], where there is something to correct.
-    pub(super) fn settle_sums<M: PageMap>(
+    pub(super) fn update_ancestors<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
         path: &Path,
@@ -304,27 +304,31 @@ impl Tree {
                 continue;
             }
             let (sum, visit_below) = {
-                let node = Node::new(store.own_image(parent.page));
+                let node = Node::new(store.dirty_image(parent.page));
                 let sum = node.branch_cell(parent.slot).summary;
                 let child = node.child(parent.slot).0;
-                let ask = delta.visit == VisitDelta::Ask;
-                (sum, ask && Node::new(store.own_image(child)).summary().visit)
+                let ask = delta.visit == VisitDelta::Recompute;
+                (sum, ask && Node::new(store.dirty_image(child)).summary().visit)
             };
             let after = delta.correct(sum, || visit_below);
             replace_summary(store.image_mut(parent.page), parent.slot, after);
-            if delta.is_nothing() {
+            if delta.is_zero() {
                 return;
             }
         }
-        self.settle_tree(store, delta);
+        self.update_root_summary(store, delta);
     }
 
     /// Corrects the tree's own sums; its root is this interval's own.
     #[inline]
-    pub(super) fn settle_tree<M: PageMap>(&mut self, store: &mut Store<M>, mut delta: Delta) {
+    pub(super) fn update_root_summary<M: PageMap>(
+        &mut self,
+        store: &mut Store<M>,
+        mut delta: Delta,
+    ) {
         let sum = Summary { entries: self.entries, weight: self.weight, visit: self.visit };
         let root = self.root;
-        let after = delta.correct(sum, || Node::new(store.own_image(root)).summary().visit);
+        let after = delta.correct(sum, || Node::new(store.dirty_image(root)).summary().visit);
         self.entries = after.entries;
         self.weight = after.weight;
         self.visit = after.visit;

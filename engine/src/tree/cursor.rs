@@ -6,8 +6,8 @@
 
 use std::cmp::Ordering;
 
-use super::search::{compare, search_branch, search_leaf, whole_key};
-use super::{Mark, Tree};
+use super::search::{compare, full_key, search_branch, search_leaf};
+use super::{EntryFlags, Tree};
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
@@ -32,7 +32,7 @@ struct CursorStep<'s> {
 
 /// Which way a cursor goes down or on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Left,
     Right,
 }
@@ -49,15 +49,15 @@ impl<'s, M: PageMap> Cursor<'s, M> {
 
     /// Goes to the first entry; false if there is none.
     pub fn seek_first(&mut self) -> Result<bool, Corruption> {
-        self.seek_edge(Way::Left)
+        self.seek_edge(Direction::Left)
     }
 
     /// Goes to the last entry; false if there is none.
     pub fn seek_last(&mut self) -> Result<bool, Corruption> {
-        self.seek_edge(Way::Right)
+        self.seek_edge(Direction::Right)
     }
 
-    fn seek_edge(&mut self, way: Way) -> Result<bool, Corruption> {
+    fn seek_edge(&mut self, way: Direction) -> Result<bool, Corruption> {
         self.on_entry = false;
         if 0 < self.height() {
             self.go_down(0, self.tree.root, self.tree.checksum, way)?;
@@ -72,13 +72,13 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         depth: usize,
         mut page: PageNumber,
         mut checksum: Checksum,
-        way: Way,
+        way: Direction,
     ) -> Result<(), Corruption> {
         for depth in depth..self.height() {
             let bytes = self.store.page(page, checksum)?;
             let node = Node::new(bytes);
             assert!(0 < node.count(), "a page of a tree is never empty");
-            let slot = if way == Way::Left { 0 } else { node.count() - 1 };
+            let slot = if way == Direction::Left { 0 } else { node.count() - 1 };
             self.steps[depth] = CursorStep { page: bytes, slot };
             if depth + 1 < self.height() {
                 (page, checksum) = node.child(slot);
@@ -169,15 +169,15 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     /// Goes to the next entry; false (and off the tree) after the last.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<bool, Corruption> {
-        self.step(Way::Right)
+        self.step(Direction::Right)
     }
 
     /// Goes to the entry before; false (and off the tree) before the first.
     pub fn prev(&mut self) -> Result<bool, Corruption> {
-        self.step(Way::Left)
+        self.step(Direction::Left)
     }
 
-    fn step(&mut self, way: Way) -> Result<bool, Corruption> {
+    fn step(&mut self, way: Direction) -> Result<bool, Corruption> {
         assert!(self.on_entry, "a cursor off the tree must seek");
         let height = self.height();
         // Until it stands again, an error must not leave it half way.
@@ -186,14 +186,14 @@ impl<'s, M: PageMap> Cursor<'s, M> {
             let step = self.steps[depth];
             let node = Node::new(step.page);
             let slot = match way {
-                Way::Right if step.slot + 1 < node.count() => step.slot + 1,
-                Way::Left if 0 < step.slot => step.slot - 1,
+                Direction::Right if step.slot + 1 < node.count() => step.slot + 1,
+                Direction::Left if 0 < step.slot => step.slot - 1,
                 _ => continue,
             };
             self.steps[depth].slot = slot;
             if depth + 1 < height {
                 let (child, checksum) = node.child(slot);
-                let edge = if way == Way::Right { Way::Left } else { Way::Right };
+                let edge = if way == Direction::Right { Direction::Left } else { Direction::Right };
                 self.go_down(depth + 1, child, checksum, edge)?;
             }
             self.on_entry = true;
@@ -221,7 +221,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
 
     /// The entry's key, whole. Panics off the tree.
     pub fn key(&self) -> Result<&'s [u8], Corruption> {
-        whole_key(self.store, self.entry().key)
+        full_key(self.store, self.entry().key)
     }
 
     /// How the entry's key compares with `key`: a long key's run is read only when prefixes tie.
@@ -240,8 +240,8 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// The entry's mark. Panics off the tree.
-    pub fn mark(&self) -> Mark {
-        self.entry().mark
+    pub fn flags(&self) -> EntryFlags {
+        self.entry().flags
     }
 }
 

@@ -46,21 +46,21 @@ impl Tree {
     }
 
     /// Reads every page that [`Tree::cut_range`] may read.
-    pub fn warm_cut<M: PageMap>(
+    pub fn preflight_cut<M: PageMap>(
         &self,
         store: &Store<M>,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> Result<(), Corruption> {
         for key in [Some(start), end].into_iter().flatten() {
-            self.warm(store, key)?;
+            self.preflight(store, key)?;
             // The edges of what is left are those of its neighbours.
             let mut cursor = self.cursor(store);
             if cursor.seek_at_or_before(key)? && cursor.key()? == key {
                 cursor.prev()?;
             }
             if cursor.seek_at_or_after(key)? {
-                self.warm(store, cursor.key()?)?;
+                self.preflight(store, cursor.key()?)?;
             }
         }
         Ok(())
@@ -96,14 +96,14 @@ impl Tree {
             let from = if is_leaf { step.slot } else { step.slot + 1 };
             taken = split_page(store, step.page, from, taken, &mut cells);
             if !is_leaf {
-                settle_child(store, step.page, step.slot, path.steps[depth + 1].page);
+                update_split_child(store, step.page, step.slot, path.steps[depth + 1].page);
             }
         }
         store.scratch[0] = cells;
         let root = taken.expect("an entry at or behind the key is there");
         let mut taken = Tree { root, height: self.height, ..Tree::EMPTY };
         for tree in [&mut *self, &mut taken] {
-            let sum = Node::new(store.own_image(tree.root)).summary();
+            let sum = Node::new(store.dirty_image(tree.root)).summary();
             (tree.entries, tree.weight, tree.visit) = (sum.entries, sum.weight, sum.visit);
             tree.lower_root(store);
         }
@@ -146,7 +146,7 @@ impl Tree {
         path.height = depth + 1;
         self.touch_path(store, &mut path)?;
         path.height = self.height as usize;
-        let branch = Node::new(store.own_image(path.steps[depth].page));
+        let branch = Node::new(store.dirty_image(path.steps[depth].page));
         let edit = if is_before {
             given.push_branch(&lower.as_child(store, StoredKey::EMPTY));
             given.push_branch(&BranchCell { key: separator, ..branch.branch_cell(0) });
@@ -212,7 +212,7 @@ impl Tree {
 
     /// The cell of a branch over this tree.
     fn as_child<'k, M: PageMap>(&self, store: &Store<M>, key: StoredKey<'k>) -> BranchCell<'k> {
-        let checksum = if store.is_own(self.root) { Checksum(0) } else { self.checksum };
+        let checksum = if store.is_dirty(self.root) { Checksum(0) } else { self.checksum };
         BranchCell { key, child: self.root, checksum, summary: self.summary() }
     }
 }
@@ -233,11 +233,11 @@ fn split_page<M: PageMap>(
     first: Option<PageNumber>,
     cells: &mut CellList,
 ) -> Option<PageNumber> {
-    let node = Node::new(store.own_image(page));
+    let node = Node::new(store.dirty_image(page));
     let (level, count) = (node.level(), node.count());
     cells.clear();
     if let Some(child) = first {
-        let summary = Node::new(store.own_image(child)).summary();
+        let summary = Node::new(store.dirty_image(child)).summary();
         let key = StoredKey::EMPTY;
         cells.push_branch(&BranchCell { key, child, checksum: Checksum(0), summary });
     }
@@ -261,18 +261,18 @@ fn split_page<M: PageMap>(
 }
 
 /// Corrects the last cell of a branch, whose child was split, or takes it away if nothing is left.
-fn settle_child<M: PageMap>(
+fn update_split_child<M: PageMap>(
     store: &mut Store<M>,
     branch: PageNumber,
     slot: usize,
     child: PageNumber,
 ) {
-    let node = Node::new(store.own_image(child));
+    let node = Node::new(store.dirty_image(child));
     if 0 < node.count() {
         let summary = node.summary();
         return replace_summary(store.image_mut(branch), slot, summary);
     }
-    let run = Node::new(store.own_image(branch)).branch_key(slot).run;
+    let run = Node::new(store.dirty_image(branch)).branch_key(slot).run;
     remove_cell(store.image_mut(branch), slot);
     store.free(child);
     if let Some(run) = run {

@@ -22,15 +22,15 @@ pub mod verify;
 
 pub(crate) use append::Edge;
 use cursor::Cursor;
-pub use prefetch::APPROACH_KEYS_MAX;
-pub(crate) use prefetch::Trail;
-pub(crate) use scrub::Piece;
-pub use search::Place;
+pub use prefetch::PREFETCH_KEYS_MAX;
+pub(crate) use prefetch::PathHint;
+pub(crate) use scrub::ScrubBatch;
+pub use search::Location;
 pub use trim::Trimmed;
 
 use crate::page::map::{Checksum, PageMap, PageNumber};
 pub use crate::page::meta::Tree;
-pub use crate::page::node::{Mark, Summary};
+pub use crate::page::node::{EntryFlags, Summary};
 use crate::page::store::Store;
 
 impl Tree {

@@ -10,27 +10,27 @@
 //! and nothing else.
 
 use super::Tree;
-use super::search::{Heads, Place, Step, search_branch_by, search_leaf, search_leaf_by};
-use crate::page::cache::fetch;
+use super::search::{Heads, Location, Step, search_branch_by, search_leaf, search_leaf_by};
+use crate::page::cache::prefetch;
 use crate::page::map::PageMap;
 use crate::page::node::Node;
 use crate::page::store::Store;
 
 /// Keys that go side by side: more would push each other out of the nearest cache.
-pub const APPROACH_KEYS_MAX: usize = 16;
+pub const PREFETCH_KEYS_MAX: usize = 16;
 
 /// The slots on the way down to an entry, so that it need not be searched for again.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Trail {
-    slots: [u16; TRAIL_LEVELS_MAX],
+pub(crate) struct PathHint {
+    slots: [u16; HINT_LEVELS_MAX],
     /// Height of the tree then; 0 where there is no way, or it is too long.
     levels: u8,
 }
 
-impl Trail {
+impl PathHint {
     /// One step down.
     #[inline]
-    pub(super) fn note(&mut self, depth: usize, slot: usize) {
+    pub(super) fn record(&mut self, depth: usize, slot: usize) {
         if let Some(noted) = self.slots.get_mut(depth) {
             *noted = slot as u16;
         }
@@ -39,7 +39,7 @@ impl Trail {
     /// All steps down a tree of this height are noted.
     #[inline]
     pub(super) fn end(&mut self, height: u8) {
-        self.levels = if usize::from(height) <= TRAIL_LEVELS_MAX { height } else { 0 };
+        self.levels = if usize::from(height) <= HINT_LEVELS_MAX { height } else { 0 };
     }
 
     /// The slot that it says, if it is one through a tree of this height.
@@ -53,46 +53,48 @@ impl Tree {
     /// Fetches the ways to up to [`APPROACH_KEYS_MAX`] keys, by their trails where there are any; answers
     /// the values of those that it finds, and leaves a trail to each. A trail that is out of date may
     /// lead astray: its key is not found then.
-    pub(crate) fn approach<'s, M: PageMap>(
+    pub(crate) fn prefetch_paths<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
         keys: &[&[u8]],
-        trails: &mut [Trail; APPROACH_KEYS_MAX],
-    ) -> [Option<&'s [u8]>; APPROACH_KEYS_MAX] {
-        assert!(keys.len() <= APPROACH_KEYS_MAX);
-        let mut values = [None; APPROACH_KEYS_MAX];
-        trails[keys.len()..].fill(Trail::default());
+        trails: &mut [PathHint; PREFETCH_KEYS_MAX],
+    ) -> [Option<&'s [u8]>; PREFETCH_KEYS_MAX] {
+        assert!(keys.len() <= PREFETCH_KEYS_MAX);
+        let mut values = [None; PREFETCH_KEYS_MAX];
+        trails[keys.len()..].fill(PathHint::default());
         if self.height == 0 || keys.is_empty() {
             return values;
         }
         let Ok(root) = store.page(self.root, self.checksum) else { return values };
-        let mut pages = [Some(Node::new(root)); APPROACH_KEYS_MAX];
+        let mut pages = [Some(Node::new(root)); PREFETCH_KEYS_MAX];
         let leaf_depth = self.height as usize - 1;
         for depth in 0..leaf_depth {
-            let heads = self.fetch_cells(&pages, keys, trails, depth);
-            let mut children = [None; APPROACH_KEYS_MAX];
+            let heads = self.prefetch_cells(&pages, keys, trails, depth);
+            let mut children = [None; PREFETCH_KEYS_MAX];
             for (number, key) in keys.iter().enumerate() {
                 let known = trails[number].slot(self.height, depth);
                 let Some(page) = pages[number] else { continue };
                 let Some(slot) = child_slot(store, page, key, known, heads[number]) else {
                     continue;
                 };
-                trails[number].note(depth, slot);
+                trails[number].record(depth, slot);
                 let child = page.child(slot);
-                store.fetch_place(child.0);
+                store.prefetch_slot(child.0);
                 children[number] = Some(child);
             }
             for (page, child) in pages.iter_mut().zip(&children[..keys.len()]) {
                 let child = child.and_then(|(page, checksum)| store.page(page, checksum).ok());
                 *page = child.map(Node::new);
                 match child {
-                    Some(branch) if depth + 1 < leaf_depth => fetch(&branch[..BRANCH_FRONT_BYTES]),
-                    Some(leaf) => fetch(&leaf[..LEAF_FRONT_BYTES]),
+                    Some(branch) if depth + 1 < leaf_depth => {
+                        prefetch(&branch[..BRANCH_FRONT_BYTES])
+                    }
+                    Some(leaf) => prefetch(&leaf[..LEAF_FRONT_BYTES]),
                     None => {}
                 }
             }
         }
-        let heads = self.fetch_cells(&pages, keys, trails, leaf_depth);
+        let heads = self.prefetch_cells(&pages, keys, trails, leaf_depth);
         for (number, key) in keys.iter().enumerate() {
             let trail = &mut trails[number];
             let known = trail.slot(self.height, leaf_depth);
@@ -100,13 +102,13 @@ impl Tree {
             let Some(leaf) = pages[number] else { continue };
             let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
                 // A new key is compared with the first one, for the prefix that all share.
-                leaf.fetch_cell(0);
-                leaf.fetch_room(VALUE_BYTES);
+                leaf.prefetch_cell(0);
+                leaf.prefetch_free_space(VALUE_BYTES);
                 continue;
             };
-            trail.note(leaf_depth, slot);
+            trail.record(leaf_depth, slot);
             trail.end(self.height);
-            fetch(&value[..value.len().min(VALUE_BYTES)]);
+            prefetch(&value[..value.len().min(VALUE_BYTES)]);
             values[number] = Some(value);
         }
         values
@@ -114,23 +116,23 @@ impl Tree {
 
     /// Looks at the heads in each key's page, and fetches the cells that they lead to.
     #[inline]
-    fn fetch_cells(
+    fn prefetch_cells(
         &self,
-        pages: &[Option<Node<'_>>; APPROACH_KEYS_MAX],
+        pages: &[Option<Node<'_>>; PREFETCH_KEYS_MAX],
         keys: &[&[u8]],
-        trails: &[Trail; APPROACH_KEYS_MAX],
+        trails: &[PathHint; PREFETCH_KEYS_MAX],
         depth: usize,
-    ) -> [Heads; APPROACH_KEYS_MAX] {
+    ) -> [Heads; PREFETCH_KEYS_MAX] {
         // A branch's first cell has no key.
         let first = usize::from(depth + 1 < self.height as usize);
-        let mut heads = [Heads::default(); APPROACH_KEYS_MAX];
+        let mut heads = [Heads::default(); PREFETCH_KEYS_MAX];
         for (number, key) in keys.iter().enumerate() {
             let Some(page) = pages[number] else { continue };
             if let Some(slot) = trails[number].slot(self.height, depth) {
-                page.fetch_cell(slot);
+                page.prefetch_cell(slot);
             } else {
                 heads[number] = Heads::of(page, first, key);
-                heads[number].fetch_cells(page);
+                heads[number].prefetch_cells(page);
             }
         }
         heads
@@ -138,12 +140,12 @@ impl Tree {
 
     /// As [`Tree::locate`], where `trail` still leads to `key` itself.
     #[inline]
-    pub(crate) fn locate_by<'s, M: PageMap>(
+    pub(crate) fn locate_by_hint<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        trail: &Trail,
-        place: &mut Place,
+        trail: &PathHint,
+        place: &mut Location,
     ) -> Option<&'s [u8]> {
         if self.height == 0 || trail.levels != self.height {
             return None;
@@ -205,7 +207,7 @@ fn value_of<'s, M: PageMap>(
 }
 
 /// Levels of a trail; higher trees have none.
-const TRAIL_LEVELS_MAX: usize = 8;
+const HINT_LEVELS_MAX: usize = 8;
 /// Header and slots of a page of middling entries: where a search begins.
 const BRANCH_FRONT_BYTES: usize = 448;
 const LEAF_FRONT_BYTES: usize = 128;
@@ -219,28 +221,28 @@ mod tests {
     use crate::page::layout::header;
     use crate::page::limits::KEY_INLINE_BYTES_MAX;
     use crate::page::meta::check_meta;
-    use crate::tree::Mark;
+    use crate::tree::EntryFlags;
 
     /// Trees of one, two and three levels, keys that are there and keys that are not.
     #[test]
-    fn it_finds_what_a_single_search_finds() {
+    fn prefetching_finds_what_a_single_search_finds() {
         for entries in [0, 1, 40, 5_000] {
             let mut store = Store::create(HeapPages::new(), 1);
             let mut tree = Tree::EMPTY;
-            let mark = Mark { weighs: true, visit: false };
+            let mark = EntryFlags { has_weight: true, visit: false };
             for number in 0..entries {
                 let (key, value) = (key_of(2 * number), vec![number as u8; number % 700]);
                 tree.insert(&mut store, &key, &value, mark).unwrap();
             }
             for first in (0..2 * entries + 20).step_by(37) {
-                let keys: Vec<_> = (0..APPROACH_KEYS_MAX).map(|n| key_of(first + 3 * n)).collect();
+                let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(first + 3 * n)).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
                 let mut trails = Default::default();
-                let values = tree.approach(&store, &keys, &mut trails);
+                let values = tree.prefetch_paths(&store, &keys, &mut trails);
                 for ((key, value), trail) in keys.iter().zip(values).zip(&trails) {
                     assert_eq!(value, tree.get(&store, key).unwrap());
-                    let (mut place, mut other) = (Place::default(), Place::default());
-                    let by_trail = tree.locate_by(&store, key, trail, &mut place);
+                    let (mut place, mut other) = (Location::default(), Location::default());
+                    let by_trail = tree.locate_by_hint(&store, key, trail, &mut place);
                     let is_long = KEY_INLINE_BYTES_MAX < key.len();
                     assert_eq!(by_trail, value.filter(|_| !is_long));
                     tree.locate(&store, key, &mut other).unwrap();
@@ -249,9 +251,9 @@ mod tests {
                     }
                 }
                 // The trails lead there again.
-                assert_eq!(tree.approach(&store, &keys, &mut trails), values);
-                let values = tree.approach(&store, &keys[..3], &mut trails);
-                assert_eq!(values[3..], [None; APPROACH_KEYS_MAX - 3]);
+                assert_eq!(tree.prefetch_paths(&store, &keys, &mut trails), values);
+                let values = tree.prefetch_paths(&store, &keys[..3], &mut trails);
+                assert_eq!(values[3..], [None; PREFETCH_KEYS_MAX - 3]);
                 assert!(trails[3..].iter().all(|trail| trail.levels == 0));
             }
         }
@@ -260,32 +262,32 @@ mod tests {
     /// Entries come and go, pages split and join between the approach and the change: what a trail
     /// finds is what a search finds, or nothing.
     #[test]
-    fn a_trail_that_is_out_of_date_is_not_followed() {
+    fn a_stale_hint_is_not_followed() {
         let mut store = Store::create(HeapPages::new(), 1);
         let mut tree = Tree::EMPTY;
-        let mark = Mark { weighs: true, visit: false };
+        let mark = EntryFlags { has_weight: true, visit: false };
         for number in 0..4_000 {
             tree.insert(&mut store, &key_of(2 * number), &[7; 90], mark).unwrap();
         }
         let (mut followed, mut refused) = (0, 0);
         for round in 0..1_000 {
-            let keys: Vec<_> = (0..APPROACH_KEYS_MAX).map(|n| key_of(2 * round + 2 * n)).collect();
+            let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(2 * round + 2 * n)).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let mut trails = Default::default();
-            tree.approach(&store, &keys, &mut trails);
+            tree.prefetch_paths(&store, &keys, &mut trails);
             if round.is_multiple_of(2) {
                 tree.insert(&mut store, &key_of(3 * round + 1), &[8; 600], mark).unwrap();
             } else {
-                tree.remove(&mut store, keys[round % APPROACH_KEYS_MAX]).unwrap();
+                tree.remove(&mut store, keys[round % PREFETCH_KEYS_MAX]).unwrap();
             }
             let mut old_trails = trails;
-            let by_old_trails = tree.approach(&store, &keys, &mut old_trails);
+            let by_old_trails = tree.prefetch_paths(&store, &keys, &mut old_trails);
             for ((key, trail), by_old_trail) in keys.iter().zip(&trails).zip(by_old_trails) {
-                let mut other = Place::default();
+                let mut other = Location::default();
                 let value = tree.locate(&store, key, &mut other).unwrap();
                 assert!(by_old_trail.is_none() || by_old_trail == value);
-                let mut place = Place::default();
-                match tree.locate_by(&store, key, trail, &mut place) {
+                let mut place = Location::default();
+                match tree.locate_by_hint(&store, key, trail, &mut place) {
                     None => refused += 1,
                     by_trail => {
                         followed += 1;
@@ -308,11 +310,11 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_page_ends_the_way_of_its_keys_only() {
+    fn a_corrupt_page_stops_only_the_keys_below_it() {
         let mut store = Store::create(HeapPages::new(), 1);
         let mut trees = [Tree::EMPTY; 3];
         for number in 0..2_000 {
-            let mark = Mark { weighs: true, visit: false };
+            let mark = EntryFlags { has_weight: true, visit: false };
             trees[0].insert(&mut store, &key_of(14 * number + 1), &[7; 100], mark).unwrap();
         }
         let plan = store.end_interval(&mut trees, 1, &[]);
@@ -332,14 +334,14 @@ mod tests {
         let mut keys: Vec<&[u8]> = sound.iter().map(Vec::as_slice).collect();
         keys.push(&broken_key);
         let mut trails = Default::default();
-        let values = meta.trees[0].approach(&store, &keys, &mut trails);
+        let values = meta.trees[0].prefetch_paths(&store, &keys, &mut trails);
         assert!(values[..4].iter().all(|value| *value == Some(&[7; 100])));
         assert_eq!(values[4], None);
         assert!(meta.trees[0].get(&store, &broken_key).is_err());
     }
 
     fn tree_leaf(store: &Store<HeapPages>, tree: &Tree, key: &[u8]) -> u64 {
-        let leaf = tree.locate_leaf(store, key, &mut Place::default()).unwrap();
+        let leaf = tree.locate_leaf(store, key, &mut Location::default()).unwrap();
         header(leaf).page.get()
     }
 }

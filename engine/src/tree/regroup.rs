@@ -14,11 +14,11 @@
 
 use super::Tree;
 use super::change::Delta;
-use super::search::{Path, whole_key};
+use super::search::{Path, full_key};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind, SLOT_BYTES};
 use crate::page::limits::{
-    KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES, SPREAD_ROOM_BYTES_MIN,
+    KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES, SPREAD_FREE_BYTES_MIN,
     TREE_HEIGHT_MAX,
 };
 use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
@@ -42,7 +42,7 @@ struct Group {
     first: usize,
     count: usize,
     /// Which of them is the page on the way.
-    mine: usize,
+    edited: usize,
     cut: Cut,
 }
 
@@ -94,12 +94,12 @@ impl Tree {
     ) -> Result<(), Corruption> {
         loop {
             let page = path.steps[edit.depth].page;
-            let fits = maybe_edit_in_place(store, page, edit, given);
+            let fits = maybe_edit_page(store, page, edit, given);
             let group = if fits {
                 let node = Node::new(store.image_mut(page));
                 let (count, used) = (node.count(), node.used_bytes());
                 if edit.depth == 0 {
-                    self.settle_tree(store, delta);
+                    self.update_root_summary(store, delta);
                     self.lower_root(store);
                     return Ok(());
                 }
@@ -113,7 +113,7 @@ impl Tree {
                 let low = shrank && used < MERGE_BELOW_BYTES;
                 let group = if low { choose_join(store, path, edit.depth)? } else { None };
                 let Some(group) = group else {
-                    self.settle(store, path, edit.depth, delta);
+                    self.update_summaries(store, path, edit.depth, delta);
                     return Ok(());
                 };
                 given.clear();
@@ -127,7 +127,7 @@ impl Tree {
             };
             if edit.depth == 0 {
                 self.raise_root(store, given);
-                self.settle_tree(store, delta);
+                self.update_root_summary(store, delta);
                 return Ok(());
             }
             edit = Edit { depth: edit.depth - 1, at: group.first, drop: group.count };
@@ -154,8 +154,12 @@ impl Tree {
         let count = Node::new(store.image_mut(path.steps[edit.depth].page)).count();
         let appends = path.right_edge && edit.at + edit.drop == count;
         let first = if edit.depth == 0 { 0 } else { path.steps[edit.depth - 1].slot };
-        let group =
-            Group { first, count: 1, mine: 0, cut: if appends { Cut::Append } else { Cut::Split } };
+        let group = Group {
+            first,
+            count: 1,
+            edited: 0,
+            cut: if appends { Cut::Append } else { Cut::Split },
+        };
         gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
         let cuts = match cut(gathered, group.cut) {
             Some(cuts) => cuts,
@@ -183,7 +187,7 @@ impl Tree {
         let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
         let mut pages = [PageNumber(0); 3];
         for (slot, page) in pages.iter_mut().enumerate().take(group.count) {
-            *page = own_page(store, path, depth, group, slot)?;
+            *page = touch_member(store, path, depth, group, slot)?;
         }
         for page in &mut pages[group.count.min(cuts.count)..group.count] {
             store.free(*page);
@@ -227,7 +231,7 @@ impl Tree {
 
     /// Takes away roots with a single child, and an empty leaf.
     pub(super) fn lower_root<M: PageMap>(&mut self, store: &mut Store<M>) {
-        while 0 < self.height && store.is_own(self.root) {
+        while 0 < self.height && store.is_dirty(self.root) {
             let node = Node::new(store.image_mut(self.root));
             let count = node.count();
             if count == 0 {
@@ -249,7 +253,7 @@ impl Tree {
 }
 
 /// Does an edit inside its page if there is room.
-fn maybe_edit_in_place<M: PageMap>(
+fn maybe_edit_page<M: PageMap>(
     store: &mut Store<M>,
     page: PageNumber,
     edit: Edit,
@@ -361,7 +365,7 @@ fn choose_spread<M: PageMap>(
     let emptier = neighbours(store, path, edit.depth)?
         .into_iter()
         .flatten()
-        .filter(|&(_, used)| used + SPREAD_ROOM_BYTES_MIN <= PAGE_CONTENT_BYTES)
+        .filter(|&(_, used)| used + SPREAD_FREE_BYTES_MIN <= PAGE_CONTENT_BYTES)
         .filter(|&(_, used)| used + size_bytes <= 2 * PAGE_CONTENT_BYTES)
         .min_by_key(|&(_, used)| used);
     Ok(emptier.map(|(slot, _)| pair(mine, slot, Cut::Even)))
@@ -392,7 +396,7 @@ fn choose_join<M: PageMap>(
 
 fn pair(mine: usize, other: usize, cut: Cut) -> Group {
     let first = mine.min(other);
-    Group { first, count: 2, mine: mine - first, cut }
+    Group { first, count: 2, edited: mine - first, cut }
 }
 
 /// Gathers the cells of a group in order; with an edit, `given` instead of what it drops.
@@ -407,7 +411,7 @@ fn gather<M: PageMap>(
 ) -> Result<(), Corruption> {
     gathered.clear();
     for member in 0..group.count {
-        let mine = member == group.mine;
+        let mine = member == group.edited;
         let (page, checksum) = member_page(store, path, depth, group, member)?;
         let node = Node::new(store.page(page, checksum)?);
         let edit = edit.filter(|_| mine);
@@ -441,7 +445,7 @@ fn member_page<M: PageMap>(
     group: Group,
     member: usize,
 ) -> Result<(PageNumber, Checksum), Corruption> {
-    if member == group.mine {
+    if member == group.edited {
         return Ok((path.steps[depth].page, Checksum(0)));
     }
     let parent = Node::new(store.page(path.steps[depth - 1].page, Checksum(0))?);
@@ -449,7 +453,7 @@ fn member_page<M: PageMap>(
 }
 
 /// A page of a group, made this interval's own. Its parent's cell will be replaced.
-fn own_page<M: PageMap>(
+fn touch_member<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,
     depth: usize,
@@ -537,8 +541,8 @@ fn push_separated<M: PageMap>(
         parents.push_branch(&BranchCell { key, ..*cell });
         return Ok(());
     }
-    let above = whole_key(store, above)?;
-    let size = common_prefix(whole_key(store, below)?, above) + 1;
+    let above = full_key(store, above)?;
+    let size = common_prefix(full_key(store, below)?, above) + 1;
     let separator = &above[..size];
     if size <= KEY_INLINE_BYTES_MAX {
         let key = StoredKey { inline: separator, run: None };

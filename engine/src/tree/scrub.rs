@@ -4,7 +4,7 @@
 //! first one was read: what changed meanwhile was made anew, and nothing moves against the key order.
 
 use super::Tree;
-use super::search::{search_branch, search_leaf, whole_key};
+use super::search::{full_key, search_branch, search_leaf};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::node::Node;
@@ -14,14 +14,14 @@ use crate::page::store::Store;
 pub(crate) type OwnedRun<'f> = &'f dyn Fn(&[u8], &[u8]) -> Option<RunRef>;
 
 /// What is read at once.
-pub(crate) struct Piece<'f> {
+pub(crate) struct ScrubBatch<'f> {
     pub owned_run: OwnedRun<'f>,
     /// It ends when as many are read, or a run more.
     pub pages_max: u64,
     /// Leaves and pages of runs that were read.
     pub pages: u64,
     /// The runs that come first were fetched from the disk: no others are read.
-    pub are_runs_foreseen: bool,
+    pub are_runs_prefetched: bool,
 }
 
 impl Tree {
@@ -31,7 +31,7 @@ impl Tree {
         &self,
         store: &Store<M>,
         from: &[u8],
-        piece: &mut Piece<'_>,
+        piece: &mut ScrubBatch<'_>,
     ) -> Result<Option<Vec<u8>>, Corruption> {
         if self.height == 0 {
             return Ok(None);
@@ -51,7 +51,7 @@ impl Tree {
                 };
             }
             if slot + 1 < branch.count() {
-                end = Some(whole_key(store, branch.branch_key(slot + 1))?.to_vec());
+                end = Some(full_key(store, branch.branch_key(slot + 1))?.to_vec());
             }
             (page, checksum) = branch.child(slot);
         }
@@ -60,7 +60,7 @@ impl Tree {
 
     /// Has the leaves fetched that [`Tree::scrub`] will read next, so that it does not wait for the disk. A
     /// broken page on the way there is its to meet.
-    pub(crate) fn foresee_scrub<M: PageMap>(&self, store: &Store<M>, from: &[u8], leaves: usize) {
+    pub(crate) fn prefetch_scrub<M: PageMap>(&self, store: &Store<M>, from: &[u8], leaves: usize) {
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (1..self.height).rev() {
             let Ok(branch) = store.page(page, checksum).map(Node::new) else { return };
@@ -90,22 +90,22 @@ fn scrub_leaves<M: PageMap>(
     branch: Node<'_>,
     slot: usize,
     from: &[u8],
-    piece: &mut Piece<'_>,
+    piece: &mut ScrubBatch<'_>,
 ) -> Result<Option<Vec<u8>>, Corruption> {
     let first = slot;
     for slot in slot..branch.count() {
         if piece.pages_max <= piece.pages {
-            piece.are_runs_foreseen = false;
-            return Ok(Some(whole_key(store, branch.branch_key(slot))?.to_vec()));
+            piece.are_runs_prefetched = false;
+            return Ok(Some(full_key(store, branch.branch_key(slot))?.to_vec()));
         }
         let (page, checksum) = branch.child(slot);
         let leaf = Node::new(store.scrub_page(page, checksum)?);
-        piece.are_runs_foreseen &= slot == first;
+        piece.are_runs_prefetched &= slot == first;
         if let Some(next) = scrub_leaf(store, leaf, from, piece)? {
             return Ok(Some(next));
         }
     }
-    piece.are_runs_foreseen = false;
+    piece.are_runs_prefetched = false;
     Ok(None)
 }
 
@@ -114,16 +114,16 @@ fn scrub_leaf<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     from: &[u8],
-    piece: &mut Piece<'_>,
+    piece: &mut ScrubBatch<'_>,
 ) -> Result<Option<Vec<u8>>, Corruption> {
     assert!(leaf.level() == 0);
     let (first, _) = search_leaf(store, leaf, from)?;
     piece.pages += 1;
     for slot in first..leaf.count() {
         for run in runs_of(leaf, slot, piece.owned_run) {
-            if !piece.are_runs_foreseen || (first < slot && piece.pages_max <= piece.pages) {
-                foresee_runs(store, leaf, slot, piece);
-                return Ok(Some(whole_key(store, leaf.leaf_key(slot))?.to_vec()));
+            if !piece.are_runs_prefetched || (first < slot && piece.pages_max <= piece.pages) {
+                prefetch_runs(store, leaf, slot, piece);
+                return Ok(Some(full_key(store, leaf.leaf_key(slot))?.to_vec()));
             }
             store.scrub_run(&run)?;
             piece.pages += u64::from(run.pages());
@@ -139,7 +139,12 @@ fn runs_of(leaf: Node<'_>, slot: usize, owned_run: OwnedRun<'_>) -> impl Iterato
 }
 
 /// Has the runs fetched that are read next, so that the reader does not wait for the disk.
-fn foresee_runs<M: PageMap>(store: &Store<M>, leaf: Node<'_>, slot: usize, piece: &mut Piece<'_>) {
+fn prefetch_runs<M: PageMap>(
+    store: &Store<M>,
+    leaf: Node<'_>,
+    slot: usize,
+    piece: &mut ScrubBatch<'_>,
+) {
     let mut pages = 0;
     for run in (slot..leaf.count()).flat_map(|slot| runs_of(leaf, slot, piece.owned_run)) {
         if piece.pages_max <= pages {
@@ -148,5 +153,5 @@ fn foresee_runs<M: PageMap>(store: &Store<M>, leaf: Node<'_>, slot: usize, piece
         store.map().will_need(run.first(), run.pages().into());
         pages += u64::from(run.pages());
     }
-    piece.are_runs_foreseen = true;
+    piece.are_runs_prefetched = true;
 }

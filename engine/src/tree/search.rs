@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
-use super::{Summary, Trail, Tree};
+use super::{PathHint, Summary, Tree};
 use crate::page::layout::SLOT_BYTES;
 use crate::page::limits::{LONG_KEY_PREFIX_BYTES, TREE_HEIGHT_MAX};
 use crate::page::map::{Corruption, PageMap, PageNumber};
@@ -23,11 +23,11 @@ pub(super) struct Step {
 /// Where a key stands or belongs; holds until the tree changes. Filled in where it lies: it is too
 /// long to be moved about.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
+pub struct Location {
     pub(super) path: Path,
 }
 
-impl Place {
+impl Location {
     /// The entry's place in its leaf.
     pub fn slot(&self) -> usize {
         self.path.leaf().slot
@@ -96,7 +96,7 @@ pub(super) fn compare_bytes(mut one: &[u8], mut other: &[u8]) -> Ordering {
 }
 
 /// All of a stored key.
-pub(super) fn whole_key<'s, M: PageMap>(
+pub(super) fn full_key<'s, M: PageMap>(
     store: &'s Store<M>,
     stored: StoredKey<'s>,
 ) -> Result<&'s [u8], Corruption> {
@@ -127,12 +127,12 @@ impl Heads {
 
     /// Asks for the memory of the cells that the search will look at, or the first of them.
     #[inline(always)]
-    pub fn fetch_cells(&self, node: Node<'_>) {
+    pub fn prefetch_cells(&self, node: Node<'_>) {
         if self.high - self.low <= 1 {
-            return node.fetch_cell(self.high.saturating_sub(1));
+            return node.prefetch_cell(self.high.saturating_sub(1));
         }
         for quarter in 0..4 {
-            node.fetch_cell(self.low + (self.high - self.low) * quarter / 4);
+            node.prefetch_cell(self.low + (self.high - self.low) * quarter / 4);
         }
     }
 }
@@ -324,7 +324,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        place: &mut Place,
+        place: &mut Location,
     ) -> Result<Option<&'s [u8]>, Corruption> {
         let path = &mut place.path;
         if self.height == 0 {
@@ -340,7 +340,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        place: &mut Place,
+        place: &mut Location,
     ) -> Result<&'s [u8], Corruption> {
         let leaf = descend(self, store, key, &mut place.path)?;
         assert!(place.path.found);
@@ -348,12 +348,12 @@ impl Tree {
     }
 
     /// All of a key of this tree as a cell holds it.
-    pub(crate) fn whole_key<'s, M: PageMap>(
+    pub(crate) fn full_key<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
         stored: StoredKey<'s>,
     ) -> Result<&'s [u8], Corruption> {
-        whole_key(store, stored)
+        full_key(store, stored)
     }
 
     /// The value of `key`.
@@ -448,20 +448,20 @@ impl Tree {
 
     /// Reads every page that an insert or removal of `key` may read, and returns its value if it is
     /// there. Neighbours are only verified: their bytes are not looked at, but for long keys.
-    pub fn warm<'s, M: PageMap>(
+    pub fn preflight<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
         key: &[u8],
     ) -> Result<Option<&'s [u8]>, Corruption> {
-        self.warm_way(store, key, &mut Trail::default())
+        self.preflight_with_hint(store, key, &mut PathHint::default())
     }
 
     /// As [`Tree::warm`], with a trail to the key if it is there.
-    pub(crate) fn warm_way<'s, M: PageMap>(
+    pub(crate) fn preflight_with_hint<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        trail: &mut Trail,
+        trail: &mut PathHint,
     ) -> Result<Option<&'s [u8]>, Corruption> {
         if self.height == 0 {
             return Ok(None);
@@ -474,38 +474,38 @@ impl Tree {
             assert!(node.level() == level);
             let slot = search_branch(store, node, key)?;
             if may_tie && level + 1 == self.height {
-                warm_separators(store, node)?;
+                preflight_separators(store, node)?;
             }
-            trail.note((self.height - 1 - level) as usize, slot);
+            trail.record((self.height - 1 - level) as usize, slot);
             let last = (slot + 1).min(node.count() - 1);
             for near in slot.saturating_sub(1)..=last {
                 let (child, checksum) = node.child(near);
                 let child = store.page(child, checksum)?;
                 if may_tie && 1 < level {
-                    warm_separators(store, Node::new(child))?;
+                    preflight_separators(store, Node::new(child))?;
                 }
                 // The flag stands for long keys too.
                 if level == 1 && node.has_visit(near) {
-                    warm_long_keys(store, Node::new(child))?;
+                    preflight_long_keys(store, Node::new(child))?;
                 }
             }
             (page, checksum) = node.child(slot);
         }
         let leaf = Node::new(store.page(page, checksum)?);
         if self.height == 1 && self.visit {
-            warm_long_keys(store, leaf)?;
+            preflight_long_keys(store, leaf)?;
         }
         let (slot, found) = search_leaf(store, leaf, key)?;
         if !found {
             return Ok(None);
         }
-        trail.note(self.height as usize - 1, slot);
+        trail.record(self.height as usize - 1, slot);
         trail.end(self.height);
         Ok(Some(leaf.leaf_cell(slot).value))
     }
 
     /// Reads every page that an append may read.
-    pub fn warm_right_edge<M: PageMap>(&self, store: &Store<M>) -> Result<(), Corruption> {
+    pub fn preflight_append<M: PageMap>(&self, store: &Store<M>) -> Result<(), Corruption> {
         if 0 < self.height {
             descend_right(self, store, &mut Path::default())?;
         }
@@ -515,17 +515,17 @@ impl Tree {
 
 /// Reads the runs of a branch's long separators: once a change has moved its cells, a search may
 /// compare with any.
-fn warm_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), Corruption> {
+fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), Corruption> {
     for slot in 1..branch.count() {
-        whole_key(store, branch.branch_key(slot))?;
+        full_key(store, branch.branch_key(slot))?;
     }
     Ok(())
 }
 
 /// Reads the runs of a leaf's long keys: a separator may have to be cut from them.
-fn warm_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), Corruption> {
+fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), Corruption> {
     for slot in 0..leaf.count() {
-        whole_key(store, leaf.leaf_key(slot))?;
+        full_key(store, leaf.leaf_key(slot))?;
     }
     Ok(())
 }
@@ -536,7 +536,7 @@ mod tests {
 
     /// Keys of few different bytes, zeros among them: what a word says of two of them is so.
     #[test]
-    fn words_sort_as_keys_do() {
+    fn words_sort_like_keys() {
         for prefix in [b"".as_slice(), b"pre", b"a prefix of all"] {
             let mut keys = Vec::new();
             for size in 0..=10_usize {

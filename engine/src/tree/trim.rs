@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 use super::change::Delta;
 use super::regroup::Edit;
-use super::search::{Path, Step, compare, search_branch, search_leaf, whole_key};
+use super::search::{Path, Step, compare, full_key, search_branch, search_leaf};
 use super::{Summary, Tree};
 use crate::page::cells::CellList;
 use crate::page::layout::RunRef;
@@ -50,7 +50,7 @@ impl Tree {
                 }
                 leaves => leaves.min(pages_left),
             };
-            self.trim_leaves(store, &mut path, leaves, Shown::Flagged, on_flagged)?;
+            self.trim_leaves(store, &mut path, leaves, Visited::Flagged, on_flagged)?;
             pages_left -= leaves;
             if pages_left == 0 {
                 return Ok(Trimmed::More);
@@ -60,7 +60,7 @@ impl Tree {
     }
 
     /// Reads every page that [`Tree::trim_before`] may read, and shows the entries that it shows.
-    pub fn warm_trim_before<M: PageMap>(
+    pub fn preflight_trim_before<M: PageMap>(
         &self,
         store: &Store<M>,
         key: &[u8],
@@ -68,7 +68,7 @@ impl Tree {
         on_flagged: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), Corruption> {
         if 0 < self.height {
-            let mut look = Look { store, key, leaves_left: pages_max, on_flagged };
+            let mut look = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
             look.visit(self.root, self.checksum, self.height - 1)?;
         }
         Ok(())
@@ -90,21 +90,21 @@ impl Tree {
             if path.height == 1 {
                 let mut key_runs = Vec::new();
                 let leaf = self.edge_node(store, &path, 0)?;
-                show(store, leaf, leaf.count(), Shown::All, &mut key_runs, on_entry)?;
+                visit_entries(store, leaf, leaf.count(), Visited::All, &mut key_runs, on_entry)?;
                 key_runs.iter().for_each(|run| store.free_run(run));
                 store.free(self.root);
                 *self = Tree::EMPTY;
                 break;
             }
             let leaves = self.edge_node(store, &path, path.height - 2)?.count().min(leaves_left);
-            self.trim_leaves(store, &mut path, leaves, Shown::All, on_entry)?;
+            self.trim_leaves(store, &mut path, leaves, Visited::All, on_entry)?;
             leaves_left -= leaves;
         }
         Ok(before - self.entries)
     }
 
     /// Reads every page that [`Tree::take_leaves`] may read, and shows the entries that it shows.
-    pub fn warm_take_leaves<M: PageMap>(
+    pub fn preflight_take_leaves<M: PageMap>(
         &self,
         store: &Store<M>,
         leaves_max: usize,
@@ -113,9 +113,13 @@ impl Tree {
         let mut leaves_left = leaves_max;
         match self.height {
             0 => Ok(()),
-            height => {
-                warm_edge(store, (self.root, self.checksum), height - 1, &mut leaves_left, on_entry)
-            }
+            height => preflight_edge(
+                store,
+                (self.root, self.checksum),
+                height - 1,
+                &mut leaves_left,
+                on_entry,
+            ),
         }
     }
 
@@ -185,7 +189,7 @@ impl Tree {
         store: &mut Store<M>,
         path: &mut Path,
         leaves: usize,
-        shown: Shown,
+        shown: Visited,
         on_entry: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), Corruption> {
         let depth = path.height - 2;
@@ -193,9 +197,9 @@ impl Tree {
         let branch = self.edge_node(store, path, depth)?;
         for slot in 0..leaves {
             let cell = branch.branch_cell(slot);
-            if cell.summary.visit || shown == Shown::All {
+            if cell.summary.visit || shown == Visited::All {
                 let leaf = Node::new(store.page(cell.child, cell.checksum)?);
-                show(store, leaf, leaf.count(), shown, &mut key_runs, on_entry)?;
+                visit_entries(store, leaf, leaf.count(), shown, &mut key_runs, on_entry)?;
             }
         }
         let gone = branch.summary_before(leaves);
@@ -232,7 +236,7 @@ impl Tree {
             return Ok(());
         }
         let mut key_runs = Vec::new();
-        show(store, leaf, count, Shown::Flagged, &mut key_runs, on_flagged)?;
+        visit_entries(store, leaf, count, Visited::Flagged, &mut key_runs, on_flagged)?;
         let gone = leaf.summary_before(count);
         self.touch_path(store, path)?;
         let page = path.leaf().page;
@@ -242,12 +246,12 @@ impl Tree {
         key_runs.iter().for_each(|run| store.free_run(run));
         // What is left may have a visit flag of its own: ask.
         let delta = Delta::between(gone, Summary::default());
-        self.apply_low(store, path, delta)
+        self.merge_underfull(store, path, delta)
     }
 }
 
 /// A removal from the left edge that changes nothing.
-struct Look<'l, M> {
+struct TrimPreflight<'l, M> {
     store: &'l Store<M>,
     key: &'l [u8],
     /// Leaves that the removal may still free.
@@ -255,7 +259,7 @@ struct Look<'l, M> {
     on_flagged: &'l mut dyn FnMut(&[u8], &[u8]),
 }
 
-impl<M: PageMap> Look<'_, M> {
+impl<M: PageMap> TrimPreflight<'_, M> {
     /// Reads what is removed below a page; false when that is all.
     fn visit(
         &mut self,
@@ -267,7 +271,7 @@ impl<M: PageMap> Look<'_, M> {
         let node = Node::new(store.page(page, checksum)?);
         if level == 0 {
             let (count, _) = search_leaf(store, node, self.key)?;
-            show(store, node, count, Shown::Flagged, &mut Vec::new(), self.on_flagged)?;
+            visit_entries(store, node, count, Visited::Flagged, &mut Vec::new(), self.on_flagged)?;
             return Ok(count == node.count());
         }
         let last = search_branch(store, node, self.key)?;
@@ -292,7 +296,7 @@ impl<M: PageMap> Look<'_, M> {
 }
 
 /// Reads the first leaves below a page, and of what follows them what may join the edge.
-fn warm_edge<M: PageMap>(
+fn preflight_edge<M: PageMap>(
     store: &Store<M>,
     (page, checksum): (PageNumber, Checksum),
     level: u8,
@@ -302,39 +306,39 @@ fn warm_edge<M: PageMap>(
     let node = Node::new(store.page(page, checksum)?);
     if level == 0 {
         *leaves_left -= 1;
-        return show(store, node, node.count(), Shown::All, &mut Vec::new(), on_entry);
+        return visit_entries(store, node, node.count(), Visited::All, &mut Vec::new(), on_entry);
     }
     for slot in 0..node.count() {
         let (child, checksum) = node.child(slot);
         if *leaves_left == 0 {
             return store.page(child, checksum).map(|_| ());
         }
-        warm_edge(store, (child, checksum), level - 1, leaves_left, on_entry)?;
+        preflight_edge(store, (child, checksum), level - 1, leaves_left, on_entry)?;
     }
     Ok(())
 }
 
 /// Which entries are shown before they go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum Visited {
     /// Those with the visit flag.
     Flagged,
     All,
 }
 
 /// Shows a leaf's first `count` entries, as far as they are wanted, and notes the runs of long keys.
-fn show<M: PageMap>(
+fn visit_entries<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     count: usize,
-    shown: Shown,
+    shown: Visited,
     key_runs: &mut Vec<RunRef>,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), Corruption> {
     for slot in 0..count {
         let cell = leaf.leaf_cell(slot);
-        if cell.mark.visit || shown == Shown::All {
-            on_entry(whole_key(store, cell.key)?, cell.value);
+        if cell.flags.visit || shown == Visited::All {
+            on_entry(full_key(store, cell.key)?, cell.value);
         }
         key_runs.extend(cell.key.run);
     }

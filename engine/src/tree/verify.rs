@@ -3,8 +3,8 @@
 //! Unreadable pages are errors; a broken invariant panics, since only this program can have made
 //! it: every page passed its parent's checksum.
 
-use super::search::whole_key;
-use super::{Mark, Summary, Tree};
+use super::search::full_key;
+use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, SLOT_BYTES, header};
 use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, head_of};
@@ -42,7 +42,7 @@ pub struct VerifiedEntry<'s> {
     /// Its value.
     pub value: &'s [u8],
     /// Its mark.
-    pub mark: Mark,
+    pub flags: EntryFlags,
 }
 
 /// Checks order, separators, sums, flags and headers of all `trees` of a store, and that each page
@@ -69,8 +69,8 @@ pub(crate) fn verify_open<M: PageMap>(
         store,
         reached: Reached::new(store.counters().pages),
         tree: 0,
-        late_entries: 0,
-        own_tree_pages: 0,
+        uncounted_entries: 0,
+        dirty_tree_pages: 0,
         last_key: None,
         owned: Vec::new(),
         runs,
@@ -78,7 +78,7 @@ pub(crate) fn verify_open<M: PageMap>(
     let mut entries = 0;
     for (slot, tree) in trees.iter().enumerate() {
         walk.tree = slot;
-        walk.late_entries = if slot == open_tree { late_entries } else { 0 };
+        walk.uncounted_entries = if slot == open_tree { late_entries } else { 0 };
         walk.last_key = None;
         let sum = Summary { entries: tree.entries, weight: tree.weight, visit: tree.visit };
         let found = match tree.height {
@@ -88,8 +88,11 @@ pub(crate) fn verify_open<M: PageMap>(
         assert!(found == sum, "tree {slot} says {sum:?} and holds {found:?}");
         entries += sum.entries;
     }
-    let Walk { mut reached, own_tree_pages, .. } = walk;
-    assert!(own_tree_pages == store.own_tree_pages(), "a page of this interval has no parent");
+    let Walk { mut reached, dirty_tree_pages: own_tree_pages, .. } = walk;
+    assert!(
+        own_tree_pages == store.dirty_tree_page_count(),
+        "a page of this interval has no parent"
+    );
     reached.mark(PageNumber(0), 2);
     store.for_each_other_page(&mut |first, pages| reached.mark(first, pages));
     assert!(reached.pages == store.counters().pages, "a page is not reached");
@@ -101,8 +104,8 @@ struct Walk<'s, 'f, M> {
     reached: Reached,
     tree: usize,
     /// Entries that the sums on its right edge lack.
-    late_entries: u64,
-    own_tree_pages: u64,
+    uncounted_entries: u64,
+    dirty_tree_pages: u64,
     last_key: Option<&'s [u8]>,
     owned: Vec<RunRef>,
     runs: &'f mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
@@ -119,7 +122,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
         high: Option<StoredKey<'s>>,
     ) -> Result<Summary, Corruption> {
         self.reached.mark(page, 1);
-        self.own_tree_pages += self.store.is_own(page) as u64;
+        self.dirty_tree_pages += self.store.is_dirty(page) as u64;
         let bytes = self.store.page(page, checksum)?;
         let node = Node::new(bytes);
         verify_page(node, bytes, page, level);
@@ -127,12 +130,12 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
             self.leaf(node, low, high)?;
             return Ok(node.summary());
         }
-        let is_own = self.store.is_own(page);
+        let is_own = self.store.is_dirty(page);
         let mut sum = Summary::default();
         for slot in 0..node.count() {
             let cell = node.branch_cell(slot);
             assert!((slot == 0) == (cell.key == StoredKey::EMPTY), "only a first child has no key");
-            assert!(is_own || !self.store.is_own(cell.child), "a parent is as new as its child");
+            assert!(is_own || !self.store.is_dirty(cell.child), "a parent is as new as its child");
             if let Some(run) = cell.key.run {
                 self.run(&run)?;
             }
@@ -141,7 +144,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
                 if slot + 1 < node.count() { Some(node.branch_key(slot + 1)) } else { high };
             let found =
                 self.subtree(cell.child, cell.checksum, level - 1, child_low, child_high)?;
-            let late_entries = if child_high.is_none() { self.late_entries } else { 0 };
+            let late_entries = if child_high.is_none() { self.uncounted_entries } else { 0 };
             let entries = cell.summary.entries + late_entries;
             let said = Summary { entries, ..cell.summary };
             assert!(found == said, "page {} has a wrong sum at {slot}", page.0);
@@ -156,19 +159,20 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
         low: StoredKey<'s>,
         high: Option<StoredKey<'s>>,
     ) -> Result<(), Corruption> {
-        let low = whole_key(self.store, low)?;
-        let high = high.map(|high| whole_key(self.store, high)).transpose()?;
+        let low = full_key(self.store, low)?;
+        let high = high.map(|high| full_key(self.store, high)).transpose()?;
         for slot in 0..leaf.count() {
             let cell = leaf.leaf_cell(slot);
             if let Some(run) = cell.key.run {
                 self.run(&run)?;
             }
-            let key = whole_key(self.store, cell.key)?;
+            let key = full_key(self.store, cell.key)?;
             assert!(key.starts_with(cell.key.inline), "a prefix is that of its key");
             assert!(low <= key && high.is_none_or(|high| key < high), "a separator separates");
             assert!(self.last_key.is_none_or(|last| last < key), "keys ascend");
             self.last_key = Some(key);
-            let entry = VerifiedEntry { tree: self.tree, key, value: cell.value, mark: cell.mark };
+            let entry =
+                VerifiedEntry { tree: self.tree, key, value: cell.value, flags: cell.flags };
             let mut owned = std::mem::take(&mut self.owned);
             (self.runs)(entry, &mut owned);
             for run in owned.drain(..) {

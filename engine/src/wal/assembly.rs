@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::frame::{DirectoryLine, FLAG_NOTES, FLAG_SEGMENT_HEAD, GroupDirectory};
+use super::frame::{DirectoryLine, FLAG_METADATA, FLAG_SEGMENT_HEAD, GroupDirectory};
 use super::group::Span;
-use super::limits::{GROUPS_MAX, NOTES_MAX};
+use super::limits::{GROUPS_MAX, METADATA_RECORDS_MAX};
 use super::position::{GroupId, RunNumber, SegmentId, WalPosition};
 use super::record::{EntryId, EntryRecord, Install, Record, check_record};
 use super::recovered::{RecoverError, RecoveredEntry, RecoveredGroup};
@@ -20,8 +20,8 @@ use super::scan::Frame;
 #[derive(Default)]
 pub(crate) struct Assembly {
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    pub notes: BTreeMap<u64, Vec<u8>>,
-    pub has_lost_notes: bool,
+    pub metadata: BTreeMap<u64, Vec<u8>>,
+    pub has_lost_metadata: bool,
     /// Whole frames, and the records in them.
     pub frames: u64,
     pub records: u64,
@@ -45,7 +45,7 @@ impl Assembly {
             let lines = frame.lines().expect("a head is whole only with its directory");
             self.on_head(lines, frame.header.run())?;
             // Its payload repeats every note: whatever was lost before it said nothing newer.
-            self.has_lost_notes = false;
+            self.has_lost_metadata = false;
         }
         let payload = frame.payload.as_ref().expect("the frame is whole");
         let mut offset = 0;
@@ -65,7 +65,7 @@ impl Assembly {
     pub(crate) fn on_lost_payload(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         let run = frame.header.run();
         let lines = frame.lines().expect("the caller looked");
-        self.has_lost_notes |= frame.header.has_flag(FLAG_NOTES);
+        self.has_lost_metadata |= frame.header.has_flag(FLAG_METADATA);
         if frame.header.has_flag(FLAG_SEGMENT_HEAD) {
             return self.on_head(lines, run);
         }
@@ -87,8 +87,8 @@ impl Assembly {
                 group.state.last = last;
                 group.is_last_lost = false;
             }
-            if line.is_mended {
-                group.on_mended();
+            if line.is_repaired {
+                group.on_repaired();
             }
             group.on_states(&line);
         }
@@ -97,7 +97,7 @@ impl Assembly {
 
     /// Frames of which nothing is left: any of them may have said anything of any group.
     pub(crate) fn on_unknown_loss(&mut self) {
-        self.has_lost_notes = true;
+        self.has_lost_metadata = true;
         self.is_list_lost = true;
         for group in self.groups.values_mut() {
             group.is_hard_state_lost = true;
@@ -125,8 +125,8 @@ impl Assembly {
             group.truncate(last.index.saturating_add(1));
             group.state.last = last;
             group.on_states(line);
-            group.on_mended();
-            group.state.is_damaged = line.is_damaged;
+            group.on_repaired();
+            group.state.is_corrupt = line.is_corrupt;
         }
         Ok(())
     }
@@ -155,18 +155,19 @@ impl Assembly {
             Record::Checkpoint(group, last) => self.group(group, run)?.on_checkpoint(last),
             Record::Install(group, install) => self.group(group, run)?.on_install(install),
             Record::Installed(group) => self.group(group, run)?.state.install = None,
-            Record::Mended(group) => self.group(group, run)?.on_mended(),
+            Record::Repaired(group) => self.group(group, run)?.on_repaired(),
             Record::Leave(group) => {
                 self.groups.remove(&group);
             }
-            Record::Note(key, []) => {
-                self.notes.remove(&key);
+            Record::Metadata(key, []) => {
+                self.metadata.remove(&key);
             }
-            Record::Note(key, value) => {
-                if NOTES_MAX <= self.notes.len() && !self.notes.contains_key(&key) {
-                    return Err(RecoverError::TooManyNotes);
+            Record::Metadata(key, value) => {
+                if METADATA_RECORDS_MAX <= self.metadata.len() && !self.metadata.contains_key(&key)
+                {
+                    return Err(RecoverError::TooManyMetadataRecords);
                 }
-                self.notes.insert(key, value.to_vec());
+                self.metadata.insert(key, value.to_vec());
             }
         }
         Ok(())
@@ -248,10 +249,10 @@ impl RecoveredGroup {
     }
 
     /// Whoever wrote this knew the hard state and the end of the log.
-    fn on_mended(&mut self) {
+    fn on_repaired(&mut self) {
         self.is_hard_state_lost = false;
         self.is_last_lost = false;
-        self.state.is_damaged = false;
+        self.state.is_corrupt = false;
     }
 
     /// Hard state and checkpoint of a directory line.
@@ -275,7 +276,7 @@ impl RecoveredGroup {
 
     /// Draws the conclusions at the chain's end: what is missing, and whether the group may vote.
     pub(crate) fn conclude(&mut self) {
-        self.state.is_damaged |= self.is_hard_state_lost || self.is_last_lost;
+        self.state.is_corrupt |= self.is_hard_state_lost || self.is_last_lost;
         self.state.last = self.state.last.max(self.state.checkpoint);
         let checkpoint = self.state.checkpoint.index;
         let mut next = checkpoint.saturating_add(1);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_zero_whatever_lay_there() {
+    fn padding_overwrites_old_bytes_with_zeros() {
         let data = [2; 20];
         for size in 0..data.len() {
             let mut buffer = WalBuffer::new();

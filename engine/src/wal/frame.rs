@@ -52,8 +52,8 @@ const VERSION: u16 = 1;
 /// The first frame of a segment: its directory holds every group's whole state.
 pub(crate) const FLAG_SEGMENT_HEAD: u16 = 1;
 /// The payload holds notes.
-pub(crate) const FLAG_NOTES: u16 = 2;
-const FLAGS_KNOWN: u16 = FLAG_SEGMENT_HEAD | FLAG_NOTES;
+pub(crate) const FLAG_METADATA: u16 = 2;
+const FLAGS_KNOWN: u16 = FLAG_SEGMENT_HEAD | FLAG_METADATA;
 
 /// What a frame holds of one group: enough to vote by when the payload is lost.
 #[derive(
@@ -101,9 +101,9 @@ pub struct GroupDirectory {
     /// The frame holds entries written again.
     pub has_rewrites: bool,
     /// In a segment's head: hard state and end of the log are what recovery could find.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
     /// What recovery could not find was restored.
-    pub is_mended: bool,
+    pub is_repaired: bool,
 }
 
 const HAS_ENTRIES: u64 = 1;
@@ -113,8 +113,8 @@ const HAS_INSTALL: u64 = 8;
 const IS_INSTALLED: u64 = 16;
 const IS_GONE: u64 = 32;
 const HAS_REWRITES: u64 = 64;
-const IS_DAMAGED: u64 = 128;
-const IS_MENDED: u64 = 256;
+const IS_CORRUPT: u64 = 128;
+const IS_REPAIRED: u64 = 256;
 const LINE_FLAGS_KNOWN: u64 = 511;
 
 impl GroupDirectory {
@@ -137,8 +137,8 @@ impl GroupDirectory {
             (self.is_installed, IS_INSTALLED),
             (self.is_gone, IS_GONE),
             (self.has_rewrites, HAS_REWRITES),
-            (self.is_damaged, IS_DAMAGED),
-            (self.is_mended, IS_MENDED),
+            (self.is_corrupt, IS_CORRUPT),
+            (self.is_repaired, IS_REPAIRED),
         ] {
             flags |= if is_set { flag } else { 0 };
         }
@@ -186,8 +186,8 @@ impl DirectoryLine {
             is_installed: has(IS_INSTALLED),
             is_gone: has(IS_GONE),
             has_rewrites: has(HAS_REWRITES),
-            is_damaged: has(IS_DAMAGED),
-            is_mended: has(IS_MENDED),
+            is_corrupt: has(IS_CORRUPT),
+            is_repaired: has(IS_REPAIRED),
         }
     }
 
@@ -229,7 +229,7 @@ pub(crate) fn frame_size_bytes(directory_count: usize, payload_size_bytes: usize
 }
 
 /// Fills both ends of `frame`, whose payload lies at its place already; returns the chain value.
-pub(crate) fn seal_frame(
+pub(crate) fn finish_frame(
     frame: &mut [u8],
     binding: &FrameBinding,
     directory: &[GroupDirectory],

@@ -24,7 +24,7 @@ pub struct GroupState {
     pub hard_state: HardState,
     /// Recovery could not read all that was synced of this group: hard state and end of the log
     /// may be older ones. Stays until the caller says that it is mended.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
     /// The log is needed behind this entry only.
     pub checkpoint: EntryId,
     /// An install whose copying is not known durable.
@@ -45,7 +45,7 @@ impl GroupState {
             hard_state: Some(self.hard_state),
             checkpoint: Some(self.checkpoint),
             install: self.install,
-            is_damaged: self.is_damaged,
+            is_corrupt: self.is_corrupt,
             ..GroupDirectory::default()
         }
     }
@@ -66,8 +66,8 @@ impl GroupState {
         if line.is_installed {
             self.install = None;
         }
-        if line.is_mended {
-            self.is_damaged = false;
+        if line.is_repaired {
+            self.is_corrupt = false;
         }
         for (first, last) in rewritten {
             self.place(Span { first: *first, last: *last, segment });
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_written_again_covers_the_old_places() {
+    fn a_rewritten_span_replaces_the_old_ones() {
         let mut group = state(&[span(1, 10, 1), span(11, 20, 2)]);
         group.place(span(5, 12, 3));
         assert_eq!(group.spans, [span(1, 4, 1), span(5, 12, 3), span(13, 20, 2)]);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_cuts_the_spans_behind_it() {
+    fn a_conflict_truncates_later_spans() {
         let mut group = state(&[span(1, 10, 1), span(11, 20, 2)]);
         let first = EntryId { index: 6, term: 2 };
         let line = GroupDirectory { entries: Some((first, first)), ..Default::default() };
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_lets_segments_go() {
+    fn a_checkpoint_releases_segments() {
         let mut group = state(&[span(1, 10, 1), span(11, 20, 2)]);
         let checkpoint = EntryId { index: 12, term: 1 };
         let line = GroupDirectory { checkpoint: Some(checkpoint), ..Default::default() };

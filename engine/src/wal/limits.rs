@@ -18,7 +18,7 @@ pub const SEGMENT_SIZE_BYTES_MAX: u64 = 1 << 30;
 pub const SEGMENTS_MAX: usize = 256;
 
 /// A start that finds more writes entries of the oldest ones again.
-pub const SEGMENTS_AT_REST_MAX: usize = SEGMENTS_MAX / 8;
+pub const SEGMENTS_IDLE_MAX: usize = SEGMENTS_MAX / 8;
 
 /// Bytes of entries that a start writes again, but for the last of them: what intervals leave of a log is
 /// gone through before so many starts have begun [`SEGMENTS_MAX`] segments.
@@ -40,9 +40,9 @@ pub const PENDING_BYTES_CEILING: usize = 4 * PENDING_BYTES_MAX;
 pub const GROUPS_MAX: usize = 4096;
 
 /// Notes kept, and the size of one.
-pub const NOTES_MAX: usize = 1024;
+pub const METADATA_RECORDS_MAX: usize = 1024;
 /// Largest value of a note.
-pub const NOTE_BYTES_MAX: usize = 256;
+pub const METADATA_VALUE_BYTES_MAX: usize = 256;
 
 /// Buffers kept for reuse.
 pub const SPARE_BUFFERS_MAX: usize = 4;
@@ -65,7 +65,8 @@ pub const WINDOW_SIZE_BYTES: usize = 1 << 20;
 const _: () = assert!(HEAD_SIZE_BYTES_MAX < SEGMENT_FIRST_SIZE_BYTES);
 const _: () = assert!(ENTRY_DATA_BYTES_MAX as u64 + 2 * HEAD_SIZE_BYTES_MAX < SEGMENT_SIZE_BYTES);
 const _: () = assert!(
-    (2 * GROUPS_MAX * super::frame::LINE_SIZE_BYTES + NOTES_MAX * (NOTE_BYTES_MAX + 16)) as u64
+    (2 * GROUPS_MAX * super::frame::LINE_SIZE_BYTES
+        + METADATA_RECORDS_MAX * (METADATA_VALUE_BYTES_MAX + 16)) as u64
         + 2 * BLOCK_SIZE_BYTES as u64
         <= HEAD_SIZE_BYTES_MAX
 );

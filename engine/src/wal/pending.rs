@@ -5,8 +5,8 @@
 
 use super::buffer::WalBuffer;
 use super::frame::{
-    FLAG_NOTES, FrameBinding, GroupDirectory, PAYLOAD_OFFSET_BYTES, frame_size_bytes,
-    payload_offset_bytes, seal_frame,
+    FLAG_METADATA, FrameBinding, GroupDirectory, PAYLOAD_OFFSET_BYTES, finish_frame,
+    frame_size_bytes, payload_offset_bytes,
 };
 use super::position::GroupId;
 use super::record::{EntryId, EntryRecord, Record};
@@ -24,14 +24,14 @@ pub(crate) struct PendingGroup {
 pub(crate) struct PendingFrame {
     pub buffer: WalBuffer,
     pub groups: Vec<PendingGroup>,
-    pub notes: Vec<(u64, Vec<u8>)>,
+    pub metadata: Vec<(u64, Vec<u8>)>,
 }
 
 impl PendingFrame {
     pub(crate) fn new(mut buffer: WalBuffer) -> PendingFrame {
         buffer.clear();
         buffer.resize(PAYLOAD_OFFSET_BYTES);
-        PendingFrame { buffer, groups: Vec::new(), notes: Vec::new() }
+        PendingFrame { buffer, groups: Vec::new(), metadata: Vec::new() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -99,18 +99,18 @@ impl PendingFrame {
             Record::Install(group, install) => {
                 let pending = self.group(group);
                 pending.rewritten.clear();
-                let GroupDirectory { hard_state, is_mended, .. } = pending.line;
+                let GroupDirectory { hard_state, is_repaired: is_mended, .. } = pending.line;
                 pending.line = GroupDirectory {
                     hard_state,
-                    is_mended,
+                    is_repaired: is_mended,
                     install: Some(install),
                     ..GroupDirectory::new(group)
                 };
             }
             Record::Installed(group) => self.group(group).line.is_installed = true,
-            Record::Mended(group) => self.group(group).line.is_mended = true,
+            Record::Repaired(group) => self.group(group).line.is_repaired = true,
             Record::Leave(group) => self.group(group).line.is_gone = true,
-            Record::Note(key, value) => self.notes.push((key, value.to_vec())),
+            Record::Metadata(key, value) => self.metadata.push((key, value.to_vec())),
         }
     }
 
@@ -131,7 +131,7 @@ impl PendingFrame {
 
     /// Makes the buffer the frame that `binding` describes, with `directory` at both ends; returns
     /// the chain value.
-    pub(crate) fn seal(&mut self, binding: &FrameBinding, directory: &[GroupDirectory]) -> u64 {
+    pub(crate) fn finish(&mut self, binding: &FrameBinding, directory: &[GroupDirectory]) -> u64 {
         let payload_size = self.payload_size_bytes();
         self.buffer.resize(PAYLOAD_OFFSET_BYTES + payload_size);
         let offset = payload_offset_bytes(directory.len());
@@ -140,8 +140,8 @@ impl PendingFrame {
         if PAYLOAD_OFFSET_BYTES < offset {
             frame.copy_within(PAYLOAD_OFFSET_BYTES..PAYLOAD_OFFSET_BYTES + payload_size, offset);
         }
-        let flags = binding.flags | if self.notes.is_empty() { 0 } else { FLAG_NOTES };
-        seal_frame(frame, &FrameBinding { flags, ..*binding }, directory, payload_size)
+        let flags = binding.flags | if self.metadata.is_empty() { 0 } else { FLAG_METADATA };
+        finish_frame(frame, &FrameBinding { flags, ..*binding }, directory, payload_size)
     }
 }
 

@@ -10,7 +10,7 @@ use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::buffer::WalBuffer;
-use super::limits::{ENTRY_DATA_BYTES_MAX, INDEX_MAX, NOTE_BYTES_MAX};
+use super::limits::{ENTRY_DATA_BYTES_MAX, INDEX_MAX, METADATA_VALUE_BYTES_MAX};
 use super::position::GroupId;
 
 /// The durable state of a voter, beside its entries.
@@ -71,11 +71,11 @@ pub enum Record<'a> {
     /// The copying of the last install is durable.
     Installed(GroupId),
     /// What recovery could not find of the group is restored.
-    Mended(GroupId),
+    Repaired(GroupId),
     /// The group left this WAL.
     Leave(GroupId),
     /// A small value of the caller's under a key of its own; the newest counts, an empty one is none.
-    Note(u64, &'a [u8]),
+    Metadata(u64, &'a [u8]),
 }
 
 /// Bytes that no writer of this format laid out.
@@ -127,8 +127,8 @@ const KIND_CHECKPOINT: u8 = 4;
 const KIND_INSTALL: u8 = 5;
 const KIND_INSTALLED: u8 = 6;
 const KIND_LEAVE: u8 = 7;
-const KIND_NOTE: u8 = 8;
-const KIND_MENDED: u8 = 9;
+const KIND_METADATA: u8 = 8;
+const KIND_REPAIRED: u8 = 9;
 
 impl EntryRecord<'_> {
     /// Size of its record's layout, padding included.
@@ -151,8 +151,8 @@ impl Record<'_> {
             Record::Append(entry) | Record::Rewrite(entry) => return entry.size_bytes(),
             Record::HardState(..) | Record::Install(..) => 24,
             Record::Checkpoint(..) => 16,
-            Record::Installed(_) | Record::Leave(_) | Record::Mended(_) => 0,
-            Record::Note(_, value) => value.len(),
+            Record::Installed(_) | Record::Leave(_) | Record::Repaired(_) => 0,
+            Record::Metadata(_, value) => value.len(),
         };
         RECORD_HEADER_SIZE_BYTES + body.next_multiple_of(8)
     }
@@ -176,10 +176,10 @@ impl Record<'_> {
             }
             Record::Installed(group) => encode_words(buffer, KIND_INSTALLED, group, []),
             Record::Leave(group) => encode_words(buffer, KIND_LEAVE, group, []),
-            Record::Mended(group) => encode_words(buffer, KIND_MENDED, group, []),
-            Record::Note(key, value) => {
-                assert!(value.len() <= NOTE_BYTES_MAX);
-                buffer.extend_from_slice(header_of(KIND_NOTE, 0, key, value.len()).as_bytes());
+            Record::Repaired(group) => encode_words(buffer, KIND_REPAIRED, group, []),
+            Record::Metadata(key, value) => {
+                assert!(value.len() <= METADATA_VALUE_BYTES_MAX);
+                buffer.extend_from_slice(header_of(KIND_METADATA, 0, key, value.len()).as_bytes());
                 buffer.extend_from_slice(value);
             }
         }
@@ -267,12 +267,14 @@ fn check_body<'a>(header: &RecordHeader, body: &'a [u8]) -> Result<Record<'a>, M
             let [] = check_words(body)?;
             Record::Leave(group)
         }
-        KIND_MENDED => {
+        KIND_REPAIRED => {
             let [] = check_words(body)?;
-            Record::Mended(group)
+            Record::Repaired(group)
         }
-        KIND_NOTE if body.len() <= NOTE_BYTES_MAX => Record::Note(header.subject.get(), body),
-        KIND_NOTE => return Err(Malformed { reason: "note too large" }),
+        KIND_METADATA if body.len() <= METADATA_VALUE_BYTES_MAX => {
+            Record::Metadata(header.subject.get(), body)
+        }
+        KIND_METADATA => return Err(Malformed { reason: "note too large" }),
         _ => return Err(Malformed { reason: "unknown kind of record" }),
     })
 }
@@ -325,12 +327,12 @@ mod tests {
         Record::Install(GroupId(3), Install { last: EntryId { index: 4, term: 1 }, checksum: 77 }),
         Record::Installed(GroupId(3)),
         Record::Leave(GroupId(3)),
-        Record::Mended(GroupId(3)),
-        Record::Note(12, b"birth"),
+        Record::Repaired(GroupId(3)),
+        Record::Metadata(12, b"birth"),
     ];
 
     #[test]
-    fn every_kind_comes_back() {
+    fn every_kind_round_trips() {
         let mut buffer = WalBuffer::new();
         for record in ALL {
             record.encode(&mut buffer);
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_refused() {
+    fn every_truncation_is_refused() {
         for record in ALL {
             let mut buffer = WalBuffer::new();
             record.encode(&mut buffer);

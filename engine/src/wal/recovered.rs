@@ -10,7 +10,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::group::GroupState;
-use super::limits::{REWRITTEN_BYTES_MAX, SEGMENTS_AT_REST_MAX};
+use super::limits::{REWRITTEN_BYTES_MAX, SEGMENTS_IDLE_MAX};
 use super::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
 use super::record::{EntryId, Malformed};
 use super::writer::{SegmentFile, SegmentSizes, Start};
@@ -64,13 +64,13 @@ pub struct RecoveredGroup {
 
 impl RecoveredGroup {
     /// Whether nothing that was synced is lost.
-    fn is_whole(&self) -> bool {
-        self.missing.is_empty() && !self.state.is_damaged
+    fn is_intact(&self) -> bool {
+        self.missing.is_empty() && !self.state.is_corrupt
     }
 
     /// The log was being replaced from `first` up to `last` when the process ended. Whose entries lie there
     /// is not known: all of them are missing.
-    pub fn miss_replaced(&mut self, first: u64, last: EntryId) {
+    pub fn mark_replaced_missing(&mut self, first: u64, last: EntryId) {
         let first = first.max(self.state.checkpoint.index + 1);
         if last.index < first {
             return;
@@ -101,9 +101,9 @@ pub struct Recovered {
     /// The groups.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// The caller's notes.
-    pub notes: BTreeMap<u64, Vec<u8>>,
+    pub metadata: BTreeMap<u64, Vec<u8>>,
     /// Notes may be missing: a damaged frame held some.
-    pub has_lost_notes: bool,
+    pub has_lost_metadata: bool,
     /// Whole frames of the chain, and the records in them.
     pub frames: u64,
     /// See `frames`.
@@ -132,10 +132,10 @@ impl Recovered {
             chain: self.chain,
             end: self.end,
             segments,
-            unbegun,
+            unused: unbegun,
             groups,
             rewritten,
-            notes: self.notes.clone(),
+            metadata: self.metadata.clone(),
             sizes: SegmentSizes::default(),
         }
     }
@@ -146,9 +146,9 @@ impl Recovered {
     fn rewritten(&self, segments: &[SegmentFile]) -> Vec<(GroupId, RecoveredEntry)> {
         let mut rewritten = Vec::new();
         let mut size_bytes = 0;
-        let surplus = segments.len().saturating_sub(SEGMENTS_AT_REST_MAX);
+        let surplus = segments.len().saturating_sub(SEGMENTS_IDLE_MAX);
         for file in &segments[..surplus] {
-            for (id, group) in self.groups.iter().filter(|(_, group)| group.is_whole()) {
+            for (id, group) in self.groups.iter().filter(|(_, group)| group.is_intact()) {
                 for (first, last) in group.state.held(file.id) {
                     let from = group.entries.partition_point(|entry| entry.index < first);
                     for entry in group.entries.range(from..).take_while(|it| it.index <= last) {
@@ -181,7 +181,7 @@ pub enum RecoverError {
     /// More groups than a writer accepts.
     TooManyGroups,
     /// More notes than a writer accepts.
-    TooManyNotes,
+    TooManyMetadataRecords,
     /// Written by a program with another format.
     OtherVersion(u16),
     /// The frame is whole, but a record in it makes no sense.
@@ -201,7 +201,7 @@ impl fmt::Display for RecoverError {
             RecoverError::BadSegmentId(id) => write!(f, "bad WAL segment number {}", id.0),
             RecoverError::TooManySegments(count) => write!(f, "{count} WAL segments are too many"),
             RecoverError::TooManyGroups => write!(f, "too many groups in one WAL"),
-            RecoverError::TooManyNotes => write!(f, "too many notes in one WAL"),
+            RecoverError::TooManyMetadataRecords => write!(f, "too many notes in one WAL"),
             RecoverError::OtherVersion(version) => {
                 write!(f, "the WAL has format version {version}, which is not known here")
             }
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_a_log_was_being_replaced_nothing_is_taken_for_its_own() {
+    fn a_range_that_was_being_replaced_counts_as_missing() {
         let entry = |index| RecoveredEntry { index, term: 2, kind: 1, data: Bytes::new() };
         let last = EntryId { index: 14, term: 2 };
         let state = GroupState { last, ..GroupState::default() };
@@ -234,17 +234,17 @@ mod tests {
         let missing = vec![(13, 14)];
         let mut group = RecoveredGroup { state, entries, missing, ..RecoveredGroup::default() };
         let last = EntryId { index: 20, term: 3 };
-        group.miss_replaced(10, last);
+        group.mark_replaced_missing(10, last);
         assert_eq!(group.entries.iter().map(|entry| entry.index).max(), Some(9));
         assert_eq!((&group.missing[..], group.state.last), (&[(10, 20)][..], last));
         // A hole in front of it stays what it is, up to there.
         group.missing = vec![(3, 12)];
-        group.miss_replaced(10, last);
+        group.mark_replaced_missing(10, last);
         assert_eq!(group.missing, [(3, 9), (10, 20)]);
         // What a checkpoint holds is not in question.
         group.state.checkpoint = last;
         group.missing.clear();
-        group.miss_replaced(10, last);
+        group.mark_replaced_missing(10, last);
         assert!(group.missing.is_empty());
     }
 }

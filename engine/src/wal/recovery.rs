@@ -35,16 +35,16 @@ fn recover_with<S: SegmentSource>(
     let (scanner, heads) = Scanner::open(source)?;
     let has_head = heads[0].has_flag(FLAG_SEGMENT_HEAD);
     let stops = match has_head {
-        true => find_stops(&scanner.files, &heads),
+        true => find_chain_segments(&scanner.files, &heads),
         // The walk meets the lost head as a gap.
-        false => vec![Stop { segment: heads[0].position().segment(), content_end: None }],
+        false => vec![ChainSegment { segment: heads[0].position().segment(), content_end: None }],
     };
     let first = WalPosition::new(stops[0].segment, 0);
     let end = ChainEnd { position: first, chain: 0, run: RunNumber(0) };
     let mut walk = Walk {
         scanner,
-        stops,
-        stop: 0,
+        segments: stops,
+        current: 0,
         position: first,
         is_linked: false,
         end,
@@ -62,21 +62,21 @@ fn recover_with<S: SegmentSource>(
 
 /// A segment of the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stop {
+struct ChainSegment {
     segment: SegmentId,
     /// Where the next segment's head says that this one's part of the chain ends.
     content_end: Option<WalPosition>,
 }
 
 /// The segments of the chain, oldest first, from what their heads say of the frame before them.
-fn find_stops(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Stop> {
+fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<ChainSegment> {
     let mut stops = Vec::new();
     let mut slot = heads.len() - 1;
     let mut content_end = None;
     loop {
         let head = &heads[slot];
         let segment = head.position().segment();
-        stops.push(Stop { segment, content_end });
+        stops.push(ChainSegment { segment, content_end });
         let before = head.previous_end();
         // A head that says something senseless of its past ends the chain there.
         if head.position() <= before {
@@ -87,7 +87,7 @@ fn find_stops(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Stop> {
         // A segment without a head was damaged, unless it is older than all and was released.
         let has_file = files.iter().any(|file| file.id == before.segment());
         if !has_head && (has_file || 0 < older) {
-            stops.push(Stop { segment: before.segment(), content_end: Some(before) });
+            stops.push(ChainSegment { segment: before.segment(), content_end: Some(before) });
         }
         if older == 0 {
             break;
@@ -101,9 +101,9 @@ fn find_stops(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Stop> {
 
 struct Walk<'a, S> {
     scanner: Scanner<'a, S>,
-    stops: Vec<Stop>,
+    segments: Vec<ChainSegment>,
     /// The stop that `position` lies in.
-    stop: usize,
+    current: usize,
     position: WalPosition,
     /// Whether the frame before `position` is known, so that the next one must repeat its checksum.
     is_linked: bool,
@@ -118,21 +118,21 @@ impl<S: SegmentSource> Walk<'_, S> {
     /// To the end of the chain; says whether a torn tail lies behind it.
     fn follow(&mut self) -> Result<bool, RecoverError> {
         loop {
-            if self.stops[self.stop].content_end == Some(self.position)
-                && self.stop + 1 < self.stops.len()
+            if self.segments[self.current].content_end == Some(self.position)
+                && self.current + 1 < self.segments.len()
             {
-                self.go_to_stop(self.stop + 1);
+                self.go_to_segment(self.current + 1);
             }
             let header = self.scanner.header_at(self.position);
             let header = header.filter(|header| self.belongs(header));
             let frame = header.map(|header| self.scanner.frame(header));
             match frame {
-                Some(frame) if frame.is_whole() => self.pass(&frame)?,
+                Some(frame) if frame.is_intact() => self.accept(&frame)?,
                 _ => {
-                    if !self.mend(frame)? {
+                    if !self.cross_break(frame)? {
                         let survey = self.survey.as_ref().expect("made by mend");
                         let is_there = survey.at(self.position).is_some();
-                        return Ok(is_there || survey.next_behind(self.position).is_some());
+                        return Ok(is_there || survey.next_after(self.position).is_some());
                     }
                 }
             }
@@ -148,13 +148,13 @@ impl<S: SegmentSource> Walk<'_, S> {
     }
 
     /// Takes a whole frame and goes behind it.
-    fn pass(&mut self, frame: &Frame) -> Result<(), RecoverError> {
+    fn accept(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         self.assembly.on_frame(frame)?;
-        self.go_behind(frame);
+        self.advance_past(frame);
         Ok(())
     }
 
-    fn go_behind(&mut self, frame: &Frame) {
+    fn advance_past(&mut self, frame: &Frame) {
         self.position = frame.end();
         self.is_linked = true;
         self.end = ChainEnd {
@@ -164,14 +164,14 @@ impl<S: SegmentSource> Walk<'_, S> {
         };
     }
 
-    fn go_to_stop(&mut self, stop: usize) {
-        self.stop = stop;
-        self.position = WalPosition::new(self.stops[stop].segment, 0);
+    fn go_to_segment(&mut self, stop: usize) {
+        self.current = stop;
+        self.position = WalPosition::new(self.segments[stop].segment, 0);
     }
 
     /// The frame at the current position is not whole. Gets past it where that is possible or
     /// where it was synced; `false` where the log ends here.
-    fn mend(&mut self, frame: Option<Frame>) -> Result<bool, RecoverError> {
+    fn cross_break(&mut self, frame: Option<Frame>) -> Result<bool, RecoverError> {
         if self.survey.is_none() {
             self.survey = Some(Survey::new(self.scanner.survey(self.position)));
         }
@@ -180,13 +180,13 @@ impl<S: SegmentSource> Walk<'_, S> {
             None => self.frame_by_tail(),
         };
         if let Some(frame) = &frame
-            && frame.is_whole()
+            && frame.is_intact()
         {
-            self.pass(frame)?;
+            self.accept(frame)?;
             return Ok(true);
         }
         let survey = self.survey.as_ref().expect("made above");
-        if survey.synced_behind(self.position) <= self.position {
+        if survey.synced_after(self.position) <= self.position {
             return Ok(false);
         }
         let from = self.position;
@@ -198,7 +198,7 @@ impl<S: SegmentSource> Walk<'_, S> {
                 } else {
                     self.assembly.on_unknown_loss();
                 }
-                self.go_behind(frame);
+                self.advance_past(frame);
                 has_directory
             }
             None => {
@@ -222,24 +222,25 @@ impl<S: SegmentSource> Walk<'_, S> {
     /// Goes on at the next frame that is left, where nothing says how long the lost one was.
     fn skip(&mut self) {
         self.is_linked = false;
-        let stop = self.stop + 1;
-        let limit = match self.stops.get(stop) {
+        let stop = self.current + 1;
+        let limit = match self.segments.get(stop) {
             Some(stop) => WalPosition::new(stop.segment, 0),
             None => WalPosition(u64::MAX),
         };
-        let limit = self.stops[self.stop].content_end.unwrap_or(limit);
+        let limit = self.segments[self.current].content_end.unwrap_or(limit);
         let survey = self.survey.as_ref().expect("made before");
-        match survey.next_behind(self.position) {
+        match survey.next_after(self.position) {
             Some(next) if next < limit => {
                 if next.segment() != self.position.segment() {
-                    self.stops.insert(stop, Stop { segment: next.segment(), content_end: None });
-                    self.stop = stop;
+                    self.segments
+                        .insert(stop, ChainSegment { segment: next.segment(), content_end: None });
+                    self.current = stop;
                 }
                 self.position = next;
             }
             _ => {
-                assert!(stop < self.stops.len(), "a frame behind the break said so");
-                self.go_to_stop(stop);
+                assert!(stop < self.segments.len(), "a frame behind the break said so");
+                self.go_to_segment(stop);
             }
         }
     }
@@ -258,8 +259,8 @@ impl<S: SegmentSource> Walk<'_, S> {
             groups: assembly.groups,
             frames: assembly.frames,
             records: assembly.records,
-            notes: assembly.notes,
-            has_lost_notes: assembly.has_lost_notes,
+            metadata: assembly.metadata,
+            has_lost_metadata: assembly.has_lost_metadata,
             gaps,
             has_torn_tail,
         }
@@ -287,7 +288,7 @@ impl Survey {
         Survey { headers, synced }
     }
 
-    fn slot_behind(&self, position: WalPosition) -> usize {
+    fn slot_after(&self, position: WalPosition) -> usize {
         self.headers.partition_point(|header| header.position() <= position)
     }
 
@@ -298,12 +299,12 @@ impl Survey {
     }
 
     /// Where the next frame behind `position` begins.
-    fn next_behind(&self, position: WalPosition) -> Option<WalPosition> {
-        self.headers.get(self.slot_behind(position)).map(FrameHeader::position)
+    fn next_after(&self, position: WalPosition) -> Option<WalPosition> {
+        self.headers.get(self.slot_after(position)).map(FrameHeader::position)
     }
 
     /// Highest position that a frame behind `position` knew to be synced.
-    fn synced_behind(&self, position: WalPosition) -> WalPosition {
-        self.synced.get(self.slot_behind(position)).copied().unwrap_or(WalPosition::START)
+    fn synced_after(&self, position: WalPosition) -> WalPosition {
+        self.synced.get(self.slot_after(position)).copied().unwrap_or(WalPosition::START)
     }
 }

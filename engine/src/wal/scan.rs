@@ -32,7 +32,7 @@ impl Frame {
     }
 
     /// Whether nothing of its meaning is lost.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         let needs_directory = self.header.has_flag(FLAG_SEGMENT_HEAD);
         self.payload.is_some() && (self.directory.is_some() || !needs_directory)
     }

@@ -59,13 +59,13 @@ pub struct Start {
     /// Segments that were begun, oldest first.
     pub segments: Vec<SegmentFile>,
     /// Files that were prepared and never begun: a new segment may take one over.
-    pub unbegun: Vec<SegmentFile>,
+    pub unused: Vec<SegmentFile>,
     /// Groups that this WAL goes on with.
     pub groups: BTreeMap<GroupId, GroupState>,
     /// Entries that are written again, so that the oldest segments can go.
     pub rewritten: Vec<(GroupId, RecoveredEntry)>,
     /// Notes that it goes on with.
-    pub notes: BTreeMap<u64, Vec<u8>>,
+    pub metadata: BTreeMap<u64, Vec<u8>>,
     /// Sizes of the segments to come.
     pub sizes: SegmentSizes,
 }
@@ -95,10 +95,10 @@ impl Start {
             chain: 0,
             end: WalPosition::START,
             segments: Vec::new(),
-            unbegun: Vec::new(),
+            unused: Vec::new(),
             groups: BTreeMap::new(),
             rewritten: Vec::new(),
-            notes: BTreeMap::new(),
+            metadata: BTreeMap::new(),
             sizes: SegmentSizes::default(),
         }
     }
@@ -129,25 +129,25 @@ pub struct Writer {
     sizes: SegmentSizes,
     /// Segments kept, oldest first, the current one last.
     segments: VecDeque<SegmentFile>,
-    unbegun: Vec<SegmentFile>,
+    unused: Vec<SegmentFile>,
     /// Segments that nothing needs once the position beside them is synced.
-    leaving: VecDeque<(SegmentFile, WalPosition)>,
+    to_release: VecDeque<(SegmentFile, WalPosition)>,
     groups: BTreeMap<GroupId, GroupState>,
     /// Ends of the groups' logs with pending records counted in.
     tails: BTreeMap<GroupId, EntryId>,
-    notes: BTreeMap<u64, Vec<u8>>,
+    metadata: BTreeMap<u64, Vec<u8>>,
     chain: u64,
-    sealed: WalPosition,
+    finished: WalPosition,
     synced: WalPosition,
     /// End of the last frame that said anything.
-    meaningful: WalPosition,
+    content_end: WalPosition,
     /// What the last frame claims synced.
-    claimed: WalPosition,
+    recorded_synced: WalPosition,
     queue: VecDeque<PendingFrame>,
     queue_bytes: usize,
     filling: PendingFrame,
     /// Frames of records sealed in this run.
-    frames_sealed: u64,
+    frames_finished: u64,
     lines: Vec<GroupDirectory>,
     spare: Vec<WalBuffer>,
 }
@@ -172,20 +172,20 @@ impl Writer {
             next: Next { file, is_ready: false },
             sizes: start.sizes,
             segments: start.segments.into(),
-            unbegun: start.unbegun,
-            leaving: VecDeque::new(),
+            unused: start.unused,
+            to_release: VecDeque::new(),
             groups: start.groups,
             tails,
-            notes: start.notes,
+            metadata: start.metadata,
             chain: start.chain,
-            sealed: start.end,
+            finished: start.end,
             synced: start.end,
-            meaningful: start.end,
-            claimed: start.end,
+            content_end: start.end,
+            recorded_synced: start.end,
             queue: VecDeque::new(),
             queue_bytes: 0,
             filling: PendingFrame::default(),
-            frames_sealed: 0,
+            frames_finished: 0,
             lines: Vec::new(),
             spare: Vec::new(),
         };
@@ -200,8 +200,8 @@ impl Writer {
     /// Files that were there at the start and hold nothing that counts, for new segments to take over or to
     /// be deleted before anything is released: a tail that was cut off may lie in them, which recovery would
     /// take for the log's beginning if it outlived what came after it.
-    pub fn take_unbegun(&mut self) -> Vec<SegmentFile> {
-        std::mem::take(&mut self.unbegun)
+    pub fn take_unused(&mut self) -> Vec<SegmentFile> {
+        std::mem::take(&mut self.unused)
     }
 
     /// This run's number.
@@ -268,9 +268,9 @@ impl Writer {
 
     /// What recovery could not find of the group (`is_damaged`) is restored: its missing entries
     /// are written again, its hard state is at least what it had promised.
-    pub fn append_mended(&mut self, group: GroupId) {
+    pub fn append_repaired(&mut self, group: GroupId) {
         self.tail_mut(group);
-        self.push(&Record::Mended(group));
+        self.push(&Record::Repaired(group));
     }
 
     /// The group goes on in another WAL, where its state is synced already.
@@ -283,19 +283,19 @@ impl Writer {
 
     /// Keeps a small value under `key`; it is carried from segment to segment. An empty one makes the
     /// log forget it.
-    pub fn append_note(&mut self, key: u64, value: &[u8]) {
-        assert!(self.notes.contains_key(&key) || self.notes.len() < NOTES_MAX);
-        self.push(&Record::Note(key, value));
+    pub fn append_metadata(&mut self, key: u64, value: &[u8]) {
+        assert!(self.metadata.contains_key(&key) || self.metadata.len() < METADATA_RECORDS_MAX);
+        self.push(&Record::Metadata(key, value));
     }
 
     /// The value of a note as of the last sealed frame.
-    pub fn note(&self, key: u64) -> Option<&[u8]> {
-        self.notes.get(&key).map(Vec::as_slice)
+    pub fn metadata_value(&self, key: u64) -> Option<&[u8]> {
+        self.metadata.get(&key).map(Vec::as_slice)
     }
 
     /// All notes as of the last sealed frame, by key.
-    pub fn notes(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        self.notes.iter().map(|(key, value)| (*key, value.as_slice()))
+    pub fn metadata(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.metadata.iter().map(|(key, value)| (*key, value.as_slice()))
     }
 
     /// A group as of the last sealed frame.
@@ -311,12 +311,12 @@ impl Writer {
     /// The number of the frame that holds the last record: records before it may be durable earlier.
     pub fn last_frame(&self) -> u64 {
         let filling = u64::from(!self.filling.is_empty());
-        self.frames_sealed + self.queue.len() as u64 + filling
+        self.frames_finished + self.queue.len() as u64 + filling
     }
 
     /// Frames of records up to this number were sealed.
-    pub fn frames_sealed(&self) -> u64 {
-        self.frames_sealed
+    pub fn frames_finished(&self) -> u64 {
+        self.frames_finished
     }
 
     /// Whether `seal` has nothing to write: no record, and the run has begun its first segment.
@@ -351,7 +351,7 @@ impl Writer {
     /// The next write, if there is one and room for it. A frame that does not fit goes to the next
     /// segment, whose head is then a write of its own before it; while that segment is not ready
     /// there is nothing to write.
-    pub fn seal(&mut self) -> Option<WalWrite> {
+    pub fn finish_frame(&mut self) -> Option<WalWrite> {
         if self.is_empty() {
             return None;
         }
@@ -359,13 +359,13 @@ impl Writer {
             Some(frame) => frame.frame_size_bytes(),
             None => self.filling.frame_size_bytes(),
         };
-        if !self.has_room(size) {
+        if !self.has_space(size) {
             let is_begun = |current: &Current| {
                 current.file.size_bytes == self.sizes.other_bytes
                     && current.offset_bytes == current.head_end.offset_bytes()
             };
             assert!(!self.current.as_ref().is_some_and(is_begun), "a frame fits into a segment");
-            return self.next.is_ready.then(|| self.seal_head());
+            return self.next.is_ready.then(|| self.begin_segment());
         }
         let mut frame = match self.queue.pop_front() {
             Some(frame) => {
@@ -376,39 +376,41 @@ impl Writer {
         };
         self.lines.clear();
         self.lines.extend(frame.groups.iter().map(|pending| pending.line));
-        let write = self.seal_frame(&mut frame, 0);
-        self.frames_sealed += 1;
+        let write = self.encode_frame(&mut frame, 0);
+        self.frames_finished += 1;
         self.absorb(&mut frame, write.segment);
         if self.filling.groups.capacity() == 0 {
             self.filling.groups = frame.groups;
         }
-        self.meaningful = write.end;
+        self.content_end = write.end;
         Some(write)
     }
 
     /// Whether the last frame is synced and no later one says so yet: until one does, recovery
     /// takes damage in it for a torn tail.
-    pub fn needs_cover(&self) -> bool {
-        self.is_empty() && self.meaningful <= self.synced && self.claimed < self.meaningful
+    pub fn needs_sync_marker(&self) -> bool {
+        self.is_empty()
+            && self.content_end <= self.synced
+            && self.recorded_synced < self.content_end
     }
 
     /// An empty frame that says what is synced; `None` where the segment is full and the next one
     /// not ready.
-    pub fn seal_empty(&mut self) -> Option<WalWrite> {
+    pub fn finish_empty_frame(&mut self) -> Option<WalWrite> {
         assert!(self.is_empty());
         let mut frame = PendingFrame::new(self.take_buffer());
-        if !self.has_room(frame.frame_size_bytes()) {
+        if !self.has_space(frame.frame_size_bytes()) {
             self.recycle(frame.buffer);
-            return self.next.is_ready.then(|| self.seal_head());
+            return self.next.is_ready.then(|| self.begin_segment());
         }
         self.lines.clear();
-        Some(self.seal_frame(&mut frame, 0))
+        Some(self.encode_frame(&mut frame, 0))
     }
 
     /// Everything up to `end` is durable.
     pub fn synced(&mut self, end: WalPosition) {
         assert!(self.synced <= end);
-        assert!(end <= self.sealed);
+        assert!(end <= self.finished);
         self.synced = end;
     }
 
@@ -418,8 +420,8 @@ impl Writer {
     }
 
     /// End of what was sealed.
-    pub fn sealed_position(&self) -> WalPosition {
-        self.sealed
+    pub fn finished_position(&self) -> WalPosition {
+        self.finished
     }
 
     /// Takes a written buffer back.
@@ -440,19 +442,19 @@ impl Writer {
             && !self.groups.values().any(|state| state.holds(oldest.id))
         {
             // What made it dispensable is in frames up to here: it goes when they are durable.
-            self.leaving.push_back((*oldest, self.sealed));
+            self.to_release.push_back((*oldest, self.finished));
             self.segments.pop_front();
         }
-        let (_, dispensable_from) = self.leaving.front()?;
+        let (_, dispensable_from) = self.to_release.front()?;
         if self.synced < *dispensable_from {
             return None;
         }
-        self.leaving.pop_front().map(|(file, _)| file)
+        self.to_release.pop_front().map(|(file, _)| file)
     }
 
     /// Bytes of all segments kept.
     pub fn retained_bytes(&self) -> u64 {
-        let leaving = self.leaving.iter().map(|(file, _)| file);
+        let leaving = self.to_release.iter().map(|(file, _)| file);
         self.segments.iter().chain(leaving).map(|file| file.size_bytes).sum()
     }
 
@@ -468,7 +470,7 @@ impl Writer {
     }
 
     fn kept_count(&self) -> usize {
-        self.segments.len() + self.leaving.len()
+        self.segments.len() + self.to_release.len()
     }
 
     fn tail_mut(&mut self, group: GroupId) -> &mut EntryId {
@@ -518,7 +520,7 @@ impl Writer {
         self.spare.pop().unwrap_or_default()
     }
 
-    fn has_room(&self, size: usize) -> bool {
+    fn has_space(&self, size: usize) -> bool {
         match self.current {
             Some(current) => current.offset_bytes + size as u64 <= current.file.size_bytes,
             None => false,
@@ -528,7 +530,7 @@ impl Writer {
     /// Begins the next segment with the whole state of each group, and the notes.
     #[cold]
     #[inline(never)]
-    fn seal_head(&mut self) -> WalWrite {
+    fn begin_segment(&mut self) -> WalWrite {
         assert!(self.next.is_ready);
         let file = self.next.file;
         let head_end = WalPosition::new(file.id, 0);
@@ -537,40 +539,40 @@ impl Writer {
         let after = SegmentFile { id: file.id.next(), size_bytes: self.sizes.other_bytes };
         self.next = Next { file: after, is_ready: false };
         let mut frame = PendingFrame::new(self.take_buffer());
-        for (key, value) in &self.notes {
-            frame.push(&Record::Note(*key, value));
+        for (key, value) in &self.metadata {
+            frame.push(&Record::Metadata(*key, value));
         }
         self.lines.clear();
         self.lines.extend(self.groups.iter().map(|(group, state)| state.head_line(*group)));
-        let write = self.seal_frame(&mut frame, FLAG_SEGMENT_HEAD);
+        let write = self.encode_frame(&mut frame, FLAG_SEGMENT_HEAD);
         let current = self.current.as_mut().expect("set above");
         current.head_end = write.end;
-        self.meaningful = write.end;
+        self.content_end = write.end;
         write
     }
 
     /// Seals `frame` with the directory in `lines` at the current position.
-    fn seal_frame(&mut self, frame: &mut PendingFrame, flags: u16) -> WalWrite {
+    fn encode_frame(&mut self, frame: &mut PendingFrame, flags: u16) -> WalWrite {
         let current = self.current.as_mut().expect("a segment is begun before frames go to it");
         let position = WalPosition::new(current.file.id, current.offset_bytes);
-        assert!(self.sealed <= position);
+        assert!(self.finished <= position);
         let binding = FrameBinding {
             log_id: self.log_id,
             run: self.run,
             position,
             previous_checksum: self.chain,
-            previous_end: self.sealed,
+            previous_end: self.finished,
             synced: self.synced,
             flags,
         };
-        self.chain = frame.seal(&binding, &self.lines);
+        self.chain = frame.finish(&binding, &self.lines);
         let buffer = std::mem::take(&mut frame.buffer);
         let end =
             WalPosition::new(current.file.id, current.offset_bytes + buffer.size_bytes() as u64);
         assert!(end.offset_bytes() <= current.file.size_bytes);
         current.offset_bytes = end.offset_bytes();
-        self.sealed = end;
-        self.claimed = self.synced;
+        self.finished = end;
+        self.recorded_synced = self.synced;
         WalWrite { segment: position.segment(), offset_bytes: position.offset_bytes(), buffer, end }
     }
 
@@ -585,19 +587,19 @@ impl Writer {
                 state.absorb(&pending.line, &pending.rewritten, segment);
             }
         }
-        if !frame.notes.is_empty() {
-            self.absorb_notes(&mut frame.notes);
+        if !frame.metadata.is_empty() {
+            self.absorb_metadata(&mut frame.metadata);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn absorb_notes(&mut self, notes: &mut Vec<(u64, Vec<u8>)>) {
+    fn absorb_metadata(&mut self, notes: &mut Vec<(u64, Vec<u8>)>) {
         for (key, value) in notes.drain(..) {
             if value.is_empty() {
-                self.notes.remove(&key);
+                self.metadata.remove(&key);
             } else {
-                self.notes.insert(key, value);
+                self.metadata.insert(key, value);
             }
         }
     }

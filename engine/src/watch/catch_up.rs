@@ -52,8 +52,8 @@ pub struct CatchUp {
     passed: Vec<u32>,
     /// Watchers in the queue that were looked at in vain, one after the other, since the registry
     /// had this number of turns.
-    in_vain: usize,
-    turns: u64,
+    examined_without_result: usize,
+    queue_version: u64,
     /// The events that no selected watcher wants.
     filters: WatchFilters,
     /// Bytes that the events of one revision may take, unless there is only one; `None` is any.
@@ -61,7 +61,7 @@ pub struct CatchUp {
     /// The size of the scan before the events of `last`.
     last_size_bytes: usize,
     /// The revision in `stopped_at` exceeds `revision_size_bytes_max`.
-    is_overflown: bool,
+    has_overflowed: bool,
     /// How often the number of watchers per scan was halved because of such revisions.
     halvings: u32,
 }
@@ -126,12 +126,13 @@ impl CatchUp {
     /// Whether looking at the queue may find somebody to serve. Once all of it was looked at in vain
     /// that is so only after somebody fell behind, history went, or credit came.
     pub fn may_find(&self, registry: &Registry) -> bool {
-        self.turns != registry.turns() || self.in_vain < registry.queue_len()
+        self.queue_version != registry.queue_version()
+            || self.examined_without_result < registry.queue_len()
     }
 
     /// An owner has credit that had none.
     pub fn on_credit(&mut self) {
-        self.in_vain = 0;
+        self.examined_without_result = 0;
     }
 
     /// Chooses who is served: the first in the queue that has credit, and those near to it. Says
@@ -147,8 +148,8 @@ impl CatchUp {
         if !self.may_find(registry) {
             return false;
         }
-        if self.turns != registry.turns() {
-            (self.turns, self.in_vain) = (registry.turns(), 0);
+        if self.queue_version != registry.queue_version() {
+            (self.queue_version, self.examined_without_result) = (registry.queue_version(), 0);
         }
         self.index.clear();
         self.prev_kv_index.clear();
@@ -156,7 +157,7 @@ impl CatchUp {
         self.filters = WatchFilters { drops_puts: true, drops_deletes: true };
         let mut anchor = None;
         // Those looked at in vain stand at the queue's end.
-        let unexamined = registry.queue_len() - self.in_vain;
+        let unexamined = registry.queue_len() - self.examined_without_result;
         for _ in 0..unexamined.min(CATCH_UP_EXAMINED_MAX) {
             let Some((id, next)) = registry.pop_unsynced() else { break };
             let watcher = registry.watcher(id).expect("popped just now");
@@ -174,7 +175,7 @@ impl CatchUp {
                 if self.selected.is_empty() {
                     anchor = None;
                 }
-                self.in_vain += 1;
+                self.examined_without_result += 1;
                 registry.push_unsynced(id);
                 continue;
             }
@@ -191,7 +192,7 @@ impl CatchUp {
         let Some(first) = self.selected.iter().map(|selected| selected.next).min() else {
             return false;
         };
-        self.in_vain = 0;
+        self.examined_without_result = 0;
         self.first = first;
         self.position = Position::first_of(first);
         self.last = 0;
@@ -199,7 +200,7 @@ impl CatchUp {
         self.last_slot = 0;
         self.revisions = 0;
         self.stopped_at = None;
-        self.is_overflown = false;
+        self.has_overflowed = false;
         self.complete = first - 1;
         true
     }
@@ -235,10 +236,10 @@ impl CatchUp {
         } else if let Some(size_bytes_max) = self.revision_size_bytes_max
             && size_bytes_max < self.size_bytes() - self.last_size_bytes + event.packed_size_bytes()
         {
-            (self.stopped_at, self.is_overflown) = (Some(revision), true);
+            (self.stopped_at, self.has_overflowed) = (Some(revision), true);
             return SinkState::Full;
         }
-        let is_noted = self.index.note(event.kv.key, self.events.len() as u32);
+        let is_noted = self.index.record_matches(event.kv.key, self.events.len() as u32);
         assert!(is_noted, "only events that somebody wants come here");
         self.revisions += usize::from(self.events.len() as u32 == self.last_slot);
         self.events.push(event);
@@ -254,7 +255,7 @@ impl CatchUp {
             (None, HistoryProgress::More { next }) => next.main - 1,
         };
         if complete < self.first {
-            if self.is_overflown {
+            if self.has_overflowed {
                 return CatchUpState::TooLarge;
             }
             if let HistoryProgress::More { next } = progress {
@@ -264,10 +265,10 @@ impl CatchUp {
         }
         if complete < self.last {
             self.events.truncate(self.last_mark);
-            self.index.forget_from(self.last_slot);
+            self.index.drop_matches_from(self.last_slot);
         }
         self.complete = complete;
-        if !self.is_overflown {
+        if !self.has_overflowed {
             self.halvings = self.halvings.saturating_sub(1);
         }
         CatchUpState::Ready
@@ -281,7 +282,7 @@ impl CatchUp {
         registry: &mut Registry,
         on_canceled: &mut dyn FnMut(CompactedWatcher),
     ) {
-        assert!(self.is_active() && self.is_overflown);
+        assert!(self.is_active() && self.has_overflowed);
         let watchers = self.selected.iter().map(|selected| {
             let watcher = registry.watcher(selected.id)?;
             Some((watcher.target, watcher.filters, watcher.prev_kv))
@@ -343,7 +344,7 @@ impl CatchUp {
 
     /// Ends the scan as if it had not begun.
     pub fn abort(&mut self, registry: &mut Registry) {
-        self.in_vain = 0;
+        self.examined_without_result = 0;
         self.events = EventList::default();
         self.index.clear();
         for selected in self.selected.drain(..) {

@@ -140,7 +140,7 @@ impl Index {
     }
 
     /// Finds who wants `key` and notes it for the event at `event_slot`; says whether anybody does.
-    pub(crate) fn note(&mut self, key: &[u8], event_slot: u32) -> bool {
+    pub(crate) fn record_matches(&mut self, key: &[u8], event_slot: u32) -> bool {
         let before = self.matches.len();
         if let Some(target) = self.singles.get(key) {
             self.matches.push((*target, event_slot));
@@ -156,7 +156,7 @@ impl Index {
     }
 
     /// Forgets what was noted for `event_slot` and those behind it.
-    pub(crate) fn forget_from(&mut self, event_slot: u32) {
+    pub(crate) fn drop_matches_from(&mut self, event_slot: u32) {
         self.matches.retain(|(_, slot)| *slot < event_slot);
     }
 

@@ -284,7 +284,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_scan_finds(
+        fn the_tree_finds_what_a_linear_scan_finds(
             steps in proptest::collection::vec(
                 (
                     any::<bool>(),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sorted_history_makes_no_list_of_it() {
+    fn sorted_insertions_keep_the_tree_balanced() {
         let mut tree = Intervals::default();
         for slot in 0..20_000_u32 {
             tree.insert(slot, &slot.to_be_bytes(), Some(&(slot + 1).to_be_bytes()));

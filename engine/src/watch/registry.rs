@@ -74,7 +74,7 @@ pub struct Registry {
     queue: VecDeque<WatcherId>,
     unsynced: usize,
     /// Rises whenever somebody else may have to be served from history.
-    turns: u64,
+    queue_version: u64,
     target_slots: Vec<u32>,
     passed_slots: Vec<u32>,
 }
@@ -142,14 +142,14 @@ impl Registry {
             owner: spec.owner,
             tag: spec.tag,
             target,
-            place,
+            target_position: place,
             size_bytes: size_bytes as u32,
             start_revision: spec.start_revision,
             filters: spec.filters,
             prev_kv: spec.prev_kv,
             progress_notify: spec.progress_notify,
             state: WatcherState::Synced,
-            has_news: false,
+            had_events: false,
         });
         self.count += 1;
         self.watched_size_bytes += size_bytes;
@@ -160,7 +160,7 @@ impl Registry {
             owner.future += 1;
             self.future.insert((spec.start_revision, slot));
         } else if spec.start_revision != 0 {
-            self.fall_behind(slot, spec.start_revision);
+            self.unsync(slot, spec.start_revision);
         }
         Ok(id)
     }
@@ -177,9 +177,10 @@ impl Registry {
         self.count -= 1;
         self.watched_size_bytes -= watcher.size_bytes as usize;
         assert!(0 < self.count || self.watched_size_bytes == 0);
-        if let Some(moved) = self.index.remove(watcher.target, watcher.place) {
+        if let Some(moved) = self.index.remove(watcher.target, watcher.target_position) {
             let moved = self.slots[moved as usize].watcher.as_mut();
-            moved.expect("the index lists watchers that are there").place = watcher.place;
+            moved.expect("the index lists watchers that are there").target_position =
+                watcher.target_position;
         }
         let owner = self.owners.get_mut(&watcher.owner).expect("every watcher is counted");
         owner.watchers -= 1;
@@ -189,14 +190,14 @@ impl Registry {
         if watcher.state != WatcherState::Synced {
             owner.unsynced -= 1;
             self.unsynced -= 1;
-            self.turns += 1;
+            self.queue_version += 1;
         }
         if owner.watchers == 0 {
             self.owners.remove(&watcher.owner);
         }
         self.prune_queue();
         if self.count == 0 {
-            self.forget_slots();
+            self.free_slots();
         }
         true
     }
@@ -212,10 +213,10 @@ impl Registry {
         self.advance(revision);
         for (slot, event) in events.iter().enumerate() {
             assert!(event.kv.mod_revision == revision);
-            self.index.note(event.kv.key, slot as u32);
+            self.index.record_matches(event.kv.key, slot as u32);
             if MATCHES_SIZE_BYTES_MAX < self.index.matches_size_bytes() {
-                self.index.forget_from(0);
-                return self.put_behind(revision);
+                self.index.drop_matches_from(0);
+                return self.unsync_all(revision);
             }
         }
         let matches = self.index.take_matches();
@@ -236,11 +237,11 @@ impl Registry {
         if self.is_empty() {
             return;
         }
-        let Some(ranges) = ranges else { return self.put_behind(revision) };
+        let Some(ranges) = ranges else { return self.unsync_all(revision) };
         for (key, range_end) in ranges {
             for target in self.index.overlapping(key, range_end) {
                 for place in 0..self.index.watchers(target).len() {
-                    self.put_one_behind(self.index.watchers(target)[place], revision);
+                    self.unsync_if_started(self.index.watchers(target)[place], revision);
                 }
             }
         }
@@ -249,7 +250,7 @@ impl Registry {
     /// The store was replaced by a newer state: watchers go on from the revision they need next.
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         assert!(self.revision <= revision && self.compact_revision <= compact_revision);
-        self.turns += 1;
+        self.queue_version += 1;
         self.compact_revision = compact_revision;
         let next = self.revision + 1;
         if next <= revision {
@@ -258,17 +259,17 @@ impl Registry {
                 && start <= revision
             {
                 self.leave_future(start, slot);
-                self.fall_behind(slot, start);
+                self.unsync(slot, start);
             }
             self.revision = revision;
-            self.put_behind(next);
+            self.unsync_all(next);
         }
     }
 
     /// History below `compact_revision` is going.
     pub fn compact(&mut self, compact_revision: i64) {
         assert!(self.compact_revision <= compact_revision);
-        self.turns += u64::from(self.compact_revision < compact_revision);
+        self.queue_version += u64::from(self.compact_revision < compact_revision);
         self.compact_revision = compact_revision;
     }
 
@@ -287,7 +288,7 @@ impl Registry {
             let Some(watcher) = &mut slot.watcher else { continue };
             let is_complete =
                 watcher.state == WatcherState::Synced && watcher.start_revision <= self.revision;
-            let had_news = std::mem::take(&mut watcher.has_news);
+            let had_news = std::mem::take(&mut watcher.had_events);
             let is_periodic = watcher.progress_notify == ProgressNotify::Periodic;
             if is_periodic && is_complete && !had_news {
                 let id = WatcherId { slot: number as u32, generation: watcher.generation };
@@ -333,8 +334,8 @@ impl Registry {
     }
 
     /// Another number than before: somebody fell behind or left, or history went.
-    pub(crate) fn turns(&self) -> u64 {
-        self.turns
+    pub(crate) fn queue_version(&self) -> u64 {
+        self.queue_version
     }
 
     pub(crate) fn queue_len(&self) -> usize {
@@ -349,7 +350,7 @@ impl Registry {
         if watcher.generation != id.generation {
             return;
         }
-        watcher.has_news |= has_news;
+        watcher.had_events |= has_news;
         assert!(matches!(watcher.state, WatcherState::Unsynced { next: old } if old <= next));
         if revision < next {
             watcher.state = WatcherState::Synced;
@@ -396,8 +397,8 @@ impl Registry {
                 slots,
             });
             match credit {
-                Credit::Taken => watcher.has_news = true,
-                Credit::Refused => self.fall_behind(number, revision),
+                Credit::Taken => watcher.had_events = true,
+                Credit::Refused => self.unsync(number, revision),
             }
         }
         self.passed_slots = passed;
@@ -421,7 +422,7 @@ impl Registry {
     }
 
     /// The last watcher left: what so many slots took is given back, and nobody looks through them.
-    fn forget_slots(&mut self) {
+    fn free_slots(&mut self) {
         assert!(self.free.len() == self.slots.len() && self.unsynced == 0);
         let generations = self.slots.iter().map(|slot| slot.generation);
         self.first_generation = generations.fold(self.first_generation, u32::max);
@@ -430,30 +431,30 @@ impl Registry {
     }
 
     /// All synced watchers past their start read history from `next` on.
-    fn put_behind(&mut self, next: i64) {
+    fn unsync_all(&mut self, next: i64) {
         for number in 0..self.slots.len() {
-            self.put_one_behind(number as u32, next);
+            self.unsync_if_started(number as u32, next);
         }
     }
 
     /// The same for one, if it is there, synced and past its start.
-    fn put_one_behind(&mut self, number: u32, next: i64) {
+    fn unsync_if_started(&mut self, number: u32, next: i64) {
         if let Some(watcher) = &self.slots[number as usize].watcher
             && watcher.state == WatcherState::Synced
             && watcher.start_revision <= self.revision
         {
-            self.fall_behind(number, next);
+            self.unsync(number, next);
         }
     }
 
     /// A synced watcher reads history from `next` on.
-    fn fall_behind(&mut self, number: u32, next: i64) {
+    fn unsync(&mut self, number: u32, next: i64) {
         let watcher = self.slots[number as usize].watcher.as_mut().expect("the caller has it");
         assert!(watcher.state == WatcherState::Synced);
         watcher.state = WatcherState::Unsynced { next };
         let id = WatcherId { slot: number, generation: watcher.generation };
         self.queue.push_back(id);
-        self.turns += 1;
+        self.queue_version += 1;
         self.unsynced += 1;
         let owner = self.owners.get_mut(&watcher.owner).expect("every watcher is counted");
         owner.unsynced += 1;
@@ -495,7 +496,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watchers_that_all_left_take_no_room_and_their_names_are_not_given_again() {
+    fn an_empty_registry_frees_its_slots_and_never_reuses_ids() {
         let mut registry = Registry::new(1, 0);
         let spec = WatcherSpec { key: b"k", ..WatcherSpec::default() };
         let mut names = BTreeSet::new();

@@ -94,7 +94,7 @@ pub(crate) struct Watcher {
     pub tag: i64,
     /// Where it is listed in the index, and at which place of that list.
     pub target: u32,
-    pub place: u32,
+    pub target_position: u32,
     /// Of its key and range end.
     pub size_bytes: u32,
     /// Nothing older is ever delivered.
@@ -104,7 +104,7 @@ pub(crate) struct Watcher {
     pub progress_notify: ProgressNotify,
     pub state: WatcherState,
     /// Events were delivered since the last periodic progress.
-    pub has_news: bool,
+    pub had_events: bool,
 }
 
 /// Some events of a list for one watcher, in order; all of each revision that it takes part in.

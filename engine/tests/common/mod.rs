@@ -5,7 +5,7 @@ pub mod naive;
 pub mod random;
 pub mod watched;
 
-use api::{Command, EventList, Form, ProposalId, Response};
+use api::{Command, EventList, ProposalId, Response, VersionLayout};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
@@ -33,24 +33,24 @@ pub const GENESIS: Command<'static> = Command::Genesis {
     value_inline_bytes_max: VALUE_INLINE_BYTES_MAX as u32,
     interval_pages_max: 64,
     interval_bytes_max: 1 << 20,
-    buried_keys_min: 0,
-    form: Form::NEWEST,
+    range_tombstone_keys_min: 0,
+    version_layout: VersionLayout::NEWEST,
 };
 
 /// As [`GENESIS`], of a group in which a deletion of so many keys and more buries them.
-pub fn genesis_that_buries(keys_min: u32) -> Command<'static> {
+pub fn genesis_with_range_tombstones(keys_min: u32) -> Command<'static> {
     let mut genesis = GENESIS;
-    if let Command::Genesis { buried_keys_min, .. } = &mut genesis {
+    if let Command::Genesis { range_tombstone_keys_min: buried_keys_min, .. } = &mut genesis {
         *buried_keys_min = keys_min;
     }
     genesis
 }
 
 /// The same of a group that keeps its versions as earlier ones did.
-pub fn with_form(mut genesis: Command<'static>, earlier: Form) -> Command<'static> {
-    if let Command::Genesis { value_inline_bytes_max, form, .. } = &mut genesis {
+pub fn with_form(mut genesis: Command<'static>, earlier: VersionLayout) -> Command<'static> {
+    if let Command::Genesis { value_inline_bytes_max, version_layout: form, .. } = &mut genesis {
         *form = earlier;
-        if earlier == Form::FullEvents {
+        if earlier == VersionLayout::FullEvents {
             *value_inline_bytes_max = 640;
         }
     }
@@ -125,7 +125,7 @@ impl Replica {
         let index = self.engine.applied_index() + 1;
         self.events.clear();
         self.slices = 1;
-        self.engine.prefetch(entry).unwrap();
+        self.engine.preflight(entry).unwrap();
         let mut budget = WorkBudget::new(self.slice_units);
         let mut applied =
             self.engine.apply(index, 1, entry, &mut budget, Some(&mut self.events)).unwrap();
@@ -136,7 +136,7 @@ impl Replica {
                     assert!(self.engine.is_applying() && !self.engine.may_end_interval());
                     between(&self.engine);
                     self.slices += 1;
-                    self.seal_ahead();
+                    self.checksum_ahead();
                     let mut budget = WorkBudget::new(self.slice_units);
                     applied = self.engine.apply_more(&mut budget, Some(&mut self.events)).unwrap();
                 }
@@ -154,14 +154,14 @@ impl Replica {
         if self.engine.interval_is_full() {
             self.checkpoint();
         } else {
-            self.seal_ahead();
+            self.checksum_ahead();
         }
         outcome
     }
 
     /// Not the same leaves on replicas whose slices differ: their pages have to be the same.
-    fn seal_ahead(&mut self) {
-        self.engine.seal_ahead(self.slice_units as usize % 7);
+    fn checksum_ahead(&mut self) {
+        self.engine.checksum_ahead(self.slice_units as usize % 7);
     }
 
     fn checkpoint(&mut self) {

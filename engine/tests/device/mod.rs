@@ -153,16 +153,16 @@ pub struct ModelGroup {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Model {
     pub groups: BTreeMap<GroupId, ModelGroup>,
-    pub notes: BTreeMap<u64, Vec<u8>>,
+    pub metadata: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Model {
     /// What recovery found, in the model's words; it must not speak of damage.
     pub fn of(recovered: &Recovered) -> Model {
-        let mut model = Model { notes: recovered.notes.clone(), ..Model::default() };
+        let mut model = Model { metadata: recovered.metadata.clone(), ..Model::default() };
         for (id, group) in &recovered.groups {
             assert_eq!(group.missing, [], "group {}", id.0);
-            assert!(!group.state.is_damaged, "group {}", id.0);
+            assert!(!group.state.is_corrupt, "group {}", id.0);
             let entry = |entry: &engine::wal::recovered::RecoveredEntry| {
                 (entry.index, (entry.term, entry.data.to_vec()))
             };
@@ -181,7 +181,7 @@ impl Model {
 
 /// A sealed frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FramePlace {
+pub struct FrameLocation {
     pub segment: SegmentId,
     pub offset: usize,
     pub size: usize,
@@ -196,7 +196,7 @@ pub struct World {
     /// The state behind each frame since the last recovery.
     pub states: Vec<(WalPosition, Model)>,
     /// Every frame of the chain, released ones too.
-    pub frames: Vec<FramePlace>,
+    pub frames: Vec<FrameLocation>,
     inflight: VecDeque<WalPosition>,
     pool: Vec<Vec<u8>>,
     pub recoveries: u64,
@@ -222,7 +222,7 @@ impl World {
         };
         // A WAL comes into being with its first frame.
         world.prepare_segments();
-        world.seal_all();
+        world.submit_all();
         world.sync_all();
         world
     }
@@ -238,9 +238,9 @@ impl World {
     }
 
     /// Submits what is pending; the state behind the last frame is the model's.
-    pub fn seal_all(&mut self) {
+    pub fn submit_all(&mut self) {
         self.prepare_segments();
-        while let Some(write) = self.writer.seal() {
+        while let Some(write) = self.writer.finish_frame() {
             self.prepare_segments();
             let is_last = self.writer.is_empty();
             self.submit(write);
@@ -248,23 +248,23 @@ impl World {
                 Some((_, state)) if !is_last => state.clone(),
                 _ => self.model.clone(),
             };
-            self.states.push((self.writer.sealed_position(), state));
+            self.states.push((self.writer.finished_position(), state));
         }
         assert!(self.writer.is_empty());
     }
 
-    pub fn seal_cover(&mut self) {
-        if self.writer.needs_cover() {
+    pub fn submit_sync_marker(&mut self) {
+        if self.writer.needs_sync_marker() {
             self.prepare_segments();
-            let write = self.writer.seal_empty().unwrap();
+            let write = self.writer.finish_empty_frame().unwrap();
             self.submit(write);
-            self.states.push((self.writer.sealed_position(), self.model.clone()));
+            self.states.push((self.writer.finished_position(), self.model.clone()));
         }
     }
 
     fn submit(&mut self, write: WalWrite) {
         self.device.write(&write);
-        self.frames.push(FramePlace {
+        self.frames.push(FrameLocation {
             segment: write.segment,
             offset: write.offset_bytes as usize,
             size: write.buffer.size_bytes(),
@@ -305,14 +305,14 @@ impl World {
 
     pub fn restart(&mut self, recovered: &Recovered) {
         let run = RunNumber(self.writer.run().0 + 1);
-        let is_kept = |frame: &FramePlace| {
+        let is_kept = |frame: &FrameLocation| {
             let end = WalPosition::new(frame.segment, (frame.offset + frame.size) as u64);
             end <= recovered.end
         };
         self.frames.retain(is_kept);
         self.inflight.clear();
         self.writer = Writer::new(Start { sizes: SIZES, ..recovered.start(run) });
-        for file in self.writer.take_unbegun() {
+        for file in self.writer.take_unused() {
             self.pool.push(self.device.files.remove(&file.id).unwrap());
         }
         self.states = vec![(recovered.end, self.model.clone())];
@@ -332,7 +332,7 @@ impl World {
                 8 | 9 => self.checkpoint(group),
                 10 if self.random.one_in(6) => self.install(group),
                 10 => self.installed(group),
-                _ => self.note(),
+                _ => self.metadata_record(),
             }
         }
         if self.random.one_in(40) {
@@ -419,11 +419,11 @@ impl World {
         }
     }
 
-    pub fn note(&mut self) {
+    pub fn metadata_record(&mut self) {
         let key = self.random.below(5);
         let value = self.random.next().to_le_bytes().to_vec();
-        self.writer.append_note(key, &value);
-        self.model.notes.insert(key, value);
+        self.writer.append_metadata(key, &value);
+        self.model.metadata.insert(key, value);
     }
 
     /// Ends the frame, so nothing may follow in the batch.

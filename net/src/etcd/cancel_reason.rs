@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_repeat_the_table_of_errors() {
+    fn reasons_match_the_status_texts() {
         assert_eq!(PERMISSION_DENIED, status::PERMISSION_DENIED.to_string());
         assert_eq!(INVALID_AUTH_TOKEN, status::INVALID_AUTH_TOKEN.to_string());
         assert_eq!(AUTH_OLD_REVISION, status::AUTH_OLD_REVISION.to_string());

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn key_values_and_headers_come_back() {
+    fn key_values_and_headers_round_trip() {
         let kv = KeyValue {
             key: b"k",
             value: b"v",

@@ -257,7 +257,7 @@ pub fn message(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// A message by the schema: whole, cut off, or with a byte changed.
-pub fn damaged(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
+pub fn maybe_corrupt(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
     let damage = (0_u8..6, any::<proptest::sample::Index>(), any::<u8>());
     (message(schema), damage).prop_map(|(mut message, (kind, place, byte))| {
         if !message.is_empty() {

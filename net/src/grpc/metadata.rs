@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_clients_are_those_of_the_third_api() {
+    fn only_v3_client_versions_are_parsed() {
         let cases: [(&[u8], Option<u8>); 8] = [
             (b"3.7", Some(7)),
             (b"3.12", Some(12)),

@@ -7,12 +7,12 @@
 
 use sha1::{Digest, Sha1};
 
-use super::{Http1, Stage, field, lists};
+use super::{Http1, Stage, field, field_contains};
 use crate::base64;
 
 /// What a request that asks for the upgrade says of it.
 #[derive(Debug)]
-pub(super) struct Offer {
+pub(super) struct UpgradeRequest {
     /// `None` where the request is no valid handshake.
     key: Option<String>,
     /// A browser cannot set `Authorization`: it offers the subprotocols `Bearer` and its token.
@@ -35,20 +35,25 @@ struct FrameHead {
     payload: Payload,
 }
 
-impl Offer {
+impl UpgradeRequest {
     /// That of a request, if it makes one.
-    pub fn of(request: &httparse::Request<'_, '_>) -> Option<Offer> {
+    pub fn of(request: &httparse::Request<'_, '_>) -> Option<UpgradeRequest> {
         let fields = &*request.headers;
-        if !lists(fields, "upgrade", "websocket") || !lists(fields, "connection", "upgrade") {
+        if !field_contains(fields, "upgrade", "websocket")
+            || !field_contains(fields, "connection", "upgrade")
+        {
             return None;
         }
         let named = |name| field(fields, name).ok().flatten();
         let is_valid = (request.method, request.version) == (Some("GET"), Some(1))
-            && lists(fields, "sec-websocket-version", VERSION);
+            && field_contains(fields, "sec-websocket-version", VERSION);
         let is_nonce = |key: &&str| base64::decode(key.as_bytes()).is_some_and(|it| it.len() == 16);
         let key = named("sec-websocket-key").filter(|key| is_valid && is_nonce(key));
         let token = named("sec-websocket-protocol").and_then(|names| names.strip_prefix("Bearer,"));
-        Some(Offer { key: key.map(str::to_owned), token: token.map(|it| it.trim().to_owned()) })
+        Some(UpgradeRequest {
+            key: key.map(str::to_owned),
+            token: token.map(|it| it.trim().to_owned()),
+        })
     }
 }
 
@@ -166,7 +171,7 @@ impl Http1 {
 
     fn write_frame(&mut self, opcode: u8, payload: &[u8]) {
         assert!(self.is_upgraded);
-        if self.stage == Stage::Over {
+        if self.stage == Stage::Closed {
             return;
         }
         self.output.push(LAST | opcode);

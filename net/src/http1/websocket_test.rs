@@ -14,7 +14,7 @@ const HANDSHAKE: &str = "GET /v3/watch HTTP/1.1\r\nHost: m\r\nUpgrade: WebSocket
 fn shake_hands(request: &str) -> (Http1, String) {
     let mut server = Http1::new();
     server.feed(request.as_bytes());
-    assert!(server.next_request().unwrap().asks_for_websocket);
+    assert!(server.next_request().unwrap().wants_websocket);
     assert_eq!(server.upgrade(), !server.is_finished());
     let answer = String::from_utf8(std::mem::take(server.output())).unwrap();
     (server, answer)
@@ -63,7 +63,7 @@ fn only_a_valid_handshake_is_accepted() {
 }
 
 #[test]
-fn messages_come_whole_however_they_are_cut() {
+fn messages_are_reassembled_however_the_input_is_split() {
     let messages = [0, 125, 126, 65_536].map(|size| (0..size).map(|n| n as u8).collect::<Vec<_>>());
     let mut bytes: Vec<_> = messages.iter().flat_map(|it| frame(LAST | BINARY, it)).collect();
     for (first, payload) in
@@ -78,7 +78,7 @@ fn messages_come_whole_however_they_are_cut() {
 }
 
 #[test]
-fn what_breaks_the_rules_ends_the_connection_and_says_why() {
+fn protocol_violations_close_with_the_right_code() {
     let half = vec![0; BODY_SIZE_BYTES_MAX / 2 + 1];
     for (why, bytes, code) in [
         ("a close", frame(LAST | CLOSE, b""), 1000),
@@ -109,7 +109,7 @@ fn silence_is_allowed_between_messages_only() {
 }
 
 #[test]
-fn each_ping_has_its_own_time() {
+fn each_ping_restarts_the_timeout() {
     let (mut server, _) = shake_hands(HANDSHAKE);
     let pings = frame(LAST | PING, b"").repeat(5);
     for (turn, piece) in (0..).zip(pings.chunks(7)) {
@@ -120,7 +120,7 @@ fn each_ping_has_its_own_time() {
 }
 
 #[test]
-fn pongs_and_messages_that_nobody_takes_stop_the_input() {
+fn unconsumed_pongs_and_messages_cause_backpressure() {
     for opcode in [PING, TEXT] {
         let (mut server, _) = shake_hands(HANDSHAKE);
         server.feed(&frame(LAST | opcode, &[0; 100]).repeat(AHEAD_SIZE_BYTES_MAX / 100));

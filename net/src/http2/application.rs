@@ -75,7 +75,7 @@ pub trait Application {
 
     /// The stream ended before the application finished it: a reset, a broken message, the end of
     /// the connection. Nothing can be sent on it any more.
-    fn gone(&mut self, stream: StreamId, method: u32) -> Work;
+    fn aborted(&mut self, stream: StreamId, method: u32) -> Work;
 
     /// There is room again after `congested` said stop.
     fn writable(&mut self, transmit: &mut Transmit, stream: StreamId, method: u32);

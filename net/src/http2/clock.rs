@@ -9,7 +9,7 @@ use super::application::Application;
 use super::connection::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
 use super::frame::{self, ConnectionError, ErrorCode, kind};
 use super::limits::{
-    BUDGET_PER_SECOND, CLIENT_PING_IDLE_DISTANCE_MS_MIN, CLIENT_PING_STRIKES_MAX, DRAIN_MS_MAX,
+    BUDGET_PER_SECOND, CLIENT_PING_IDLE_INTERVAL_MS_MIN, CLIENT_PING_STRIKES_MAX, DRAIN_MS_MAX,
     HEADER_BLOCK_MS_MAX, MESSAGE_PROGRESS_BYTES_MIN, PREFACE_MS_MAX, STALLED_PROGRESS_MS_MAX,
     STALLED_WRITE_MS_MAX, WINDOW_IDLE_MS_MAX,
 };
@@ -32,13 +32,13 @@ pub(super) struct Clock {
     /// Bytes of unfinished messages since then.
     progress_bytes: usize,
     /// The last full second that was paid out.
-    paid_ms: u64,
+    refilled_ms: u64,
     /// The server's ping under way.
     ping_sent_ms: Option<u64>,
     client_ping_ms: Option<u64>,
     client_ping_strikes: u32,
     /// The peer was being answered when it pinged.
-    answered_ms: Option<u64>,
+    responding_ms: Option<u64>,
 }
 
 impl Clock {
@@ -88,7 +88,7 @@ impl Connection {
     /// Hands in the time (monotonic, any origin) and does what is due: deadlines of the peer,
     /// keep-alive, budgets. To be called at least each second, best before each `feed`.
     pub fn tick(&mut self, now_ms: u64, app: &mut impl Application) {
-        if self.is_over() {
+        if self.is_closed() {
             return;
         }
         assert!(self.clock.now_ms <= now_ms || self.clock.started.is_none());
@@ -100,21 +100,21 @@ impl Connection {
                 drain_ms: now_ms,
                 output_ms: now_ms,
                 progress_ms: now_ms,
-                paid_ms: now_ms,
+                refilled_ms: now_ms,
                 ..Clock::default()
             };
         }
         self.clock.now_ms = now_ms;
-        self.pay_out();
+        self.refill_budget();
         self.narrow_window(app);
         if let Err(error) = self.check_deadlines() {
             self.fail(error, app);
         }
         self.check_transport(app);
-        if !self.is_over() {
+        if !self.is_closed() {
             self.check_progress(app);
             self.keep_alive();
-            self.settle(app);
+            self.finish_input(app);
         }
     }
 
@@ -136,11 +136,11 @@ impl Connection {
     }
 
     /// Time earns the peer some of its budget back.
-    fn pay_out(&mut self) {
-        let earned = self.since(self.clock.paid_ms) * BUDGET_PER_SECOND / 1000;
+    fn refill_budget(&mut self) {
+        let earned = self.since(self.clock.refilled_ms) * BUDGET_PER_SECOND / 1000;
         if 0 < earned {
-            self.transmit.budget.earn(earned);
-            self.clock.paid_ms += earned * 1000 / BUDGET_PER_SECOND;
+            self.transmit.budget.refill(earned);
+            self.clock.refilled_ms += earned * 1000 / BUDGET_PER_SECOND;
             if 1000 <= self.since(self.clock.input_ms) {
                 self.credited_bytes = 0;
             }
@@ -185,9 +185,9 @@ impl Connection {
         let timeout_ms = self.transmit.limits.keep_alive_timeout_ms;
         let is_silent = self.clock.ping_sent_ms.is_some_and(|sent| timeout_ms <= self.since(sent));
         if is_stalled || is_silent {
-            self.stage = Stage::Broken;
+            self.stage = Stage::Aborted;
             self.transmit.output.clear();
-            self.transmit.seal();
+            self.transmit.freeze_output();
             self.closed(app);
         }
     }
@@ -195,7 +195,7 @@ impl Connection {
     /// Memory that is held for a peer must move: answers it does not take, messages it does not
     /// complete, grants that the core does not have.
     fn check_progress(&mut self, app: &mut impl Application) {
-        let is_starved = !self.transmit.wanting.is_empty();
+        let is_starved = !self.transmit.awaiting_grant.is_empty();
         let is_stuck = is_starved || self.transmit.is_full() || 0 < self.held_bytes();
         if std::mem::take(&mut self.transmit.progressed) || !is_stuck {
             self.clock.on_progress();
@@ -206,7 +206,7 @@ impl Connection {
         if self.since(self.clock.progress_ms) < patience_ms {
             return;
         }
-        let Some(&id) = self.transmit.wanting.front() else {
+        let Some(&id) = self.transmit.awaiting_grant.front() else {
             let text = "no progress";
             return self.fail(ConnectionError::new(ErrorCode::EnhanceYourCalm, text), app);
         };
@@ -229,20 +229,21 @@ impl Connection {
 
     /// The peer's pings must not come closer than etcd allows, unless it is being answered: grpc-go
     /// pings to measure the way while it reads, and may read for long what was sent at once.
-    pub(super) fn check_ping_distance(&mut self) -> Outcome {
+    pub(super) fn check_ping_interval(&mut self) -> Outcome {
         let last_ms = self.clock.client_ping_ms.replace(self.clock.now_ms);
         if std::mem::take(&mut self.transmit.sent_since_ping) {
-            self.clock.answered_ms = Some(self.clock.now_ms);
+            self.clock.responding_ms = Some(self.clock.now_ms);
         }
-        let forgiven_ms = self.transmit.limits.client_ping_distance_ms_min;
-        if self.clock.answered_ms.is_some_and(|answered_ms| self.since(answered_ms) < forgiven_ms) {
+        let forgiven_ms = self.transmit.limits.client_ping_interval_ms_min;
+        if self.clock.responding_ms.is_some_and(|answered_ms| self.since(answered_ms) < forgiven_ms)
+        {
             self.clock.client_ping_strikes = 0;
             return Ok(());
         }
         let distance_ms_min = if self.stream_count() == 0 {
-            CLIENT_PING_IDLE_DISTANCE_MS_MIN
+            CLIENT_PING_IDLE_INTERVAL_MS_MIN
         } else {
-            self.transmit.limits.client_ping_distance_ms_min
+            self.transmit.limits.client_ping_interval_ms_min
         };
         if last_ms.is_some_and(|last_ms| self.since(last_ms) < distance_ms_min) {
             self.clock.client_ping_strikes += 1;

@@ -18,8 +18,8 @@ use super::limits::{
     FRAME_SIZE_BYTES_MAX, HEADER_BLOCK_SIZE_BYTES_MAX, HEADER_LIST_SIZE_BYTES_MAX,
     HEADER_PIECE_SIZE_BYTES_SMALL, HEADER_TABLE_SIZE_BYTES_MAX, Limits, REFUSAL_SIZE_BYTES_FREE,
 };
-use super::request::{RequestHead, TAG_ROUTE_MIN, Verdict};
-use super::stream::Audience;
+use super::request::{RequestHead, RequestKind, TAG_ROUTE_MIN};
+use super::stream::AppState;
 use super::transmit::Transmit;
 use crate::grpc::status;
 
@@ -36,7 +36,7 @@ pub struct Connection {
     /// Granted by the core for very many streams.
     pub(super) streams_reserved_bytes: usize,
     /// The highest stream the peer opened.
-    pub(super) last: StreamId,
+    pub(super) last_stream: StreamId,
     /// What it was at the second phase of a drain: the last that is served.
     drained_last: StreamId,
     /// A header block begun and not ended.
@@ -45,7 +45,7 @@ pub struct Connection {
     decoder: Decoder,
     request: RequestHead,
     /// The front of a frame whose end has not come yet.
-    rest: Vec<u8>,
+    partial_frame: Vec<u8>,
     /// The application has had enough of what is being fed.
     pub(super) is_interrupted: bool,
 }
@@ -61,13 +61,13 @@ pub(super) enum Stage {
     /// What is left in the output is to be written, then the transport closed.
     Finished,
     /// The transport is to be closed at once.
-    Broken,
+    Aborted,
 }
 
 /// How far a graceful end has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Drain {
-    Not,
+    NotStarted,
     /// The first GOAWAY is out: the peer may still open streams that crossed it.
     Announced,
     /// The second GOAWAY is out: it names the last stream that is served.
@@ -108,18 +108,18 @@ impl Connection {
         let mut connection = Connection {
             transmit,
             stage: Stage::Preface,
-            drain: Drain::Not,
+            drain: Drain::NotStarted,
             clock: Clock::default(),
             credited_bytes: 0,
             window_reserved_bytes: 0,
             streams_reserved_bytes: 0,
-            last: CONNECTION,
+            last_stream: CONNECTION,
             drained_last: CONNECTION,
             block: None,
             block_bytes: Vec::new(),
             decoder: Decoder::new(HEADER_TABLE_SIZE_BYTES_MAX, TAG_ROUTE_MIN),
             request: RequestHead::default(),
-            rest: Vec::new(),
+            partial_frame: Vec::new(),
             is_interrupted: false,
         };
         connection.write_credit();
@@ -130,7 +130,7 @@ impl Connection {
     /// connection is ignored. Returns how many bytes at the end were left, to be fed again later: none
     /// unless [`Application::inflated`] asked for it.
     pub fn feed(&mut self, bytes: &[u8], app: &mut impl Application) -> usize {
-        if bytes.is_empty() || self.is_over() {
+        if bytes.is_empty() || self.is_closed() {
             return 0;
         }
         self.clock.on_input();
@@ -150,25 +150,25 @@ impl Connection {
         mut bytes: &'a [u8],
         app: &mut impl Application,
     ) -> Result<&'a [u8], ConnectionError> {
-        while !bytes.is_empty() && !self.is_over() && !self.is_interrupted {
-            if self.stage == Stage::Preface || !self.rest.is_empty() {
-                bytes = self.add_to_rest(bytes, app)?;
+        while !bytes.is_empty() && !self.is_closed() && !self.is_interrupted {
+            if self.stage == Stage::Preface || !self.partial_frame.is_empty() {
+                bytes = self.extend_partial_frame(bytes, app)?;
                 continue;
             }
             let Some((header, behind)) = bytes.split_first_chunk() else {
-                self.rest.extend_from_slice(bytes);
+                self.partial_frame.extend_from_slice(bytes);
                 return Ok(&[]);
             };
             let header = FrameHeader::decode(header);
             check_frame_size(header)?;
             let Some((payload, behind)) = behind.split_at_checked(header.size_bytes) else {
-                self.rest.extend_from_slice(bytes);
+                self.partial_frame.extend_from_slice(bytes);
                 return Ok(&[]);
             };
             bytes = behind;
             self.on_frame(header, payload, app)?;
             // After each frame, so that it does not matter how frames were cut into calls of `feed`.
-            self.settle(app);
+            self.finish_input(app);
         }
         Ok(bytes)
     }
@@ -176,18 +176,18 @@ impl Connection {
     /// Takes what is missing of the preface, of the frame that was begun, or of its header, and hands
     /// on what is whole now; returns what is behind.
     #[cold]
-    fn add_to_rest<'a>(
+    fn extend_partial_frame<'a>(
         &mut self,
         bytes: &'a [u8],
         app: &mut impl Application,
     ) -> Result<&'a [u8], ConnectionError> {
-        let missing = self.rest_size_bytes()? - self.rest.len();
+        let missing = self.partial_frame_size_bytes()? - self.partial_frame.len();
         let (more, behind) = bytes.split_at(missing.min(bytes.len()));
-        self.rest.extend_from_slice(more);
-        if self.rest.len() < self.rest_size_bytes()? {
+        self.partial_frame.extend_from_slice(more);
+        if self.partial_frame.len() < self.partial_frame_size_bytes()? {
             return Ok(behind);
         }
-        let mut unit = std::mem::take(&mut self.rest);
+        let mut unit = std::mem::take(&mut self.partial_frame);
         let outcome = if self.stage == Stage::Preface {
             assert!(unit[..] == PREFACE[..]);
             self.stage = Stage::Settings;
@@ -197,20 +197,20 @@ impl Connection {
             self.feed_frames(&unit, app).map(|_nothing| ())
         };
         unit.clear();
-        self.rest = unit;
+        self.partial_frame = unit;
         outcome.map(|()| behind)
     }
 
     /// Bytes of the preface, the frame, or (while only a part of it is there) the frame header that
     /// the rest is the front of.
-    fn rest_size_bytes(&self) -> Result<usize, ConnectionError> {
+    fn partial_frame_size_bytes(&self) -> Result<usize, ConnectionError> {
         if self.stage == Stage::Preface {
-            if !PREFACE.starts_with(&self.rest) {
+            if !PREFACE.starts_with(&self.partial_frame) {
                 return Err(ConnectionError::new(ErrorCode::Protocol, "not the HTTP/2 preface"));
             }
             return Ok(PREFACE.len());
         }
-        let Some(header) = self.rest.first_chunk() else { return Ok(HEADER_SIZE_BYTES) };
+        let Some(header) = self.partial_frame.first_chunk() else { return Ok(HEADER_SIZE_BYTES) };
         let header = FrameHeader::decode(header);
         check_frame_size(header)?;
         Ok(HEADER_SIZE_BYTES + header.size_bytes)
@@ -260,7 +260,7 @@ impl Connection {
         if header.has(flag::END_HEADERS) {
             return self.on_block(header.stream, header.flags, block, app);
         }
-        self.pay_for_piece(block)?;
+        self.charge_header_fragment(block)?;
         self.clock.on_block_begun();
         self.block = Some(OpenBlock { stream: header.stream, flags: header.flags });
         self.block_bytes.clear();
@@ -281,7 +281,7 @@ impl Connection {
             let text = "header block too large";
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, text));
         }
-        self.pay_for_piece(payload)?;
+        self.charge_header_fragment(payload)?;
         self.block_bytes.extend_from_slice(payload);
         if !header.has(flag::END_HEADERS) {
             return Ok(());
@@ -295,7 +295,7 @@ impl Connection {
         outcome
     }
 
-    fn pay_for_piece(&mut self, piece: &[u8]) -> Outcome {
+    fn charge_header_fragment(&mut self, piece: &[u8]) -> Outcome {
         let is_small = piece.len() < HEADER_PIECE_SIZE_BYTES_SMALL;
         self.transmit.budget.spend(if is_small { COST_HEADER_PIECE_SMALL } else { COST_CHEAP })
     }
@@ -311,7 +311,7 @@ impl Connection {
     ) -> Outcome {
         let list_size_bytes = self.request.read(block, &mut self.decoder, app)?;
         let ends = flags & flag::END_STREAM != 0;
-        if self.last < id {
+        if self.last_stream < id {
             return self.on_request(id, ends, list_size_bytes, app);
         }
         match self.transmit.streams.find(id) {
@@ -336,7 +336,7 @@ impl Connection {
         list_size_bytes: usize,
         app: &mut impl Application,
     ) -> Outcome {
-        self.last = id;
+        self.last_stream = id;
         let is_over_limit = self.transmit.limits.streams_max as usize <= self.stream_count();
         if self.drain == Drain::Final || is_over_limit {
             return self.refuse_stream(id, COST_REFUSED);
@@ -363,18 +363,18 @@ impl Connection {
             self.transmit.refuse(slot, 200, status::RESOURCE_EXHAUSTED, &text);
             return self.transmit.budget.spend(COST_HEADER_LIST);
         }
-        match self.request.verdict(app) {
-            Verdict::Call => {
+        match self.request.kind(app) {
+            RequestKind::Call => {
                 let metadata = self.request.metadata();
                 app.open(&mut self.transmit, id, self.request.method, &metadata);
             }
-            Verdict::Plain(exchange) => {
+            RequestKind::Plain(exchange) => {
                 self.transmit.streams[slot].exchange = exchange;
                 let request = self.request.as_plain();
                 app.http_request(&mut self.transmit, id, &request);
             }
-            Verdict::Malformed => return self.reset_unseen(slot, ErrorCode::Protocol),
-            Verdict::Refused(http_status, status, text) => {
+            RequestKind::Malformed => return self.reset_unseen(slot, ErrorCode::Protocol),
+            RequestKind::Refused(http_status, status, text) => {
                 self.transmit.refuse(slot, http_status, status, &text);
                 // A name that is told back costs the peer hardly anything to send again.
                 return self.transmit.budget.spend((text.len() / REFUSAL_SIZE_BYTES_FREE) as i32);
@@ -399,7 +399,7 @@ impl Connection {
         app: &mut impl Application,
     ) -> Outcome {
         check_size(payload, 4)?;
-        if header.stream == CONNECTION || self.last < header.stream {
+        if header.stream == CONNECTION || self.last_stream < header.stream {
             return self.idle_error(header.stream);
         }
         let Some(slot) = self.transmit.streams.find(header.stream) else {
@@ -417,9 +417,9 @@ impl Connection {
         let stream = &mut self.transmit.streams[slot];
         stream.local_closed = true;
         stream.peer_closed = true;
-        if stream.audience == Audience::Open {
-            stream.audience = Audience::Over;
-            stream.lingers = app.gone(stream.id, stream.method) == Work::Lingers;
+        if stream.app_state == AppState::Open {
+            stream.app_state = AppState::Finished;
+            stream.lingers = app.aborted(stream.id, stream.method) == Work::Lingers;
         }
         self.transmit.detach(slot);
         self.transmit.maybe_remove(slot);
@@ -448,49 +448,49 @@ impl Connection {
     }
 
     pub(super) fn idle_error(&self, stream: StreamId) -> Outcome {
-        assert!(stream == CONNECTION || self.last < stream);
+        assert!(stream == CONNECTION || self.last_stream < stream);
         protocol_error("a frame for an idle stream")
     }
 
     /// Output was taken away: frames what had no room, calls `writable`, delivers held messages.
     pub fn flushed(&mut self, app: &mut impl Application) {
         self.clock.on_flushed(self.transmit.output.is_empty());
-        if self.is_over() {
+        if self.is_closed() {
             return;
         }
         if let Err(error) = self.resume(app) {
             self.fail(error, app);
         }
-        self.settle(app);
+        self.finish_input(app);
     }
 
     /// There may be room or window again: goes on with everything that waited for it.
     pub(super) fn resume(&mut self, app: &mut impl Application) -> Outcome {
         self.transmit.pump();
-        if self.transmit.held_back.is_empty() && self.transmit.starved.is_empty() {
+        if self.transmit.held_back.is_empty() && self.transmit.blocked.is_empty() {
             return Ok(());
         }
         self.deliver_held_back(app)?;
-        self.wake_starved(app);
+        self.wake_blocked(app);
         Ok(())
     }
 
     /// Calls `writable` once for each stream that was told to stop and has room now.
-    fn wake_starved(&mut self, app: &mut impl Application) {
-        for _ in 0..self.transmit.starved.len() {
+    fn wake_blocked(&mut self, app: &mut impl Application) {
+        for _ in 0..self.transmit.blocked.len() {
             if self.transmit.is_full() {
                 return;
             }
-            let Some(id) = self.transmit.starved.pop_front() else { return };
+            let Some(id) = self.transmit.blocked.pop_front() else { return };
             let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
             let stream = &mut self.transmit.streams[slot];
             if self.transmit.limits.stream_pending_bytes_max / 2 <= stream.pending.size_bytes() {
-                self.transmit.starved.push_back(id);
+                self.transmit.blocked.push_back(id);
                 continue;
             }
-            stream.starved = false;
+            stream.blocked = false;
             let method = stream.method;
-            if stream.audience == Audience::Open {
+            if stream.app_state == AppState::Open {
                 app.writable(&mut self.transmit, id, method);
             }
         }
@@ -498,23 +498,23 @@ impl Connection {
 
     /// What every call from outside ends with.
     #[inline]
-    pub(super) fn settle(&mut self, app: &mut impl Application) {
+    pub(super) fn finish_input(&mut self, app: &mut impl Application) {
         // Mostly all of them are 0, which is one question.
         let owed = self.transmit.release_due_bytes
             | self.streams_reserved_bytes
-            | self.transmit.wanting.len();
+            | self.transmit.awaiting_grant.len();
         if owed != 0 || self.drain == Drain::Final {
-            self.settle_accounts(app);
+            self.update_reservations(app);
         }
     }
 
-    fn settle_accounts(&mut self, app: &mut impl Application) {
+    fn update_reservations(&mut self, app: &mut impl Application) {
         if 0 < self.transmit.release_due_bytes {
             app.release_input(std::mem::take(&mut self.transmit.release_due_bytes));
         }
         self.release_streams(app);
-        self.ask_for_grants(app);
-        if self.drain == Drain::Final && self.stream_count() == 0 && !self.is_over() {
+        self.request_grants(app);
+        if self.drain == Drain::Final && self.stream_count() == 0 && !self.is_closed() {
             self.stage = Stage::Finished;
         }
     }
@@ -556,7 +556,7 @@ impl Connection {
     /// Bytes to send. The caller takes them (all, by `std::mem::take`, or some from the front)
     /// when the transport has written what it took before, then calls [`Connection::flushed`].
     pub fn output(&mut self) -> &mut Vec<u8> {
-        self.transmit.seal();
+        self.transmit.freeze_output();
         &mut self.transmit.output
     }
 
@@ -579,13 +579,13 @@ impl Connection {
     pub fn wants_input(&self) -> bool {
         // Answers to calls stop at the bound, and keep-alives have to be heard beside them: what is beyond
         // it is drawn by frames of the peer, who is not to send more of them.
-        !self.is_over() && self.transmit.output.len() < 2 * self.transmit.limits.output_bytes_max
+        !self.is_closed() && self.transmit.output.len() < 2 * self.transmit.limits.output_bytes_max
     }
 
     /// No more streams: a first GOAWAY, a second when the peer has seen that, finished when the
     /// streams open by then are done.
     pub fn drain(&mut self) {
-        if self.drain != Drain::Not || self.is_over() {
+        if self.drain != Drain::NotStarted || self.is_closed() {
             return;
         }
         if self.stage != Stage::Running {
@@ -604,24 +604,24 @@ impl Connection {
     pub(super) fn finish_drain(&mut self) {
         if self.drain != Drain::Final {
             self.drain = Drain::Final;
-            self.drained_last = self.last;
+            self.drained_last = self.last_stream;
             let error = ConnectionError::new(ErrorCode::NoError, "");
-            frame::write_goaway(self.last, error, &mut self.transmit.output);
+            frame::write_goaway(self.last_stream, error, &mut self.transmit.output);
         }
     }
 
     /// Write what is left, then close.
     pub fn is_finished(&self) -> bool {
-        self.is_over() || (self.drain == Drain::Final && self.stream_count() == 0)
+        self.is_closed() || (self.drain == Drain::Final && self.stream_count() == 0)
     }
 
     /// Close at once: the peer takes nothing or answers nothing.
-    pub fn is_broken(&self) -> bool {
-        self.stage == Stage::Broken
+    pub fn is_aborted(&self) -> bool {
+        self.stage == Stage::Aborted
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        matches!(self.stage, Stage::Finished | Stage::Broken)
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.stage, Stage::Finished | Stage::Aborted)
     }
 
     /// Streams open, lingering ones counted.
@@ -636,12 +636,12 @@ impl Connection {
 
     /// Tells the peer why, and ends.
     pub(super) fn fail(&mut self, error: ConnectionError, app: &mut impl Application) {
-        if self.is_over() {
+        if self.is_closed() {
             return;
         }
         if self.stage != Stage::Preface {
             let is_drained = self.drain == Drain::Final;
-            let last = if is_drained { self.drained_last } else { self.last };
+            let last = if is_drained { self.drained_last } else { self.last_stream };
             frame::write_goaway(last, error, &mut self.transmit.output);
         }
         self.stage = Stage::Finished;
@@ -650,14 +650,14 @@ impl Connection {
 
     /// The transport is gone: every unfinished stream hears `gone`, reservations are given back.
     pub fn closed(&mut self, app: &mut impl Application) {
-        if !self.is_over() {
-            self.stage = Stage::Broken;
+        if !self.is_closed() {
+            self.stage = Stage::Aborted;
         }
         self.transmit.clear_queues();
         for slot in self.transmit.streams.in_order() {
             let stream = &self.transmit.streams[slot];
-            if stream.audience == Audience::Open {
-                app.gone(stream.id, stream.method);
+            if stream.app_state == AppState::Open {
+                app.aborted(stream.id, stream.method);
             }
             self.transmit.detach(slot);
             self.transmit.streams.remove(slot);

@@ -11,7 +11,7 @@ use super::connection::{
 };
 use super::frame::{self, ConnectionError, ErrorCode, FrameHeader, flag, kind, setting};
 use super::limits::{
-    COST_CHEAP, COST_SETTINGS, COST_SETTINGS_STREAMS_DEAR, FRAME_SIZE_BYTES_MAX,
+    COST_CHEAP, COST_SETTINGS, COST_SETTINGS_STREAMS_FULL_RATE, FRAME_SIZE_BYTES_MAX,
     HEADER_TABLE_SIZE_BYTES_MAX, SETTINGS_ENTRIES_MAX, WINDOW_BYTES_MAX,
     WINDOW_INCREMENT_BYTES_SMALL,
 };
@@ -39,7 +39,7 @@ impl Connection {
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too many settings"));
         }
         let streams = self.stream_count();
-        let dear = streams.min(COST_SETTINGS_STREAMS_DEAR);
+        let dear = streams.min(COST_SETTINGS_STREAMS_FULL_RATE);
         let cost = COST_SETTINGS + 10 * (dear / 8 + (streams - dear) / 64) as i32;
         self.transmit.budget.spend(cost)?;
         let mut window_bytes = None;
@@ -97,7 +97,7 @@ impl Connection {
         }
         self.transmit.budget.spend(COST_CHEAP)?;
         frame::write(kind::PING, flag::ACK, CONNECTION, payload, &mut self.transmit.output);
-        self.check_ping_distance()
+        self.check_ping_interval()
     }
 
     pub(super) fn on_goaway(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
@@ -122,7 +122,7 @@ impl Connection {
         check_size(payload, 4)?;
         let increment = payload.iter().fold(0, |value, &byte| value << 8 | u32::from(byte));
         let increment_bytes = i64::from(increment & 0x7fff_ffff);
-        if self.last < header.stream {
+        if self.last_stream < header.stream {
             return self.idle_error(header.stream);
         }
         if increment_bytes < WINDOW_INCREMENT_BYTES_SMALL {

@@ -11,7 +11,7 @@ use super::application::{Application, InputPurpose, Work};
 use super::connection::{CONNECTION, Connection, Outcome, check_padding, protocol_error};
 use super::frame::{self, ConnectionError, ErrorCode, FrameHeader, flag};
 use super::limits::{COST_CHEAP, COST_DATA_EMPTY, INFLATED_RATIO_FREE, INFLATED_SIZE_BYTES_FREE};
-use super::stream::{Audience, Encoding, Exchange};
+use super::stream::{AppState, Encoding, Exchange};
 use crate::grpc::compression::{self, INFLATED_RATIO_MAX, InflateError};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, Prefix, decode_prefix};
 use crate::grpc::status;
@@ -23,7 +23,7 @@ impl Connection {
         payload: &[u8],
         app: &mut impl Application,
     ) -> Outcome {
-        if header.stream == CONNECTION || self.last < header.stream {
+        if header.stream == CONNECTION || self.last_stream < header.stream {
             return protocol_error("DATA of an idle stream");
         }
         // Padding counts, and so does what nobody reads: else the connection would starve.
@@ -64,16 +64,16 @@ impl Connection {
         }
         stream.peer_closed = ends;
         let id = stream.id;
-        match (stream.audience, stream.exchange) {
-            (Audience::Open, Exchange::Call) => self.deliver(slot, data, app)?,
-            (Audience::Open, Exchange::Plain | Exchange::PlainHead) => {
+        match (stream.app_state, stream.exchange) {
+            (AppState::Open, Exchange::Call) => self.deliver(slot, data, app)?,
+            (AppState::Open, Exchange::Plain | Exchange::PlainHead) => {
                 app.http_body(&mut self.transmit, id, data, ends);
                 if let Some(slot) = self.transmit.open_slot(id) {
                     self.credit_stream(slot);
                 }
                 return Ok(());
             }
-            (Audience::Over, _) => {
+            (AppState::Finished, _) => {
                 self.transmit.maybe_stop_upload(slot);
                 self.transmit.maybe_remove(slot);
                 return Ok(());
@@ -97,27 +97,27 @@ impl Connection {
             if data.is_empty() {
                 return Ok(());
             }
-            let used = self.run_messages(slot, data, app)?;
-            return if used < data.len() { self.keep(id, &data[used..]) } else { Ok(()) };
+            let used = self.deliver_messages(slot, data, app)?;
+            return if used < data.len() { self.buffer_message(id, &data[used..]) } else { Ok(()) };
         }
-        self.keep(id, data)?;
-        self.deliver_kept(id, app)
+        self.buffer_message(id, data)?;
+        self.deliver_buffered(id, app)
     }
 
     /// Hands over the messages that are whole in what a stream kept.
-    fn deliver_kept(&mut self, id: StreamId, app: &mut impl Application) -> Outcome {
+    fn deliver_buffered(&mut self, id: StreamId, app: &mut impl Application) -> Outcome {
         let Some(slot) = self.transmit.open_slot(id) else { return Ok(()) };
         let stream = &self.transmit.streams[slot];
         if stream.held_back || !self.is_ready(&stream.message) {
             return Ok(());
         }
         let mut message = self.transmit.take_message(slot);
-        let used = self.run_messages(slot, &message, app)?;
+        let used = self.deliver_messages(slot, &message, app)?;
         if !self.transmit.is_still_open(slot, id) {
             return Ok(());
         }
         if used < message.len() {
-            return self.keep(id, &message[used..]);
+            return self.buffer_message(id, &message[used..]);
         }
         message.clear();
         self.transmit.streams[slot].recycle_message(message);
@@ -133,7 +133,7 @@ impl Connection {
     }
 
     /// Keeps the bytes of a message that is unfinished or has to wait.
-    fn keep(&mut self, id: StreamId, data: &[u8]) -> Outcome {
+    fn buffer_message(&mut self, id: StreamId, data: &[u8]) -> Outcome {
         if data.is_empty() {
             return Ok(());
         }
@@ -164,13 +164,13 @@ impl Connection {
         let is_waiting = stream.wants_grant || stream.held_back || 0 < stream.reserved_bytes;
         if wants && !is_waiting && PREFIX_SIZE_BYTES <= stream.message.len() {
             stream.wants_grant = true;
-            self.transmit.wanting.push_back(stream.id);
+            self.transmit.awaiting_grant.push_back(stream.id);
         }
     }
 
     /// Asks the core for grants, first come first served, until it refuses one.
-    pub(super) fn ask_for_grants(&mut self, app: &mut impl Application) {
-        while let Some(&id) = self.transmit.wanting.front() {
+    pub(super) fn request_grants(&mut self, app: &mut impl Application) {
+        while let Some(&id) = self.transmit.awaiting_grant.front() {
             let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
             let stream = &mut self.transmit.streams[slot];
             let prefix = decode_prefix(&stream.message).expect("it wanted a grant");
@@ -178,7 +178,7 @@ impl Connection {
             if !app.reserve_input(size_bytes, InputPurpose::Message) {
                 return self.shed_ungranted(app);
             }
-            self.transmit.wanting.pop_front();
+            self.transmit.awaiting_grant.pop_front();
             stream.wants_grant = false;
             stream.reserved_bytes = size_bytes;
             let held_bytes = stream.message.len();
@@ -194,7 +194,7 @@ impl Connection {
     /// ever end: the youngest streams among them are refused, which their clients may retry.
     fn shed_ungranted(&mut self, app: &mut impl Application) {
         while self.transmit.receive_window.is_blocked() {
-            let Some(&id) = self.transmit.wanting.back() else { return };
+            let Some(&id) = self.transmit.awaiting_grant.back() else { return };
             let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
             frame::write_reset(id, ErrorCode::RefusedStream, &mut self.transmit.output);
             self.discard(slot, app);
@@ -216,7 +216,7 @@ impl Connection {
 
     /// Hands over the whole messages at the front of `bytes`; returns how much they were. All of
     /// it once the stream is over.
-    fn run_messages(
+    fn deliver_messages(
         &mut self,
         slot: usize,
         bytes: &[u8],
@@ -231,7 +231,7 @@ impl Connection {
             }
             let size_bytes_max = self.transmit.limits.message_size_bytes_max;
             let is_plain = prefix.flag == 0 && prefix.size_bytes <= size_bytes_max;
-            if !is_plain && let Some((status, text)) = self.fault_of(slot, prefix) {
+            if !is_plain && let Some((status, text)) = self.check_prefix(slot, prefix) {
                 self.fail_call(slot, status, &text, app);
                 return Ok(bytes.len());
             }
@@ -246,7 +246,7 @@ impl Connection {
             used = begin + prefix.size_bytes;
             if prefix.flag == 0 {
                 app.message(&mut self.transmit, id, method, body);
-            } else if !self.run_compressed(slot, body, app)? {
+            } else if !self.deliver_compressed(slot, body, app)? {
                 return Ok(bytes.len());
             }
         }
@@ -254,7 +254,7 @@ impl Connection {
     }
 
     /// False if the message ended its call.
-    fn run_compressed(
+    fn deliver_compressed(
         &mut self,
         slot: usize,
         body: &[u8],
@@ -295,7 +295,7 @@ impl Connection {
 
     /// What is wrong with a message by its prefix alone. Apart, so that others have no texts to be made.
     #[cold]
-    fn fault_of(&self, slot: usize, prefix: Prefix) -> Option<(u32, String)> {
+    fn check_prefix(&self, slot: usize, prefix: Prefix) -> Option<(u32, String)> {
         let size_bytes_max = self.transmit.limits.message_size_bytes_max;
         let is_gzip = self.transmit.streams[slot].encoding == Encoding::Gzip;
         if 1 < prefix.flag {
@@ -330,7 +330,7 @@ impl Connection {
             let Some(id) = self.transmit.held_back.pop_front() else { return Ok(()) };
             let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
             self.transmit.streams[slot].held_back = false;
-            self.deliver_kept(id, app)?;
+            self.deliver_buffered(id, app)?;
             let Some(slot) = self.transmit.open_slot(id) else { continue };
             if self.transmit.streams[slot].peer_closed {
                 self.on_peer_end(slot, app)?;
@@ -347,7 +347,7 @@ impl Connection {
     pub(super) fn on_peer_end(&mut self, slot: usize, app: &mut impl Application) -> Outcome {
         let stream = &self.transmit.streams[slot];
         assert!(stream.peer_closed);
-        if stream.audience == Audience::Over {
+        if stream.app_state == AppState::Finished {
             self.transmit.maybe_remove(slot);
         } else if stream.exchange != Exchange::Call {
             // It has no body, or trailers behind it.
@@ -373,13 +373,13 @@ impl Connection {
         app: &mut impl Application,
     ) {
         let stream = &mut self.transmit.streams[slot];
-        assert!(stream.audience == Audience::Open);
+        assert!(stream.app_state == AppState::Open);
         if 0 < stream.message_left_bytes {
             // Its answer is on its way in pieces, in the middle of which no status can stand.
             frame::write_reset(stream.id, ErrorCode::Internal, &mut self.transmit.output);
             return self.discard(slot, app);
         }
-        stream.lingers = app.gone(stream.id, stream.method) == Work::Lingers;
+        stream.lingers = app.aborted(stream.id, stream.method) == Work::Lingers;
         self.transmit.finish_open(slot, status, text);
     }
 }

@@ -190,14 +190,14 @@ impl FrameBudget {
     }
 
     /// Time earns some back.
-    pub fn earn(&mut self, count: u64) {
+    pub fn refill(&mut self, count: u64) {
         let count = i32::try_from(count).unwrap_or(BUDGET_MAX);
         self.left = self.left.saturating_add(count).min(BUDGET_MAX);
     }
 
     /// So do messages and statuses that were sent.
-    pub fn earn_sent(&mut self, count: u64) {
-        self.earn(count * BUDGET_PER_MESSAGE);
+    pub fn refill_for_sent(&mut self, count: u64) {
+        self.refill(count * BUDGET_PER_MESSAGE);
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consumed_bytes_come_back_when_half_the_base_is_due() {
+    fn credit_is_returned_when_half_the_base_is_due() {
         let mut window = ReceiveWindow::new(1000, 1000);
         assert!(window.consume(499));
         assert_eq!(window.take_credit(), 0);
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn the_frame_budget_ends_below_zero_and_never_exceeds_its_size() {
         let mut budget = FrameBudget::new();
-        budget.earn(1 << 40);
+        budget.refill(1 << 40);
         assert_eq!(budget.spend(BUDGET_MAX), Ok(()));
         assert!(budget.spend(1).is_err());
     }

@@ -46,7 +46,7 @@ pub fn fuzz_feed(bytes: &[u8]) -> usize {
                     let encode = |out: &mut Vec<u8>| out.extend_from_slice(&[7; 5000]);
                     let transmit = connection.transmit();
                     if control & 8 == 0 {
-                        transmit.answer(stream, encode);
+                        transmit.send_unary(stream, encode);
                     } else {
                         transmit.send(stream, encode);
                         transmit.finish(stream, status::OK, "");
@@ -97,7 +97,7 @@ impl Application for FuzzApplication {
         }
     }
 
-    fn gone(&mut self, _: StreamId, method: u32) -> Work {
+    fn aborted(&mut self, _: StreamId, method: u32) -> Work {
         if method.is_multiple_of(3) { Work::Lingers } else { Work::Cancelled }
     }
 

@@ -28,7 +28,7 @@ pub struct Limits {
     /// Unsent output above which no more input is taken and nothing more is framed.
     pub output_bytes_max: usize,
     /// Distance of the peer's pings; three closer ones draw GOAWAY "too_many_pings".
-    pub client_ping_distance_ms_min: u64,
+    pub client_ping_interval_ms_min: u64,
     /// Silence after which the server pings; 0 is never.
     pub keep_alive_interval_ms: u64,
     /// Time for the answer to that ping, after which the connection is broken.
@@ -47,7 +47,7 @@ impl Default for Limits {
             pending_bytes_max: 8 << 20,
             stream_pending_bytes_max: 1 << 20,
             output_bytes_max: 1 << 20,
-            client_ping_distance_ms_min: 5_000,
+            client_ping_interval_ms_min: 5_000,
             keep_alive_interval_ms: 2 * 60 * 60 * 1000,
             keep_alive_timeout_ms: 20_000,
         }
@@ -128,7 +128,7 @@ pub const COST_HEADER_LIST: i32 = 1_000;
 pub const COST_SETTINGS: i32 = 200;
 /// Streams beyond so many cost an eighth of that: who has very many may still change its windows a few
 /// times.
-pub const COST_SETTINGS_STREAMS_DEAR: usize = 1024;
+pub const COST_SETTINGS_STREAMS_FULL_RATE: usize = 1024;
 /// An empty DATA frame that does not end its stream. One with a few bytes is free: clients share a
 /// window of 64 KiB out evenly between thousands of calls, and its bytes count there.
 pub const COST_DATA_EMPTY: i32 = 10;
@@ -159,7 +159,7 @@ pub const WINDOW_IDLE_MS_MAX: u64 = 10_000;
 /// The second GOAWAY of a drain goes out by then even if the peer does not answer the ping.
 pub const DRAIN_MS_MAX: u64 = 1_000;
 /// Silence that grpc-go asks of pings without an open stream.
-pub const CLIENT_PING_IDLE_DISTANCE_MS_MIN: u64 = 2 * 60 * 60 * 1000;
+pub const CLIENT_PING_IDLE_INTERVAL_MS_MIN: u64 = 2 * 60 * 60 * 1000;
 /// Pings too close to each other that are forgiven.
 pub const CLIENT_PING_STRIKES_MAX: u32 = 2;
 

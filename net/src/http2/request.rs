@@ -76,7 +76,7 @@ pub struct RequestHead {
 
 /// What becomes of a request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RequestKind {
     /// A call of a known method.
     Call,
     /// A plain request.
@@ -242,37 +242,41 @@ impl RequestHead {
     }
 
     /// Judges the request by its fields alone, in grpc-go's order.
-    pub fn verdict(&self, app: &mut impl Application) -> Verdict {
+    pub fn kind(&self, app: &mut impl Application) -> RequestKind {
         let required = seen::VERB | seen::PATH | seen::SCHEME;
         if self.is_malformed || self.seen & required != required {
-            return Verdict::Malformed;
+            return RequestKind::Malformed;
         }
         if !self.is_grpc {
             if self.method == 0 {
                 let is_head = self.verb == b"HEAD";
-                return Verdict::Plain(if is_head { Exchange::PlainHead } else { Exchange::Plain });
+                return RequestKind::Plain(if is_head {
+                    Exchange::PlainHead
+                } else {
+                    Exchange::Plain
+                });
             }
             let text = format!("invalid gRPC request content-type {}", quote(&self.content_type));
-            return Verdict::Refused(415, status::INVALID_ARGUMENT, text);
+            return RequestKind::Refused(415, status::INVALID_ARGUMENT, text);
         }
         if let Some(Err(fault)) = self.timeout {
             let text = format!("malformed grpc-timeout: {fault}");
-            return Verdict::Refused(400, status::INTERNAL, text);
+            return RequestKind::Refused(400, status::INTERNAL, text);
         }
         if !self.is_post {
             let verb = quote(&self.verb);
             let text = format!("Received a HEADERS frame with :method {verb} which should be POST");
-            return Verdict::Refused(405, status::INTERNAL, text);
+            return RequestKind::Refused(405, status::INTERNAL, text);
         }
         if self.method == 0 {
-            return Verdict::Refused(200, status::UNIMPLEMENTED, self.unknown_method(app));
+            return RequestKind::Refused(200, status::UNIMPLEMENTED, self.unknown_method(app));
         }
         if !self.unknown_encoding.is_empty() {
             let encoding = quote(&self.unknown_encoding);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding}");
-            return Verdict::Refused(200, status::UNIMPLEMENTED, text);
+            return RequestKind::Refused(200, status::UNIMPLEMENTED, text);
         }
-        Verdict::Call
+        RequestKind::Call
     }
 
     fn unknown_method(&self, app: &mut impl Application) -> String {

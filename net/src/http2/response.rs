@@ -16,7 +16,7 @@ use crate::http1::HttpFields;
 
 /// What the peer's table holds of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Level {
+enum TableState {
     /// Nothing.
     Empty,
     /// The content type, at [`DYNAMIC_NEWEST`].
@@ -29,7 +29,7 @@ enum Level {
 
 /// Writes the header blocks of answers.
 pub struct ResponseHeaders {
-    level: Level,
+    table: TableState,
     size_update_due: bool,
     /// Of every answer that is plain HTTP.
     pub plain_fields: HttpFields,
@@ -45,15 +45,15 @@ pub const HEADERS_FLAGS: u8 = flag::END_HEADERS;
 /// Flags of what ends an answer.
 pub const TRAILERS_FLAGS: u8 = flag::END_HEADERS | flag::END_STREAM;
 /// The block of headers where [`ResponseHeaders::are_known`].
-pub const KNOWN_HEADERS: [u8; 2] =
+pub const INDEXED_HEADERS: [u8; 2] =
     [0x80 | INDEX_STATUS_200 as u8, 0x80 | (DYNAMIC_NEWEST + 1) as u8];
 /// The block of trailers with status OK there.
-pub const KNOWN_TRAILERS: [u8; 1] = [0x80 | DYNAMIC_NEWEST as u8];
+pub const INDEXED_TRAILERS: [u8; 1] = [0x80 | DYNAMIC_NEWEST as u8];
 
 impl ResponseHeaders {
     pub fn new() -> ResponseHeaders {
         ResponseHeaders {
-            level: Level::Empty,
+            table: TableState::Empty,
             size_update_due: false,
             plain_fields: &[],
             block: Vec::new(),
@@ -63,28 +63,28 @@ impl ResponseHeaders {
 
     /// The peer allows less table than is the default.
     pub fn forbid_table(&mut self) {
-        self.level = Level::Forbidden;
+        self.table = TableState::Forbidden;
         self.size_update_due = true;
     }
 
     /// Whether the peer's table has all that the headers and the trailers of a good answer say.
     #[inline]
-    pub fn are_known(&self) -> bool {
-        self.level == Level::Status
+    pub fn are_indexed(&self) -> bool {
+        self.table == TableState::Status
     }
 
     /// The headers of a gRPC answer whose messages follow.
     pub fn write_headers(&mut self, stream: StreamId, out: &mut Vec<u8>) {
-        let content_type = match self.level {
-            Level::ContentType => DYNAMIC_NEWEST,
-            Level::Status => DYNAMIC_NEWEST + 1,
-            Level::Empty | Level::Forbidden => {
+        let content_type = match self.table {
+            TableState::ContentType => DYNAMIC_NEWEST,
+            TableState::Status => DYNAMIC_NEWEST + 1,
+            TableState::Empty | TableState::Forbidden => {
                 self.begin();
                 encode::indexed(INDEX_STATUS_200, &mut self.block);
-                if self.level == Level::Empty {
+                if self.table == TableState::Empty {
                     let block = &mut self.block;
                     encode::literal_indexed(INDEX_CONTENT_TYPE, CONTENT_TYPE_GRPC, block);
-                    self.level = Level::ContentType;
+                    self.table = TableState::ContentType;
                 } else {
                     encode::literal(INDEX_CONTENT_TYPE, CONTENT_TYPE_GRPC, &mut self.block);
                 }
@@ -104,14 +104,14 @@ impl ResponseHeaders {
         out: &mut Vec<u8>,
     ) {
         if status == status::OK && message.is_empty() {
-            if self.level == Level::Status {
-                let block = KNOWN_TRAILERS;
+            if self.table == TableState::Status {
+                let block = INDEXED_TRAILERS;
                 return frame::write_short(kind::HEADERS, TRAILERS_FLAGS, stream, block, out);
             }
-            if self.level == Level::ContentType {
+            if self.table == TableState::ContentType {
                 self.begin();
                 encode::literal_indexed_new(b"grpc-status", b"0", &mut self.block);
-                self.level = Level::Status;
+                self.table = TableState::Status;
                 return frame::write(kind::HEADERS, TRAILERS_FLAGS, stream, &self.block, out);
             }
         }
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_answers_carry_the_fields_of_all() {
+    fn plain_responses_carry_the_common_fields() {
         let mut headers = ResponseHeaders::new();
         headers.plain_fields = &[("X-Every", "one")];
         let mut out = Vec::new();

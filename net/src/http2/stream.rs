@@ -16,12 +16,12 @@ use super::stream_map::SlotIndex;
 
 /// What the application knows of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Audience {
+pub enum AppState {
     /// It may be called, and may send.
     #[default]
     Open,
     /// It finished the stream, or heard `gone`.
-    Over,
+    Finished,
 }
 
 /// How an answer ends once its bytes are out.
@@ -65,7 +65,7 @@ pub struct Stream {
     /// Of the token that the program behind keeps with the stream.
     pub token_size_bytes: usize,
     pub exchange: Exchange,
-    pub audience: Audience,
+    pub app_state: AppState,
     /// The application works on although the stream is over; `finish` ends that.
     pub lingers: bool,
     /// The peer sent END_STREAM.
@@ -91,12 +91,12 @@ pub struct Stream {
     /// In the queue of streams that can send.
     pub queued: bool,
     /// In the list of streams whose producer was told to stop.
-    pub starved: bool,
+    pub blocked: bool,
 }
 
 impl Stream {
     /// Whether nothing of it is left to do.
-    pub fn is_over(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.local_closed && self.peer_closed && !self.lingers
     }
 
@@ -108,13 +108,13 @@ impl Stream {
     /// Whether anything of it waits, or it stands in a queue of the connection.
     pub fn is_waiting(&self) -> bool {
         let is_sending = !self.pending.is_empty() || self.queued || self.ending.is_some();
-        is_sending || self.starved || self.holds_message()
+        is_sending || self.blocked || self.holds_message()
     }
 
     /// Keeps an emptied buffer for the next message, unless it is large or one of very many.
     pub fn recycle_message(&mut self, message: Vec<u8>) {
         assert!(message.is_empty() && self.message.is_empty());
-        if !self.pending.is_frugal && message.capacity() <= RECYCLED_BUFFER_BYTES_MAX {
+        if !self.pending.frees_buffers && message.capacity() <= RECYCLED_BUFFER_BYTES_MAX {
             self.message = message;
         }
     }
@@ -128,7 +128,7 @@ impl Stream {
             opened_ms,
             token_size_bytes,
             exchange,
-            audience,
+            app_state: audience,
             lingers,
             peer_closed,
             local_closed,
@@ -144,10 +144,10 @@ impl Stream {
             ending,
             headers_sent,
             queued,
-            starved,
+            blocked: starved,
         } = self;
         message.clear();
-        if pending.is_frugal || RECYCLED_BUFFER_BYTES_MAX < message.capacity() {
+        if pending.frees_buffers || RECYCLED_BUFFER_BYTES_MAX < message.capacity() {
             *message = Vec::new();
         }
         pending.clear();
@@ -170,7 +170,7 @@ pub struct Pending {
     bytes: Vec<u8>,
     taken: usize,
     /// Keeps no buffer when nothing waits: its stream is one of very many.
-    is_frugal: bool,
+    frees_buffers: bool,
 }
 
 /// Buffers that are shared with other streams, and the stream's own bytes between them.
@@ -253,7 +253,7 @@ impl Pending {
     /// Drops what waits.
     pub fn clear(&mut self) {
         (self.segments, self.taken) = (None, 0);
-        if self.is_frugal || RECYCLED_BUFFER_BYTES_MAX < self.bytes.capacity() {
+        if self.frees_buffers || RECYCLED_BUFFER_BYTES_MAX < self.bytes.capacity() {
             self.bytes = Vec::new();
         } else {
             self.bytes.clear();
@@ -304,7 +304,7 @@ impl Streams {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Stream::default());
             let slot = self.slots.len() - 1;
-            self.slots[slot].pending.is_frugal = RECYCLED_STREAMS_MAX <= slot;
+            self.slots[slot].pending.frees_buffers = RECYCLED_STREAMS_MAX <= slot;
             slot
         });
         assert!(self.slots[slot].id == StreamId(0));

@@ -15,9 +15,9 @@ use super::limits::RECYCLED_STREAMS_MAX;
 #[derive(Debug, Default)]
 pub(super) struct SlotIndex {
     /// By the low bits of their identifiers. None before the first stream, else a power of two.
-    near: Vec<Entry>,
+    array: Vec<Entry>,
     /// Ordered, not hashed: a peer chooses its identifiers.
-    far: BTreeMap<u32, u32>,
+    overflow: BTreeMap<u32, u32>,
     count: usize,
 }
 
@@ -29,9 +29,9 @@ struct Entry {
 }
 
 /// Places of the array at first, and at most: with more streams at a time the tree takes the older ones.
-const NEAR_MIN: usize = 16;
-const NEAR_MAX: usize = 4 * RECYCLED_STREAMS_MAX;
-const _: () = assert!(NEAR_MIN.is_power_of_two() && NEAR_MAX.is_power_of_two());
+const ARRAY_LEN_MIN: usize = 16;
+const ARRAY_LEN_MAX: usize = 4 * RECYCLED_STREAMS_MAX;
+const _: () = assert!(ARRAY_LEN_MIN.is_power_of_two() && ARRAY_LEN_MAX.is_power_of_two());
 
 impl SlotIndex {
     /// Streams entered.
@@ -42,87 +42,87 @@ impl SlotIndex {
     /// The slot of a stream.
     #[inline]
     pub fn get(&self, id: u32) -> Option<usize> {
-        match self.near.get(self.place(id)) {
+        match self.array.get(self.bucket(id)) {
             Some(entry) if entry.id == id && id != 0 => Some(entry.slot as usize),
-            _ if self.far.is_empty() => None,
-            _ => self.get_far(id),
+            _ if self.overflow.is_empty() => None,
+            _ => self.get_overflow(id),
         }
     }
 
     /// Apart, so that callers have only the short way in them.
     #[cold]
-    fn get_far(&self, id: u32) -> Option<usize> {
-        self.far.get(&id).map(|slot| *slot as usize)
+    fn get_overflow(&self, id: u32) -> Option<usize> {
+        self.overflow.get(&id).map(|slot| *slot as usize)
     }
 
     /// Enters a stream.
     #[inline]
     pub fn insert(&mut self, id: u32, slot: usize) {
         assert!(id != 0 && self.get(id).is_none(), "identifiers are not used twice");
-        let is_free = self.near.get(self.place(id)).is_some_and(|entry| entry.id == 0);
+        let is_free = self.array.get(self.bucket(id)).is_some_and(|entry| entry.id == 0);
         if !is_free {
-            self.make_place(id);
+            self.free_bucket(id);
         }
-        let place = self.place(id);
-        self.near[place] = Entry { id, slot: slot as u32 };
+        let place = self.bucket(id);
+        self.array[place] = Entry { id, slot: slot as u32 };
         self.count += 1;
     }
 
     /// Frees the place of a new stream: by a wider array where many are open, else an older one goes.
     #[cold]
-    fn make_place(&mut self, id: u32) {
-        if self.near.is_empty() {
-            self.near = vec![Entry::default(); NEAR_MIN];
+    fn free_bucket(&mut self, id: u32) {
+        if self.array.is_empty() {
+            self.array = vec![Entry::default(); ARRAY_LEN_MIN];
         }
-        while self.near[self.place(id)].id != 0
-            && self.near.len() <= 2 * self.count
-            && self.near.len() < NEAR_MAX
+        while self.array[self.bucket(id)].id != 0
+            && self.array.len() <= 2 * self.count
+            && self.array.len() < ARRAY_LEN_MAX
         {
             // Identifiers that had places of their own still have them.
-            let wider = vec![Entry::default(); 2 * self.near.len()];
-            for entry in std::mem::replace(&mut self.near, wider) {
-                let place = self.place(entry.id);
+            let wider = vec![Entry::default(); 2 * self.array.len()];
+            for entry in std::mem::replace(&mut self.array, wider) {
+                let place = self.bucket(entry.id);
                 if entry.id != 0 {
-                    self.near[place] = entry;
+                    self.array[place] = entry;
                 }
             }
         }
-        let place = self.place(id);
-        let older = std::mem::take(&mut self.near[place]);
+        let place = self.bucket(id);
+        let older = std::mem::take(&mut self.array[place]);
         if older.id != 0 {
-            self.far.insert(older.id, older.slot);
+            self.overflow.insert(older.id, older.slot);
         }
     }
 
     /// Forgets a stream; returns the slot that it had.
     #[inline]
     pub fn remove(&mut self, id: u32) -> Option<usize> {
-        let place = self.place(id);
-        let slot = match self.near.get_mut(place) {
+        let place = self.bucket(id);
+        let slot = match self.array.get_mut(place) {
             Some(entry) if entry.id == id && id != 0 => std::mem::take(entry).slot,
-            _ => self.remove_far(id)?,
+            _ => self.remove_overflow(id)?,
         };
         self.count -= 1;
         Some(slot as usize)
     }
 
     #[cold]
-    fn remove_far(&mut self, id: u32) -> Option<u32> {
-        self.far.remove(&id)
+    fn remove_overflow(&mut self, id: u32) -> Option<u32> {
+        self.overflow.remove(&id)
     }
 
     /// All of them with their slots, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, usize)> {
-        let near = self.near.iter().filter(|entry| entry.id != 0);
+        let near = self.array.iter().filter(|entry| entry.id != 0);
         let near = near.map(|entry| (entry.id, entry.slot as usize));
-        near.chain(self.far.iter().map(|(id, slot)| (*id, *slot as usize)))
+        near.chain(self.overflow.iter().map(|(id, slot)| (*id, *slot as usize)))
     }
 
     /// No place at all while there is no array.
     #[inline]
-    fn place(&self, id: u32) -> usize {
+    fn bucket(&self, id: u32) -> usize {
         // They are odd.
-        (id >> 1) as usize & self.near.len().wrapping_sub(1)
+        (id >> 1) as usize & self.array.len().wrapping_sub(1)
     }
 }
 
@@ -245,21 +245,21 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_want_the_same_place_are_all_found() {
-        let step = 2 * NEAR_MAX as u32;
+    fn colliding_streams_are_all_found() {
+        let step = 2 * ARRAY_LEN_MAX as u32;
         check((0..500).map(|number| step * number + 1), 300, |_, _| false);
     }
 
     #[test]
     fn many_slots_are_given_back_when_the_last_stream_ends() {
         let mut map = StreamMap::default();
-        let ids = || (0..2 * NEAR_MAX as u32).map(|number| 2 * number + 1);
+        let ids = || (0..2 * ARRAY_LEN_MAX as u32).map(|number| 2 * number + 1);
         ids().for_each(|id| map.insert(id, [0_u8; 100]));
         ids().skip(1).for_each(|id| map.forget(id));
-        assert!(NEAR_MAX < map.slots.capacity(), "one is left");
+        assert!(ARRAY_LEN_MAX < map.slots.capacity(), "one is left");
         assert!(map.remove(1).is_some());
         assert_eq!(
-            (map.slots.capacity(), map.free.capacity(), map.index.near.capacity()),
+            (map.slots.capacity(), map.free.capacity(), map.index.array.capacity()),
             (0, 0, 0)
         );
         map.insert(1, [0; 100]);

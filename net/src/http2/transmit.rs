@@ -20,7 +20,7 @@ use super::limits::{
     RECYCLED_BUFFER_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use super::response::ResponseHeaders;
-use super::stream::{Audience, Ending, Exchange, Streams};
+use super::stream::{AppState, Ending, Exchange, Streams};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
 use crate::grpc::status;
 use crate::http1::HttpFields;
@@ -33,9 +33,9 @@ pub struct Transmit {
     pub(super) budget: FrameBudget,
     pub(super) headers: ResponseHeaders,
     /// Streams whose producers were told to stop.
-    pub(super) starved: VecDeque<StreamId>,
+    pub(super) blocked: VecDeque<StreamId>,
     /// Streams with an unfinished message that want a grant of the core's input budget.
-    pub(super) wanting: VecDeque<StreamId>,
+    pub(super) awaiting_grant: VecDeque<StreamId>,
     /// Streams with messages that wait for room in the pending bytes.
     pub(super) held_back: VecDeque<StreamId>,
     /// What the peer may send on the connection.
@@ -49,7 +49,7 @@ pub struct Transmit {
     window: i64,
     peer_initial_window: i64,
     peer_frame_size_bytes_max: usize,
-    waiting: VecDeque<StreamId>,
+    ready: VecDeque<StreamId>,
     pending_total: usize,
     /// The part of `pending_total` that is shared with other streams.
     pub(super) shared_total: usize,
@@ -74,8 +74,8 @@ impl Transmit {
             streams: Streams::default(),
             budget: FrameBudget::new(),
             headers: ResponseHeaders::new(),
-            starved: VecDeque::new(),
-            wanting: VecDeque::new(),
+            blocked: VecDeque::new(),
+            awaiting_grant: VecDeque::new(),
             held_back: VecDeque::new(),
             receive_window: ReceiveWindow::new(DEFAULT_WINDOW_BYTES, window),
             release_due_bytes: 0,
@@ -84,7 +84,7 @@ impl Transmit {
             window: DEFAULT_WINDOW_BYTES,
             peer_initial_window: DEFAULT_WINDOW_BYTES,
             peer_frame_size_bytes_max: FRAME_SIZE_BYTES_MAX,
-            waiting: VecDeque::new(),
+            ready: VecDeque::new(),
             pending_total: 0,
             shared_total: 0,
             tail: None,
@@ -136,7 +136,7 @@ impl Transmit {
     /// What follows when a message was framed or put behind others; `size_bytes` with its prefix.
     #[inline]
     fn on_sent(&mut self, slot: usize, size_bytes: usize) {
-        self.budget.earn_sent(1);
+        self.budget.refill_for_sent(1);
         self.sent_since_ping = true;
         if self.limits.response_size_bytes_max < size_bytes - PREFIX_SIZE_BYTES {
             self.refuse_response(slot, size_bytes);
@@ -146,14 +146,14 @@ impl Transmit {
 
     /// Begins a gRPC message of `size_bytes`, which [`Transmit::go_on`] sends in pieces. False if
     /// nothing is to follow: the stream is gone or finished, or the message above the limit.
-    pub fn begin(&mut self, stream: StreamId, size_bytes: usize) -> bool {
+    pub fn begin_message(&mut self, stream: StreamId, size_bytes: usize) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
         assert!(self.streams[slot].message_left_bytes == 0, "one message after the other");
         if !self.streams[slot].headers_sent {
             self.streams[slot].headers_sent = true;
             self.headers.write_headers(stream, &mut self.output);
         }
-        self.budget.earn_sent(1);
+        self.budget.refill_for_sent(1);
         self.sent_since_ping = true;
         if self.limits.response_size_bytes_max < size_bytes {
             self.refuse_response(slot, PREFIX_SIZE_BYTES + size_bytes);
@@ -170,7 +170,11 @@ impl Transmit {
 
     /// Sends the next piece of the message begun, which `encode` appends; ask
     /// [`Transmit::congested`] before. False for a stream that is gone.
-    pub fn go_on(&mut self, stream: StreamId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub fn continue_message(
+        &mut self,
+        stream: StreamId,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
         let pending = self.streams[slot].pending.appendable();
         let begin = pending.len();
@@ -195,7 +199,7 @@ impl Transmit {
             self.streams[slot].lingers = false;
             return self.maybe_remove(slot);
         }
-        if self.streams[slot].audience == Audience::Over {
+        if self.streams[slot].app_state == AppState::Finished {
             return;
         }
         self.finish_open(slot, status, message);
@@ -205,9 +209,9 @@ impl Transmit {
     pub fn respond(&mut self, stream: StreamId, status: u16, content_type: &str, body: &[u8]) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].exchange != Exchange::Call, "calls end with finish");
-        self.streams[slot].audience = Audience::Over;
+        self.streams[slot].app_state = AppState::Finished;
         self.streams[slot].headers_sent = true;
-        self.budget.earn_sent(1);
+        self.budget.refill_for_sent(1);
         let ends = body.is_empty() || self.streams[slot].exchange == Exchange::PlainHead;
         let out = &mut self.output;
         self.headers.write_plain(stream, status, content_type, Some(body.len()), ends, out);
@@ -227,7 +231,7 @@ impl Transmit {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].exchange != Exchange::Call && !self.streams[slot].headers_sent);
         self.streams[slot].headers_sent = true;
-        self.budget.earn_sent(1);
+        self.budget.refill_for_sent(1);
         self.sent_since_ping = true;
         self.headers.write_plain(stream, status, content_type, None, false, &mut self.output);
     }
@@ -241,7 +245,7 @@ impl Transmit {
         }
         self.streams[slot].pending.appendable().extend_from_slice(bytes);
         self.pending_total += bytes.len();
-        self.budget.earn_sent(1);
+        self.budget.refill_for_sent(1);
         self.sent_since_ping = true;
         self.enqueue(slot);
         self.pump();
@@ -251,7 +255,7 @@ impl Transmit {
     pub fn end_body(&mut self, stream: StreamId) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].headers_sent, "a body follows its headers");
-        self.streams[slot].audience = Audience::Over;
+        self.streams[slot].app_state = AppState::Finished;
         self.streams[slot].ending = Some(Ending::Data);
         if self.streams[slot].pending.is_empty() {
             self.end(slot);
@@ -265,9 +269,9 @@ impl Transmit {
         if pending_bytes < self.limits.stream_pending_bytes_max && !self.is_full() {
             return false;
         }
-        if !self.streams[slot].starved {
-            self.streams[slot].starved = true;
-            self.starved.push_back(stream);
+        if !self.streams[slot].blocked {
+            self.streams[slot].blocked = true;
+            self.blocked.push_back(stream);
         }
         true
     }
@@ -305,10 +309,10 @@ impl Transmit {
 
     /// Ends an open stream; whether it lingers has been noted before.
     pub(super) fn finish_open(&mut self, slot: usize, status: u32, message: &str) {
-        assert!(self.streams[slot].audience == Audience::Open);
+        assert!(self.streams[slot].app_state == AppState::Open);
         assert!(self.streams[slot].message_left_bytes == 0, "a message is sent to its end");
-        self.streams[slot].audience = Audience::Over;
-        self.budget.earn_sent(1);
+        self.streams[slot].app_state = AppState::Finished;
+        self.budget.refill_for_sent(1);
         self.abandon_message(slot);
         if self.streams[slot].pending.is_empty() {
             self.write_status(slot, status, message);
@@ -321,7 +325,7 @@ impl Transmit {
     #[inline]
     pub(super) fn open_slot(&self, stream: StreamId) -> Option<usize> {
         let slot = self.streams.find(stream)?;
-        (self.streams[slot].audience == Audience::Open).then_some(slot)
+        (self.streams[slot].app_state == AppState::Open).then_some(slot)
     }
 
     /// Whether the stream that had this slot has it still and can be sent on: the program behind,
@@ -329,7 +333,7 @@ impl Transmit {
     #[inline]
     pub(super) fn is_still_open(&self, slot: usize, stream: StreamId) -> bool {
         let found = self.streams.get(slot);
-        found.is_some_and(|found| found.id == stream && found.audience == Audience::Open)
+        found.is_some_and(|found| found.id == stream && found.app_state == AppState::Open)
     }
 
     /// Whether a message may be encoded straight into the output.
@@ -411,13 +415,13 @@ impl Transmit {
         assert!(size_bytes <= self.frame_size_bytes_max());
         let header = FrameHeader { size_bytes, kind: kind::DATA, flags: 0, stream };
         self.output[begin..begin + HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
-        self.pay(slot, added_bytes);
+        self.consume_window(slot, added_bytes);
         self.tail = Some(Tail { stream, begin, end: self.output.len() });
     }
 
     /// Takes what a stream sent from its window and from that of the connection.
     #[inline]
-    fn pay(&mut self, slot: usize, added_bytes: usize) {
+    fn consume_window(&mut self, slot: usize, added_bytes: usize) {
         self.streams[slot].send_window -= added_bytes as i64;
         self.window -= added_bytes as i64;
     }
@@ -443,14 +447,14 @@ impl Transmit {
         let stream = &mut self.streams[slot];
         if !stream.queued && !stream.pending.is_empty() && 0 < stream.send_window {
             stream.queued = true;
-            self.waiting.push_back(stream.id);
+            self.ready.push_back(stream.id);
         }
     }
 
     /// Frames pending bytes, one frame a stream in turn, as far as windows and output allow.
     #[inline]
     pub(super) fn pump(&mut self) {
-        if !self.waiting.is_empty() {
+        if !self.ready.is_empty() {
             self.frame_pending();
         }
     }
@@ -459,7 +463,7 @@ impl Transmit {
         let output_bytes_max =
             if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max };
         while 0 < self.window && self.output.len() < output_bytes_max {
-            let Some(id) = self.waiting.pop_front() else { return };
+            let Some(id) = self.ready.pop_front() else { return };
             // One that was reset, or dropped what it had, stands there still.
             let Some(slot) = self.streams.find(id) else { continue };
             if !std::mem::take(&mut self.streams[slot].queued) {
@@ -517,7 +521,7 @@ impl Transmit {
     pub(super) fn refuse(&mut self, slot: usize, http_status: u16, status: u32, message: &str) {
         let stream = self.streams[slot].id;
         assert!(!self.streams[slot].headers_sent);
-        self.streams[slot].audience = Audience::Over;
+        self.streams[slot].app_state = AppState::Finished;
         let out = &mut self.output;
         self.headers.write_trailers_only(stream, http_status, status, message, out);
         self.on_local_end(slot);
@@ -548,7 +552,7 @@ impl Transmit {
 
     /// Forgets the stream if nothing of it is left to do.
     pub(super) fn maybe_remove(&mut self, slot: usize) {
-        if self.streams[slot].is_over() {
+        if self.streams[slot].is_closed() {
             self.detach(slot);
             self.streams.remove(slot);
         }
@@ -569,18 +573,18 @@ impl Transmit {
         self.abandon_message(slot);
         let stream = &mut self.streams[slot];
         stream.ending = None;
-        if std::mem::take(&mut stream.starved) {
+        if std::mem::take(&mut stream.blocked) {
             let id = stream.id;
-            self.starved.retain(|&other| other != id);
+            self.blocked.retain(|&other| other != id);
         }
     }
 
     /// Empties every queue, before all streams go: each of very many would be looked for in them.
     pub(super) fn clear_queues(&mut self) {
-        self.starved.clear();
-        self.wanting.clear();
+        self.blocked.clear();
+        self.awaiting_grant.clear();
         self.held_back.clear();
-        self.waiting.clear();
+        self.ready.clear();
     }
 
     /// Forgets what was received of a message, and the grant for it.
@@ -620,7 +624,7 @@ impl Transmit {
         assert!(stream.receive_window.held_bytes() == 0);
         if std::mem::take(&mut stream.wants_grant) {
             let id = stream.id;
-            self.wanting.retain(|&other| other != id);
+            self.awaiting_grant.retain(|&other| other != id);
         }
         std::mem::take(&mut stream.message)
     }
@@ -632,9 +636,9 @@ impl Transmit {
         stream.pending.clear();
         // It is not looked for in the queue: thousands may be reset at once.
         if std::mem::take(&mut stream.queued)
-            && 2 * self.streams.count() + WAITING_MIN < self.waiting.len()
+            && 2 * self.streams.count() + READY_CLEANUP_LEN_MIN < self.ready.len()
         {
-            self.waiting.retain(|id| {
+            self.ready.retain(|id| {
                 let slot = self.streams.find(*id);
                 slot.is_some_and(|slot| self.streams[slot].queued)
             });
@@ -678,13 +682,13 @@ impl Transmit {
     }
 
     /// The output is about to be taken away: its last frame must not grow any more.
-    pub(super) fn seal(&mut self) {
+    pub(super) fn freeze_output(&mut self) {
         self.tail = None;
     }
 }
 
 /// Below this many, what is left of streams that are gone stays in the queue of those that can send.
-const WAITING_MIN: usize = 64;
+const READY_CLEANUP_LEN_MIN: usize = 64;
 
 /// Appends prefix and message.
 fn append_message(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {

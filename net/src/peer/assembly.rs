@@ -11,9 +11,9 @@ use super::limits::FRAME_HEADER_SIZE_BYTES;
 #[derive(Debug)]
 pub(super) enum Assembled<'a> {
     /// It lies in the received bytes.
-    Whole(CheckedHeader, &'a [u8]),
+    Borrowed(CheckedHeader, &'a [u8]),
     /// It came in pieces. The buffer may be given back.
-    Pieced(CheckedHeader, Vec<u8>),
+    Buffered(CheckedHeader, Vec<u8>),
 }
 
 /// See the file's head.
@@ -32,7 +32,7 @@ impl Assembly {
         size_bytes_max: usize,
     ) -> Result<Option<Assembled<'a>>, PeerError> {
         if !self.partial.is_empty() {
-            return self.next_pieced(bytes, size_bytes_max);
+            return self.next_buffered(bytes, size_bytes_max);
         }
         let Some(header) = CheckedHeader::check(bytes, self.frames_count, size_bytes_max)? else {
             self.fill_to(FRAME_HEADER_SIZE_BYTES, bytes);
@@ -44,11 +44,11 @@ impl Assembly {
         };
         *bytes = rest;
         self.frames_count += 1;
-        Ok(Some(Assembled::Whole(header, frame)))
+        Ok(Some(Assembled::Borrowed(header, frame)))
     }
 
     /// Lends the memory of a frame's buffer to the next one that comes in pieces.
-    pub(super) fn give_back(&mut self, mut buffer: Vec<u8>) {
+    pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
         assert!(self.partial.is_empty());
         buffer.clear();
         self.partial = buffer;
@@ -59,7 +59,7 @@ impl Assembly {
         self.partial.len()
     }
 
-    fn next_pieced<'a>(
+    fn next_buffered<'a>(
         &mut self,
         bytes: &mut &'a [u8],
         size_bytes_max: usize,
@@ -75,7 +75,7 @@ impl Assembly {
         }
         assert!(self.partial.len() == header.size_bytes);
         self.frames_count += 1;
-        Ok(Some(Assembled::Pieced(header, std::mem::take(&mut self.partial))))
+        Ok(Some(Assembled::Buffered(header, std::mem::take(&mut self.partial))))
     }
 
     /// Moves bytes over until `size_bytes` of the frame are there.

@@ -12,7 +12,7 @@ use super::error::PeerError;
 use super::hello::{Hello, Purpose, Refusal, VERSION_MAX, VERSION_MIN};
 use super::kind::MessageKind;
 use super::limits;
-use super::message::{Lane, PageRun, PageWanted, PeerMessage};
+use super::message::{Lane, PageRun, PageRunRequest, PeerMessage};
 use super::reader::Reader;
 use super::sample::{FROM, Sample, TO, hello};
 
@@ -101,7 +101,7 @@ proptest! {
 }
 
 #[test]
-fn a_list_is_as_long_as_what_was_sent() {
+fn a_count_larger_than_the_list_is_refused() {
     let append = raft(
         3,
         Body::Append {
@@ -127,7 +127,7 @@ fn a_list_is_as_long_as_what_was_sent() {
 }
 
 #[test]
-fn numbers_that_raft_cannot_reckon_with_are_refused() {
+fn indexes_and_terms_out_of_range_are_refused() {
     let heartbeat = |commit, term| {
         raft(
             term,
@@ -162,8 +162,8 @@ fn a_configuration_is_sorted_and_small() {
 }
 
 #[test]
-fn what_exceeds_a_bound_is_not_encoded_at_all() {
-    let wanted = PageWanted { first: PageNumber(2), count: 1, checksum: Checksum(3) };
+fn oversized_messages_are_not_encoded() {
+    let wanted = PageRunRequest { first: PageNumber(2), count: 1, checksum: Checksum(3) };
     let request = |runs| PeerMessage::PageRequest { sequence: 1, pages: vec![wanted; runs] };
     assert!(decoded(&encoded(0, &request(limits::PAGE_RUNS_MAX))).is_ok());
     assert_eq!(check_size_bytes(&request(limits::PAGE_RUNS_MAX + 1)), None);
@@ -181,7 +181,7 @@ fn what_exceeds_a_bound_is_not_encoded_at_all() {
 }
 
 #[test]
-fn pages_come_whole_and_in_bounds() {
+fn partial_pages_and_oversized_runs_are_refused() {
     let message = PeerMessage::Pages { sequence: 1, pages: vec![page_run(2)] };
     let bytes = encoded(0, &message);
     let size_offset = 16 + 16 + 8;
@@ -191,7 +191,7 @@ fn pages_come_whole_and_in_bounds() {
     odd[size_offset..size_offset + 4].copy_from_slice(&run_size.to_le_bytes());
     assert_eq!(decoded(&odd), Err(PeerError::Field("pages")));
 
-    let wanted = PageWanted { first: PageNumber(2), count: 1, checksum: Checksum(3) };
+    let wanted = PageRunRequest { first: PageNumber(2), count: 1, checksum: Checksum(3) };
     let bytes = encoded(0, &PeerMessage::PageRequest { sequence: 1, pages: vec![wanted] });
     let count_offset = 16 + 16 + 16;
     for count in [0, limits::PAGE_RUN_PAGES_MAX + 1] {
@@ -239,7 +239,7 @@ fn kinds_are_known_from_their_version_on() {
 }
 
 #[test]
-fn what_keeps_its_order_goes_by_one_lane() {
+fn every_kind_uses_the_expected_lane() {
     let mut sample = Sample(1);
     for kind in MessageKind::ALL {
         let expected = match kind {
@@ -260,9 +260,9 @@ fn what_keeps_its_order_goes_by_one_lane() {
 }
 
 #[test]
-fn hello_comes_back_and_says_more_to_a_newer_version() {
+fn hello_round_trips_and_ignores_trailing_bytes() {
     let mut mine = hello(1, 2);
-    for purpose in [Purpose::Raft, Purpose::Transfer] {
+    for purpose in [Purpose::Raft, Purpose::Snapshot] {
         mine.purpose = purpose;
         let mut body = Vec::new();
         mine.encode(&mut body);
@@ -310,7 +310,7 @@ fn hello_is_bounded_whatever_the_names_are() {
 }
 
 #[test]
-fn hello_without_a_meaning_is_refused() {
+fn invalid_hello_fields_are_refused() {
     let mut body = Vec::new();
     hello(1, 2).encode(&mut body);
     let altered = |offset: usize, byte: u8| {
@@ -328,17 +328,17 @@ fn hello_without_a_meaning_is_refused() {
 }
 
 #[test]
-fn refusals_come_back_and_only_they() {
+fn refusals_round_trip_and_unknown_ones_fail() {
     let refusals = [
         Refusal::Cluster { cluster_id: 9 },
         Refusal::Epoch { epoch: 8 },
-        Refusal::NotMe { member_id: u64::MAX },
+        Refusal::WrongMember { member_id: u64::MAX },
         Refusal::Removed,
-        Refusal::Birth,
+        Refusal::DataDirectory,
         Refusal::Incarnation { known: 7 },
         Refusal::Version { min: 2, max: u16::MAX },
         Refusal::Busy,
-        Refusal::Itself,
+        Refusal::SelfConnection,
     ];
     for (slot, refusal) in refusals.into_iter().enumerate() {
         let mut body = Vec::new();
@@ -359,11 +359,11 @@ fn hellos_are_compared_from_the_coarse_to_the_fine() {
     let good = hello(2, 1);
     assert_eq!(mine.check(&good), Ok(()));
     let mut theirs = Hello { to_member: 3, ..good };
-    assert_eq!(mine.check(&theirs), Err(Refusal::NotMe { member_id: 1 }));
+    assert_eq!(mine.check(&theirs), Err(Refusal::WrongMember { member_id: 1 }));
     theirs.from_member = 1;
-    assert_eq!(mine.check(&theirs), Err(Refusal::Birth));
+    assert_eq!(mine.check(&theirs), Err(Refusal::DataDirectory));
     theirs.birth_id = mine.birth_id;
-    assert_eq!(mine.check(&theirs), Err(Refusal::Itself));
+    assert_eq!(mine.check(&theirs), Err(Refusal::SelfConnection));
     theirs.epoch = 1;
     assert_eq!(mine.check(&theirs), Err(Refusal::Epoch { epoch: 0 }));
     theirs.cluster_id = 1;

@@ -60,7 +60,7 @@ pub struct PeerConnection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The dialer waits for the answer to its hello.
-    AwaitAnswer,
+    AwaitResponse,
     /// The acceptor waits for the dialer's hello.
     AwaitHello,
     /// The acceptor has the hello and has not answered it.
@@ -73,7 +73,7 @@ enum Phase {
 impl PeerConnection {
     /// A connection that this side dialed. Its hello is in the output at once.
     pub fn dialer(mine: &Hello) -> PeerConnection {
-        let mut connection = PeerConnection::new(Phase::AwaitAnswer);
+        let mut connection = PeerConnection::new(Phase::AwaitResponse);
         connection.push_hello(mine);
         connection
     }
@@ -106,7 +106,7 @@ impl PeerConnection {
         if self.phase == Phase::Closed {
             return Err(PeerError::Phase);
         }
-        let result = self.walk(bytes, events);
+        let result = self.process_input(bytes, events);
         if let Err(error) = result {
             self.on_error(error);
         }
@@ -200,7 +200,11 @@ impl PeerConnection {
         (self.version != 0).then_some(self.version)
     }
 
-    fn walk(&mut self, mut bytes: &[u8], events: &mut Vec<Event>) -> Result<(), PeerError> {
+    fn process_input(
+        &mut self,
+        mut bytes: &[u8],
+        events: &mut Vec<Event>,
+    ) -> Result<(), PeerError> {
         self.check_magic(&mut bytes)?;
         loop {
             let size_bytes_max = match self.phase {
@@ -209,12 +213,12 @@ impl PeerConnection {
             };
             match self.assembly.next_frame(&mut bytes, size_bytes_max)? {
                 None => return Ok(()),
-                Some(Assembled::Whole(header, frame)) => {
+                Some(Assembled::Borrowed(header, frame)) => {
                     let body = header.check_body(frame)?;
                     self.on_frame(header, body, &mut None, events)?;
                 }
-                Some(Assembled::Pieced(header, frame)) => {
-                    self.on_pieced_frame(header, frame, events)?;
+                Some(Assembled::Buffered(header, frame)) => {
+                    self.on_buffered_frame(header, frame, events)?;
                 }
             }
         }
@@ -233,7 +237,7 @@ impl PeerConnection {
 
     /// A large frame's buffer is handed to its messages as it is; a small one is used again.
     #[inline(never)]
-    fn on_pieced_frame(
+    fn on_buffered_frame(
         &mut self,
         header: CheckedHeader,
         frame: Vec<u8>,
@@ -242,7 +246,7 @@ impl PeerConnection {
         if frame.len() < SHARED_SIZE_BYTES_MIN {
             let body = header.check_body(&frame)?;
             self.on_frame(header, body, &mut None, events)?;
-            self.assembly.give_back(frame);
+            self.assembly.recycle(frame);
             return Ok(());
         }
         header.check_body(&frame)?;
@@ -259,8 +263,8 @@ impl PeerConnection {
     ) -> Result<(), PeerError> {
         match (header.kind, self.phase) {
             (FrameKind::Hello, Phase::AwaitHello) => self.on_hello(body, Phase::Deciding, events),
-            (FrameKind::Hello, Phase::AwaitAnswer) => self.on_hello(body, Phase::Open, events),
-            (FrameKind::Refusal, Phase::AwaitAnswer) => {
+            (FrameKind::Hello, Phase::AwaitResponse) => self.on_hello(body, Phase::Open, events),
+            (FrameKind::Refusal, Phase::AwaitResponse) => {
                 events.push(Event::Refused(Refusal::decode(body)?));
                 self.phase = Phase::Closed;
                 Ok(())
@@ -304,7 +308,7 @@ impl PeerConnection {
         let mut reader = Reader::new(body, shared);
         for _ in 0..count {
             let (group, message) = decode(&mut reader, self.version)?;
-            if self.check_message(&message)? == Novelty::New {
+            if self.check_message(&message)? == Delivery::New {
                 events.push(Event::Message { group, message });
             }
         }
@@ -312,27 +316,27 @@ impl PeerConnection {
     }
 
     /// Checks a message against what the connection knows.
-    fn check_message(&mut self, message: &PeerMessage) -> Result<Novelty, PeerError> {
+    fn check_message(&mut self, message: &PeerMessage) -> Result<Delivery, PeerError> {
         match message {
             PeerMessage::Raft(message) => {
                 let is_from_peer = message.from == ReplicaId(self.peer_member);
                 if is_from_peer && message.to == ReplicaId(self.own_member) {
-                    Ok(Novelty::New)
+                    Ok(Delivery::New)
                 } else {
                     Err(PeerError::Member)
                 }
             }
             PeerMessage::Propose { sequence, .. } => {
                 if *sequence <= self.sequence_received {
-                    return Ok(Novelty::Repeated);
+                    return Ok(Delivery::Repeated);
                 }
                 if *sequence != self.sequence_received + 1 {
                     return Err(PeerError::Sequence);
                 }
                 self.sequence_received = *sequence;
-                Ok(Novelty::New)
+                Ok(Delivery::New)
             }
-            _ => Ok(Novelty::New),
+            _ => Ok(Delivery::New),
         }
     }
 
@@ -359,7 +363,7 @@ impl PeerConnection {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Novelty {
+enum Delivery {
     New,
     Repeated,
 }

@@ -8,7 +8,7 @@ use super::connection::{Event, PeerConnection};
 use super::error::{PeerError, SendError};
 use super::hello::{Hello, MAGIC, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello};
 use super::limits;
-use super::message::{Answer, Lane, NotAppended, PeerMessage};
+use super::message::{Lane, LeaderResponse, NotAppended, PeerMessage};
 use super::sample::{FROM, Sample, TO, hello};
 
 fn output(connection: &mut PeerConnection) -> Vec<u8> {
@@ -207,7 +207,7 @@ fn whole_frames_missing_repeated_or_swapped_are_noticed() {
 }
 
 #[test]
-fn both_sides_shake_hands_and_talk() {
+fn both_sides_send_after_the_handshake() {
     let mut acceptor = PeerConnection::acceptor();
     let mut dialer = dialer();
     assert!(dialer.has_output() && !acceptor.has_output());
@@ -249,12 +249,12 @@ fn hello_of_versions(min: u8, max: u8) -> Vec<u8> {
     // The versions stand behind magic and header; the frame is sealed anew.
     let frame = &mut first[MAGIC.len()..];
     frame[limits::FRAME_HEADER_SIZE_BYTES..][..4].copy_from_slice(&[min, 0, max, 0]);
-    super::frame::seal_frame(frame, 0, super::frame::FrameKind::Hello);
+    super::frame::finish_frame(frame, 0, super::frame::FrameKind::Hello);
     first
 }
 
 #[test]
-fn an_older_peer_is_not_sent_what_it_does_not_know() {
+fn an_older_peer_is_not_sent_newer_messages() {
     let mut acceptor = PeerConnection::acceptor();
     received(&mut acceptor, &hello_of_versions(1, 1));
     assert_eq!(acceptor.version(), Some(1));
@@ -267,7 +267,7 @@ fn an_older_peer_is_not_sent_what_it_does_not_know() {
 }
 
 #[test]
-fn a_peer_of_another_version_is_told_ours() {
+fn a_version_refusal_names_the_supported_range() {
     let first = hello_of_versions(9, 10);
     let mut acceptor = PeerConnection::acceptor();
     assert_eq!(refused(&mut acceptor, &first), PeerError::Version);
@@ -277,14 +277,14 @@ fn a_peer_of_another_version_is_told_ours() {
 }
 
 #[test]
-fn nothing_comes_before_its_time() {
+fn frames_in_the_wrong_phase_are_refused() {
     let (mut acceptor, mut dialing) = open();
     acceptor.send(1, &PeerMessage::MetaRequest).unwrap();
     let message = output(&mut acceptor);
     // A hello after the hello.
     let hello_again = {
         let mut frame = output(&mut dialer())[MAGIC.len()..].to_vec();
-        super::frame::seal_frame(&mut frame, 1, super::frame::FrameKind::Hello);
+        super::frame::finish_frame(&mut frame, 1, super::frame::FrameKind::Hello);
         frame
     };
     assert_eq!(refused(&mut dialing, &hello_again), PeerError::Phase);
@@ -292,7 +292,7 @@ fn nothing_comes_before_its_time() {
     let too_early = {
         let mut frame = message.clone();
         let kind = super::frame::FrameKind::Messages { count: 1 };
-        super::frame::seal_frame(&mut frame, 0, kind);
+        super::frame::finish_frame(&mut frame, 0, kind);
         [&MAGIC[..], &frame].concat()
     };
     assert_eq!(refused(&mut PeerConnection::acceptor(), &too_early), PeerError::Phase);
@@ -333,7 +333,7 @@ fn a_frame_above_its_bound_is_refused_by_its_header() {
     let header = |number, size_bytes: usize| {
         let mut frame = vec![0; size_bytes];
         let kind = super::frame::FrameKind::Messages { count: 1 };
-        super::frame::seal_frame(&mut frame, number, kind);
+        super::frame::finish_frame(&mut frame, number, kind);
         frame.truncate(limits::FRAME_HEADER_SIZE_BYTES);
         frame
     };
@@ -358,7 +358,7 @@ fn a_frame_with_one_bad_message_gives_none() {
     acceptor.send(1, &bad).unwrap();
     let mut frame = output(&mut acceptor);
     let seal = |frame: &mut [u8], count| {
-        super::frame::seal_frame(frame, 1, super::frame::FrameKind::Messages { count });
+        super::frame::finish_frame(frame, 1, super::frame::FrameKind::Messages { count });
     };
     // One message more than there is, or less.
     seal(&mut frame, 3);
@@ -372,7 +372,7 @@ fn a_frame_with_one_bad_message_gives_none() {
 }
 
 #[test]
-fn a_member_speaks_for_itself_and_to_us() {
+fn raft_messages_must_name_both_ends_of_the_connection() {
     let body = Body::TimeoutNow;
     let message = |from, to| {
         let (from, to) = (ReplicaId(from), ReplicaId(to));
@@ -416,7 +416,7 @@ fn proposals_are_numbered_and_a_repeated_one_is_dropped() {
             super::encode::encode(1, &message, size, &mut frame);
         }
         let count = sequences.len() as u16;
-        super::frame::seal_frame(&mut frame, number, super::frame::FrameKind::Messages { count });
+        super::frame::finish_frame(&mut frame, number, super::frame::FrameKind::Messages { count });
         frame
     };
     let events = received(&mut dialing, &frame(&[3, 1, 4, 4], 2));
@@ -472,7 +472,7 @@ fn control_leaves_before_bulk_and_each_keeps_its_order() {
 
 #[test]
 fn a_full_lane_takes_nothing_and_is_free_again_when_its_frames_left() {
-    let control = PeerMessage::Reply { sequence: 1, answer: Answer::Moved };
+    let control = PeerMessage::LeaderResponse { sequence: 1, response: LeaderResponse::Moved };
     let bulk = append(1, 100_000);
     for (message, lane, bound) in [
         (control, Lane::Control, limits::CONTROL_UNSENT_BYTES_MAX),

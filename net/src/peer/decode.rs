@@ -6,8 +6,8 @@
 
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    EntryKind, Index, LeaseReads, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
+    AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
+    EntryId, EntryKind, Index, LeaseReads, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
 };
 use zerocopy::little_endian::{U16, U32, U64};
 
@@ -16,7 +16,8 @@ use super::kind::MessageKind;
 use super::layout::*;
 use super::limits::{PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
 use super::message::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
+    PageRunRequest, PeerMessage,
 };
 use super::reader::{Reader, check_index, check_reserved, check_term};
 use super::watermark::Watermark;
@@ -43,13 +44,13 @@ fn decode_kind(
     Ok(match kind {
         MessageKind::Propose => {
             let sequence = part.fixed::<U64>()?.get();
-            let command = part.kept(size_bytes - size_of::<U64>())?;
+            let command = part.shared_bytes(size_bytes - size_of::<U64>())?;
             PeerMessage::Propose { sequence, term: None, command }
         }
         MessageKind::ProposeInTerm => {
             let sequence = part.fixed::<U64>()?.get();
             let term = Some(check_term(part.fixed::<U64>()?.get())?);
-            let command = part.kept(size_bytes - 2 * size_of::<U64>())?;
+            let command = part.shared_bytes(size_bytes - 2 * size_of::<U64>())?;
             PeerMessage::Propose { sequence, term, command }
         }
         MessageKind::NotAppended => decode_not_appended(part)?,
@@ -57,19 +58,19 @@ fn decode_kind(
             let fields: &CommitNewsFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
             let news = match fields.news {
-                NEWS_AT_ONCE => CommitNews::AtOnce,
-                NEWS_WITH_NEXT => CommitNews::WithNext,
+                NEWS_AT_ONCE => CommitNoticeMode::Immediate,
+                NEWS_WITH_NEXT => CommitNoticeMode::Piggybacked,
                 _ => return Err(PeerError::Field("news")),
             };
-            PeerMessage::CommitNews { news }
+            PeerMessage::CommitNoticeMode { mode: news }
         }
-        MessageKind::Ask => decode_ask(part)?,
-        MessageKind::Reply => decode_reply(part)?,
+        MessageKind::Ask => decode_leader_request(part)?,
+        MessageKind::Reply => decode_leader_response(part)?,
         MessageKind::MetaRequest => PeerMessage::MetaRequest,
         MessageKind::Meta => {
             let last = entry_id(part.fixed()?)?;
             let configuration = configuration(part)?;
-            let meta = part.kept(PAGE_SIZE_BYTES)?;
+            let meta = part.shared_bytes(PAGE_SIZE_BYTES)?;
             PeerMessage::Meta { last, configuration, meta }
         }
         MessageKind::PageRequest => decode_page_request(part)?,
@@ -113,7 +114,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
     let term = check_term(fields.term.get())?;
     let body = match kind {
         MessageKind::PreVoteRequest | MessageKind::VoteRequest => vote_request(kind, part)?,
-        MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => vote_answer(kind, part)?,
+        MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => vote_response(kind, part)?,
         MessageKind::Append => {
             let fields: &AppendFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
@@ -133,7 +134,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
                 lease: lease(fields.lease)?,
             }
         }
-        MessageKind::AppendAnswer => append_answer(part.fixed()?)?,
+        MessageKind::AppendAnswer => append_response(part.fixed()?)?,
         MessageKind::Heartbeat => {
             let fields: &HeartbeatFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
@@ -148,7 +149,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
             let fields: &HeartbeatAnswerFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
             let disk = disk(fields.sync_age_us, fields.is_stuck)?;
-            Body::HeartbeatAnswer { round: fields.round.get(), disk }
+            Body::HeartbeatResponse { round: fields.round.get(), disk }
         }
         MessageKind::Snapshot => {
             let last = entry_id(part.fixed()?)?;
@@ -165,7 +166,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         MessageKind::ReadIndexAnswer => {
             let fields: &ReadIndexAnswerFields = part.fixed()?;
             let index = check_index(fields.index.get())?;
-            Body::ReadIndexAnswer { round: fields.round.get(), index }
+            Body::ReadIndexResponse { round: fields.round.get(), index }
         }
         _ => return Err(PeerError::Kind),
     };
@@ -192,19 +193,19 @@ fn vote_request(kind: MessageKind, part: &mut Reader<'_>) -> Result<Body, PeerEr
 
 #[cold]
 #[inline(never)]
-fn vote_answer(kind: MessageKind, part: &mut Reader<'_>) -> Result<Body, PeerError> {
+fn vote_response(kind: MessageKind, part: &mut Reader<'_>) -> Result<Body, PeerError> {
     let fields: &VoteAnswerFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let committed = entry_id(&fields.committed)?;
     let verdict = if flag(fields.verdict)? { Verdict::Granted } else { Verdict::Refused };
     Ok(if kind == MessageKind::PreVoteAnswer {
-        Body::PreVoteAnswer { verdict, committed }
+        Body::PreVoteResponse { verdict, committed }
     } else {
-        Body::VoteAnswer { verdict, committed }
+        Body::VoteResponse { verdict, committed }
     })
 }
 
-fn append_answer(fields: &AppendAnswerFields) -> Result<Body, PeerError> {
+fn append_response(fields: &AppendAnswerFields) -> Result<Body, PeerError> {
     check_reserved(&fields.reserved)?;
     let index = check_index(fields.index.get())?;
     let hint = entry_id(&fields.hint)?;
@@ -212,10 +213,10 @@ fn append_answer(fields: &AppendAnswerFields) -> Result<Body, PeerError> {
     let outcome = match fields.outcome {
         OUTCOME_ACCEPTED if !has_hint => AppendOutcome::Accepted { matched: index },
         OUTCOME_REJECTED => AppendOutcome::Rejected { previous: index, hint },
-        OUTCOME_BLANK if !has_hint && index == Index(0) => AppendOutcome::Blank,
+        OUTCOME_BLANK if !has_hint && index == Index(0) => AppendOutcome::Uninitialized,
         _ => return Err(PeerError::Field("outcome")),
     };
-    Ok(Body::AppendAnswer { outcome, disk: disk(fields.sync_age_us, fields.is_stuck)? })
+    Ok(Body::AppendResponse { outcome, disk: disk(fields.sync_age_us, fields.is_stuck)? })
 }
 
 fn entries(part: &mut Reader<'_>, count: u32) -> Result<Vec<Entry>, PeerError> {
@@ -231,7 +232,7 @@ fn entries(part: &mut Reader<'_>, count: u32) -> Result<Vec<Entry>, PeerError> {
             _ => return Err(PeerError::Field("entry kind")),
         };
         let (term, index) = (check_term(fields.term.get())?, check_index(fields.index.get())?);
-        let data = part.kept(fields.size_bytes.get() as usize)?;
+        let data = part.shared_bytes(fields.size_bytes.get() as usize)?;
         entries.push(Entry { term, index, kind, data });
     }
     Ok(entries)
@@ -287,24 +288,24 @@ fn decode_not_appended(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> 
 
 #[cold]
 #[inline(never)]
-fn decode_ask(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
+fn decode_leader_request(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
     let fields: &AskFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let subject = fields.subject.get();
     let id = subject as i64;
     let question = match (fields.question, fields.keys) {
-        (ASK_KEEP_ALIVE, NO) => Question::LeaseKeepAlive { id },
-        (ASK_TIME_TO_LIVE, NO) => Question::LeaseTimeToLive { id, keys: KeysWanted::No },
-        (ASK_TIME_TO_LIVE, YES) => Question::LeaseTimeToLive { id, keys: KeysWanted::Yes },
-        (ASK_MOVE_LEADER, NO) => Question::MoveLeader { target: ReplicaId(subject) },
+        (ASK_KEEP_ALIVE, NO) => LeaderRequest::LeaseKeepAlive { id },
+        (ASK_TIME_TO_LIVE, NO) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::No },
+        (ASK_TIME_TO_LIVE, YES) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::Yes },
+        (ASK_MOVE_LEADER, NO) => LeaderRequest::MoveLeader { target: ReplicaId(subject) },
         _ => return Err(PeerError::Field("question")),
     };
-    Ok(PeerMessage::Ask { sequence: fields.sequence.get(), question })
+    Ok(PeerMessage::LeaderRequest { sequence: fields.sequence.get(), request: question })
 }
 
 #[cold]
 #[inline(never)]
-fn decode_reply(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
+fn decode_leader_response(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
     let fields: &ReplyFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let (ttl_s, granted_ttl_s) = (fields.ttl_s.get(), fields.granted_ttl_s.get());
@@ -312,16 +313,18 @@ fn decode_reply(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
     let is_timeless = ttl_s == 0 && granted_ttl_s == 0 && count == 0;
     let answer = match (fields.answer, fields.failure) {
         (ASK_KEEP_ALIVE, FAILURE_NONE) if granted_ttl_s == 0 && count == 0 => {
-            Answer::KeepAlive { ttl_s }
+            LeaderResponse::KeepAlive { ttl_s }
         }
         (ASK_TIME_TO_LIVE, FAILURE_NONE) => {
-            Answer::TimeToLive { ttl_s, granted_ttl_s, keys: keys(part, count)? }
+            LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys: keys(part, count)? }
         }
-        (ASK_MOVE_LEADER, FAILURE_NONE) if is_timeless => Answer::Moved,
-        (ASK_FAILED, failure) if is_timeless => Answer::Failed { reason: ask_failure(failure)? },
+        (ASK_MOVE_LEADER, FAILURE_NONE) if is_timeless => LeaderResponse::Moved,
+        (ASK_FAILED, failure) if is_timeless => {
+            LeaderResponse::Failed { reason: leader_request_error(failure)? }
+        }
         _ => return Err(PeerError::Field("answer")),
     };
-    Ok(PeerMessage::Reply { sequence: fields.sequence.get(), answer })
+    Ok(PeerMessage::LeaderResponse { sequence: fields.sequence.get(), response: answer })
 }
 
 fn keys(part: &mut Reader<'_>, count: u32) -> Result<Vec<bytes::Bytes>, PeerError> {
@@ -329,19 +332,19 @@ fn keys(part: &mut Reader<'_>, count: u32) -> Result<Vec<bytes::Bytes>, PeerErro
     let mut keys = Vec::with_capacity(count);
     for _ in 0..count {
         let size = part.fixed::<U32>()?.get() as usize;
-        keys.push(part.kept(size)?);
+        keys.push(part.shared_bytes(size)?);
     }
     Ok(keys)
 }
 
-fn ask_failure(number: u8) -> Result<AskFailure, PeerError> {
+fn leader_request_error(number: u8) -> Result<LeaderRequestError, PeerError> {
     match number {
-        FAILURE_NO_LEADER => Ok(AskFailure::NoLeader),
-        FAILURE_LEADER_CHANGED => Ok(AskFailure::LeaderChanged),
-        FAILURE_TIMED_OUT => Ok(AskFailure::TimedOut),
-        FAILURE_TOO_MANY => Ok(AskFailure::TooMany),
-        FAILURE_STOPPED => Ok(AskFailure::Stopped),
-        FAILURE_NOT_LEADER => Ok(AskFailure::NotLeader),
+        FAILURE_NO_LEADER => Ok(LeaderRequestError::NoLeader),
+        FAILURE_LEADER_CHANGED => Ok(LeaderRequestError::LeaderChanged),
+        FAILURE_TIMED_OUT => Ok(LeaderRequestError::TimedOut),
+        FAILURE_TOO_MANY => Ok(LeaderRequestError::TooMany),
+        FAILURE_STOPPED => Ok(LeaderRequestError::Stopped),
+        FAILURE_NOT_LEADER => Ok(LeaderRequestError::NotLeader),
         _ => Err(PeerError::Field("failure")),
     }
 }
@@ -364,7 +367,7 @@ fn decode_page_request(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> 
             return Err(PeerError::Field("pages"));
         }
         let (first, checksum) = (PageNumber(fields.first.get()), Checksum(fields.checksum.get()));
-        pages.push(PageWanted { first, count: run_pages, checksum });
+        pages.push(PageRunRequest { first, count: run_pages, checksum });
     }
     Ok(PeerMessage::PageRequest { sequence: request.sequence.get(), pages })
 }
@@ -386,7 +389,7 @@ fn decode_pages(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
         let bytes = match (fields.state, size) {
             (PAGES_GONE, 0) => None,
             (PAGES_HELD, size) if 0 < size && size.is_multiple_of(PAGE_SIZE_BYTES) => {
-                Some(part.kept(size)?)
+                Some(part.shared_bytes(size)?)
             }
             _ => return Err(PeerError::Field("pages")),
         };

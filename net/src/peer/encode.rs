@@ -5,8 +5,8 @@
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    Index, LeaseReads, ReplicaId, Verdict,
+    AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
+    EntryId, Index, LeaseReads, ReplicaId, Verdict,
 };
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{Immutable, IntoBytes};
@@ -15,7 +15,8 @@ use super::kind::MessageKind;
 use super::layout::*;
 use super::limits::{MESSAGE_SIZE_BYTES_MAX, PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
 use super::message::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
+    PageRunRequest, PeerMessage,
 };
 
 /// Bytes that a message takes in a frame, or `None` if it exceeds a bound of the protocol.
@@ -37,9 +38,11 @@ fn size_bytes(message: &PeerMessage) -> usize {
             numbers * size_of::<U64>() + command.len()
         }
         PeerMessage::NotAppended { .. } => size_of::<NotAppendedFields>(),
-        PeerMessage::CommitNews { .. } => size_of::<CommitNewsFields>(),
-        PeerMessage::Ask { .. } => size_of::<AskFields>(),
-        PeerMessage::Reply { answer, .. } => size_of::<ReplyFields>() + keys_size_bytes(answer),
+        PeerMessage::CommitNoticeMode { .. } => size_of::<CommitNewsFields>(),
+        PeerMessage::LeaderRequest { .. } => size_of::<AskFields>(),
+        PeerMessage::LeaderResponse { response: answer, .. } => {
+            size_of::<ReplyFields>() + keys_size_bytes(answer)
+        }
         PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
         PeerMessage::RecoveryReport(report) => {
@@ -69,18 +72,18 @@ fn size_bytes(message: &PeerMessage) -> usize {
 fn raft_size_bytes(body: &Body) -> usize {
     match body {
         Body::PreVoteRequest { .. } | Body::VoteRequest { .. } => size_of::<VoteRequestFields>(),
-        Body::PreVoteAnswer { .. } | Body::VoteAnswer { .. } => size_of::<VoteAnswerFields>(),
+        Body::PreVoteResponse { .. } | Body::VoteResponse { .. } => size_of::<VoteAnswerFields>(),
         Body::Append { entries, .. } => size_of::<AppendFields>() + entries_size_bytes(entries),
         Body::Commit { .. } => size_of::<CommitFields>(),
-        Body::AppendAnswer { .. } => size_of::<AppendAnswerFields>(),
+        Body::AppendResponse { .. } => size_of::<AppendAnswerFields>(),
         Body::Heartbeat { .. } => size_of::<HeartbeatFields>(),
-        Body::HeartbeatAnswer { .. } => size_of::<HeartbeatAnswerFields>(),
+        Body::HeartbeatResponse { .. } => size_of::<HeartbeatAnswerFields>(),
         Body::Snapshot { snapshot } => {
             size_of::<EntryIdFields>() + configuration_size_bytes(&snapshot.configuration)
         }
         Body::TimeoutNow | Body::StaleTerm => 0,
         Body::TransferRequest { .. } | Body::ReadIndexRequest { .. } => size_of::<U64>(),
-        Body::ReadIndexAnswer { .. } => size_of::<ReadIndexAnswerFields>(),
+        Body::ReadIndexResponse { .. } => size_of::<ReadIndexAnswerFields>(),
     }
 }
 
@@ -93,12 +96,14 @@ fn configuration_size_bytes(configuration: &Configuration) -> usize {
     size_of::<ConfigurationFields>() + ids * size_of::<U64>()
 }
 
-fn keys_size_bytes(answer: &Answer) -> usize {
+fn keys_size_bytes(answer: &LeaderResponse) -> usize {
     match answer {
-        Answer::TimeToLive { keys, .. } => {
+        LeaderResponse::TimeToLive { keys, .. } => {
             keys.iter().map(|key| size_of::<U32>() + key.len()).sum()
         }
-        Answer::KeepAlive { .. } | Answer::Moved | Answer::Failed { .. } => 0,
+        LeaderResponse::KeepAlive { .. }
+        | LeaderResponse::Moved
+        | LeaderResponse::Failed { .. } => 0,
     }
 }
 
@@ -121,15 +126,19 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         PeerMessage::NotAppended { sequence, reason } => {
             encode_not_appended(*sequence, *reason, output);
         }
-        PeerMessage::CommitNews { news } => {
+        PeerMessage::CommitNoticeMode { mode: news } => {
             let news = match news {
-                CommitNews::AtOnce => NEWS_AT_ONCE,
-                CommitNews::WithNext => NEWS_WITH_NEXT,
+                CommitNoticeMode::Immediate => NEWS_AT_ONCE,
+                CommitNoticeMode::Piggybacked => NEWS_WITH_NEXT,
             };
             push(output, &CommitNewsFields { news, reserved: [0; 7] });
         }
-        PeerMessage::Ask { sequence, question } => encode_ask(*sequence, *question, output),
-        PeerMessage::Reply { sequence, answer } => encode_reply(*sequence, answer, output),
+        PeerMessage::LeaderRequest { sequence, request: question } => {
+            encode_leader_request(*sequence, *question, output)
+        }
+        PeerMessage::LeaderResponse { sequence, response: answer } => {
+            encode_leader_response(*sequence, answer, output)
+        }
         PeerMessage::MetaRequest => {}
         PeerMessage::Meta { last, configuration, meta } => {
             assert!(meta.len() == PAGE_SIZE_BYTES);
@@ -188,7 +197,8 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             };
             push(output, &vote_request(*last, *committed, cause));
         }
-        Body::PreVoteAnswer { verdict, committed } | Body::VoteAnswer { verdict, committed } => {
+        Body::PreVoteResponse { verdict, committed }
+        | Body::VoteResponse { verdict, committed } => {
             let verdict = match verdict {
                 Verdict::Granted => YES,
                 Verdict::Refused => NO,
@@ -216,7 +226,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             };
             push(output, &fields);
         }
-        Body::AppendAnswer { outcome, disk } => push(output, &append_answer(*outcome, *disk)),
+        Body::AppendResponse { outcome, disk } => push(output, &append_response(*outcome, *disk)),
         Body::Heartbeat { commit, round, lease, disk } => {
             let fields = HeartbeatFields {
                 commit: U64::new(commit.0),
@@ -228,7 +238,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             };
             push(output, &fields);
         }
-        Body::HeartbeatAnswer { round, disk } => {
+        Body::HeartbeatResponse { round, disk } => {
             let fields = HeartbeatAnswerFields {
                 round: U64::new(*round),
                 sync_age_us: U32::new(disk.sync_age_us),
@@ -244,7 +254,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
         Body::TimeoutNow | Body::StaleTerm => {}
         Body::TransferRequest { target } => push(output, &U64::new(target.0)),
         Body::ReadIndexRequest { round } => push(output, &U64::new(*round)),
-        Body::ReadIndexAnswer { round, index } => {
+        Body::ReadIndexResponse { round, index } => {
             let (round, index) = (U64::new(*round), U64::new(index.0));
             push(output, &ReadIndexAnswerFields { round, index });
         }
@@ -256,11 +266,11 @@ fn vote_request(last: EntryId, committed: EntryId, cause: u8) -> VoteRequestFiel
     VoteRequestFields { last, committed, cause, reserved: [0; 7] }
 }
 
-fn append_answer(outcome: AppendOutcome, disk: DiskHealth) -> AppendAnswerFields {
+fn append_response(outcome: AppendOutcome, disk: DiskHealth) -> AppendAnswerFields {
     let (outcome, index, hint) = match outcome {
         AppendOutcome::Accepted { matched } => (OUTCOME_ACCEPTED, matched.0, EntryId::default()),
         AppendOutcome::Rejected { previous, hint } => (OUTCOME_REJECTED, previous.0, hint),
-        AppendOutcome::Blank => (OUTCOME_BLANK, 0, EntryId::default()),
+        AppendOutcome::Uninitialized => (OUTCOME_BLANK, 0, EntryId::default()),
     };
     AppendAnswerFields {
         index: U64::new(index),
@@ -331,14 +341,16 @@ fn encode_not_appended(sequence: u64, reason: NotAppended, output: &mut Vec<u8>)
 
 #[cold]
 #[inline(never)]
-fn encode_ask(sequence: u64, question: Question, output: &mut Vec<u8>) {
+fn encode_leader_request(sequence: u64, question: LeaderRequest, output: &mut Vec<u8>) {
     let (question, subject, keys) = match question {
-        Question::LeaseKeepAlive { id } => (ASK_KEEP_ALIVE, id as u64, NO),
-        Question::LeaseTimeToLive { id, keys: KeysWanted::Yes } => {
+        LeaderRequest::LeaseKeepAlive { id } => (ASK_KEEP_ALIVE, id as u64, NO),
+        LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::Yes } => {
             (ASK_TIME_TO_LIVE, id as u64, YES)
         }
-        Question::LeaseTimeToLive { id, keys: KeysWanted::No } => (ASK_TIME_TO_LIVE, id as u64, NO),
-        Question::MoveLeader { target } => (ASK_MOVE_LEADER, target.0, NO),
+        LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::No } => {
+            (ASK_TIME_TO_LIVE, id as u64, NO)
+        }
+        LeaderRequest::MoveLeader { target } => (ASK_MOVE_LEADER, target.0, NO),
     };
     let (sequence, subject) = (U64::new(sequence), U64::new(subject));
     push(output, &AskFields { sequence, subject, question, keys, reserved: [0; 6] });
@@ -346,7 +358,7 @@ fn encode_ask(sequence: u64, question: Question, output: &mut Vec<u8>) {
 
 #[cold]
 #[inline(never)]
-fn encode_reply(sequence: u64, answer: &Answer, output: &mut Vec<u8>) {
+fn encode_leader_response(sequence: u64, answer: &LeaderResponse, output: &mut Vec<u8>) {
     let mut fields = ReplyFields {
         sequence: U64::new(sequence),
         ttl_s: I64::ZERO,
@@ -357,24 +369,24 @@ fn encode_reply(sequence: u64, answer: &Answer, output: &mut Vec<u8>) {
         reserved: [0; 2],
     };
     match answer {
-        Answer::KeepAlive { ttl_s } => {
+        LeaderResponse::KeepAlive { ttl_s } => {
             fields.answer = ASK_KEEP_ALIVE;
             fields.ttl_s = I64::new(*ttl_s);
         }
-        Answer::TimeToLive { ttl_s, granted_ttl_s, keys } => {
+        LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys } => {
             fields.answer = ASK_TIME_TO_LIVE;
             fields.ttl_s = I64::new(*ttl_s);
             fields.granted_ttl_s = I64::new(*granted_ttl_s);
             fields.count = count(keys.len());
         }
-        Answer::Moved => fields.answer = ASK_MOVE_LEADER,
-        Answer::Failed { reason } => {
+        LeaderResponse::Moved => fields.answer = ASK_MOVE_LEADER,
+        LeaderResponse::Failed { reason } => {
             fields.answer = ASK_FAILED;
             fields.failure = failure_number(*reason);
         }
     }
     push(output, &fields);
-    if let Answer::TimeToLive { keys, .. } = answer {
+    if let LeaderResponse::TimeToLive { keys, .. } = answer {
         for key in keys {
             push(output, &count(key.len()));
             output.extend_from_slice(key);
@@ -382,18 +394,18 @@ fn encode_reply(sequence: u64, answer: &Answer, output: &mut Vec<u8>) {
     }
 }
 
-fn failure_number(reason: AskFailure) -> u8 {
+fn failure_number(reason: LeaderRequestError) -> u8 {
     match reason {
-        AskFailure::NoLeader => FAILURE_NO_LEADER,
-        AskFailure::LeaderChanged => FAILURE_LEADER_CHANGED,
-        AskFailure::TimedOut => FAILURE_TIMED_OUT,
-        AskFailure::TooMany => FAILURE_TOO_MANY,
-        AskFailure::Stopped => FAILURE_STOPPED,
-        AskFailure::NotLeader => FAILURE_NOT_LEADER,
+        LeaderRequestError::NoLeader => FAILURE_NO_LEADER,
+        LeaderRequestError::LeaderChanged => FAILURE_LEADER_CHANGED,
+        LeaderRequestError::TimedOut => FAILURE_TIMED_OUT,
+        LeaderRequestError::TooMany => FAILURE_TOO_MANY,
+        LeaderRequestError::Stopped => FAILURE_STOPPED,
+        LeaderRequestError::NotLeader => FAILURE_NOT_LEADER,
     }
 }
 
-fn encode_page_wanted(wanted: &PageWanted, output: &mut Vec<u8>) {
+fn encode_page_wanted(wanted: &PageRunRequest, output: &mut Vec<u8>) {
     assert!(0 < wanted.count && wanted.count <= PAGE_RUN_PAGES_MAX);
     let fields = PageWantedFields {
         first: U64::new(wanted.first.0),

@@ -95,7 +95,7 @@ pub(super) fn begin_frame(output: &mut Vec<u8>) {
 }
 
 /// Fills in the header of `frame`, which is the whole frame.
-pub(super) fn seal_frame(frame: &mut [u8], number: u64, kind: FrameKind) {
+pub(super) fn finish_frame(frame: &mut [u8], number: u64, kind: FrameKind) {
     assert!(FRAME_HEADER_SIZE_BYTES <= frame.len());
     let (kind, count) = match kind {
         FrameKind::Hello => (HELLO, 0),

@@ -6,8 +6,8 @@ use std::fmt::Write;
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+    AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
+    EntryId, EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
 };
 
 use super::connection::PeerConnection;
@@ -17,7 +17,8 @@ use super::kind::MessageKind;
 use super::message::PeerMessage;
 use super::sample::{FROM, TO, hello};
 use super::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, Question, VERSION_MAX,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
+    PageRunRequest, VERSION_MAX,
 };
 
 /// One line a message or handshake: its name, then the bytes.
@@ -63,42 +64,42 @@ fn raft_bodies() -> Vec<Body> {
     let configuration = configuration();
     vec![
         Body::PreVoteRequest { last, committed },
-        Body::PreVoteAnswer { verdict: Verdict::Granted, committed },
+        Body::PreVoteResponse { verdict: Verdict::Granted, committed },
         Body::VoteRequest { last, committed, cause: CampaignCause::Timeout },
         Body::VoteRequest { last, committed, cause: CampaignCause::Transfer },
-        Body::VoteAnswer { verdict: Verdict::Refused, committed },
+        Body::VoteResponse { verdict: Verdict::Refused, committed },
         Body::Append { previous: last, commit: Index(6), lease, entries: entries() },
-        Body::AppendAnswer { outcome: AppendOutcome::Accepted { matched: Index(9) }, disk },
-        Body::AppendAnswer {
+        Body::AppendResponse { outcome: AppendOutcome::Accepted { matched: Index(9) }, disk },
+        Body::AppendResponse {
             outcome: AppendOutcome::Rejected { previous: Index(9), hint: last },
             disk: DiskHealth::default(),
         },
-        Body::AppendAnswer { outcome: AppendOutcome::Blank, disk },
+        Body::AppendResponse { outcome: AppendOutcome::Uninitialized, disk },
         Body::Heartbeat { commit: Index(6), round: 11, lease: LeaseReads::NotServed, disk },
-        Body::HeartbeatAnswer { round: 11, disk },
+        Body::HeartbeatResponse { round: 11, disk },
         Body::Snapshot { snapshot: Snapshot { last, configuration } },
         Body::TimeoutNow,
         Body::TransferRequest { target: ReplicaId(2) },
         Body::ReadIndexRequest { round: 12 },
-        Body::ReadIndexAnswer { round: 12, index: Index(6) },
+        Body::ReadIndexResponse { round: 12, index: Index(6) },
         Body::StaleTerm,
         Body::Commit { previous: last, commit: Index(6), lease: LeaseReads::Served },
     ]
 }
 
-fn questions() -> Vec<PeerMessage> {
-    let ask = |question| PeerMessage::Ask { sequence: 21, question };
-    let reply = |answer| PeerMessage::Reply { sequence: 21, answer };
+fn leader_requests_and_responses() -> Vec<PeerMessage> {
+    let ask = |question| PeerMessage::LeaderRequest { sequence: 21, request: question };
+    let reply = |answer| PeerMessage::LeaderResponse { sequence: 21, response: answer };
     let keys = vec![Bytes::from_static(b"k1"), Bytes::from_static(b"key2")];
     vec![
-        ask(Question::LeaseKeepAlive { id: 77 }),
-        ask(Question::LeaseTimeToLive { id: 77, keys: KeysWanted::Yes }),
-        ask(Question::MoveLeader { target: ReplicaId(2) }),
-        reply(Answer::KeepAlive { ttl_s: 60 }),
-        reply(Answer::TimeToLive { ttl_s: -1, granted_ttl_s: 60, keys }),
-        reply(Answer::Moved),
-        reply(Answer::Failed { reason: AskFailure::NoLeader }),
-        reply(Answer::Failed { reason: AskFailure::NotLeader }),
+        ask(LeaderRequest::LeaseKeepAlive { id: 77 }),
+        ask(LeaderRequest::LeaseTimeToLive { id: 77, keys: KeysWanted::Yes }),
+        ask(LeaderRequest::MoveLeader { target: ReplicaId(2) }),
+        reply(LeaderResponse::KeepAlive { ttl_s: 60 }),
+        reply(LeaderResponse::TimeToLive { ttl_s: -1, granted_ttl_s: 60, keys }),
+        reply(LeaderResponse::Moved),
+        reply(LeaderResponse::Failed { reason: LeaderRequestError::NoLeader }),
+        reply(LeaderResponse::Failed { reason: LeaderRequestError::NotLeader }),
     ]
 }
 
@@ -122,15 +123,15 @@ fn messages() -> Vec<PeerMessage> {
     ] {
         messages.push(PeerMessage::NotAppended { sequence: 1, reason });
     }
-    messages.extend(questions());
-    for news in [CommitNews::AtOnce, CommitNews::WithNext] {
-        messages.push(PeerMessage::CommitNews { news });
+    messages.extend(leader_requests_and_responses());
+    for news in [CommitNoticeMode::Immediate, CommitNoticeMode::Piggybacked] {
+        messages.push(PeerMessage::CommitNoticeMode { mode: news });
     }
     messages.push(PeerMessage::MetaRequest);
     let page = Bytes::from(vec![0; PAGE_SIZE_BYTES]);
     let meta = page.clone();
     messages.push(PeerMessage::Meta { last: id(7, 4), configuration: configuration(), meta });
-    let wanted = PageWanted { first: PageNumber(30), count: 1, checksum: Checksum(0xabcd) };
+    let wanted = PageRunRequest { first: PageNumber(30), count: 1, checksum: Checksum(0xabcd) };
     messages.push(PeerMessage::PageRequest { sequence: 22, pages: vec![wanted] });
     let held = PageRun { first: PageNumber(30), bytes: Some(page) };
     let gone = PageRun { first: PageNumber(31), bytes: None };

@@ -46,7 +46,7 @@ pub enum Purpose {
     /// Raft, forwarded proposals and questions: one connection for each pair of members.
     Raft,
     /// One state transfer, dialed by who receives it.
-    Transfer,
+    Snapshot,
 }
 
 /// Who one side of a connection is.
@@ -92,14 +92,14 @@ pub enum Refusal {
         epoch: u64,
     },
     /// It is not the member that was meant.
-    NotMe {
+    WrongMember {
         /// It is this one.
         member_id: u64,
     },
     /// The member that asks was removed from the cluster.
     Removed,
     /// The member that asks is known with another data directory.
-    Birth,
+    DataDirectory,
     /// The member that asks is known in a later life: its data directory is an old copy.
     Incarnation {
         /// The highest one known.
@@ -115,7 +115,7 @@ pub enum Refusal {
     /// Both sides dialed, and the other connection is kept.
     Busy,
     /// The dialer reached itself.
-    Itself,
+    SelfConnection,
 }
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -166,7 +166,7 @@ pub fn is_hello(first_bytes: &[u8]) -> Sniff {
 
 /// The cluster that a dialer means, from the first bytes of its stream; `None` if too few came. Nothing is
 /// checked here: that is for who gets the connection.
-pub fn cluster_meant(first_bytes: &[u8]) -> Option<u64> {
+pub fn peek_cluster_id(first_bytes: &[u8]) -> Option<u64> {
     let at = MAGIC.len()
         + FRAME_HEADER_SIZE_BYTES
         + size_of::<HelloVersions>()
@@ -190,10 +190,10 @@ impl Hello {
         }
         if theirs.from_member == self.from_member {
             let is_own_life = theirs.birth_id == self.birth_id;
-            return Err(if is_own_life { Refusal::Itself } else { Refusal::Birth });
+            return Err(if is_own_life { Refusal::SelfConnection } else { Refusal::DataDirectory });
         }
         if theirs.to_member != self.from_member {
-            return Err(Refusal::NotMe { member_id: self.from_member });
+            return Err(Refusal::WrongMember { member_id: self.from_member });
         }
         Ok(())
     }
@@ -276,13 +276,13 @@ impl Refusal {
         let (reason, first, second) = match self {
             Refusal::Cluster { cluster_id } => (1, cluster_id, 0),
             Refusal::Epoch { epoch } => (2, epoch, 0),
-            Refusal::NotMe { member_id } => (3, member_id, 0),
+            Refusal::WrongMember { member_id } => (3, member_id, 0),
             Refusal::Removed => (4, 0, 0),
-            Refusal::Birth => (5, 0, 0),
+            Refusal::DataDirectory => (5, 0, 0),
             Refusal::Incarnation { known } => (6, known, 0),
             Refusal::Version { min, max } => (7, u64::from(min), u64::from(max)),
             Refusal::Busy => (8, 0, 0),
-            Refusal::Itself => (9, 0, 0),
+            Refusal::SelfConnection => (9, 0, 0),
         };
         let (first, second) = (U64::new(first), U64::new(second));
         let fields = RefusalFields { reason, reserved: [0; 7], first, second };
@@ -301,13 +301,13 @@ impl Refusal {
         let refusal = match fields.reason {
             1 => Refusal::Cluster { cluster_id: first },
             2 => Refusal::Epoch { epoch: first },
-            3 => Refusal::NotMe { member_id: first },
+            3 => Refusal::WrongMember { member_id: first },
             4 => Refusal::Removed,
-            5 => Refusal::Birth,
+            5 => Refusal::DataDirectory,
             6 => Refusal::Incarnation { known: first },
             7 => Refusal::Version { min: version(first)?, max: version(second)? },
             8 => Refusal::Busy,
-            9 => Refusal::Itself,
+            9 => Refusal::SelfConnection,
             _ => return Err(PeerError::Field("refusal")),
         };
         Ok(refusal)
@@ -326,14 +326,14 @@ fn choose_version(min: u16, max: u16) -> Result<u16, PeerError> {
 fn purpose_number(purpose: Purpose) -> u8 {
     match purpose {
         Purpose::Raft => 1,
-        Purpose::Transfer => 2,
+        Purpose::Snapshot => 2,
     }
 }
 
 fn purpose(number: u8) -> Result<Purpose, PeerError> {
     match number {
         1 => Ok(Purpose::Raft),
-        2 => Ok(Purpose::Transfer),
+        2 => Ok(Purpose::Snapshot),
         _ => Err(PeerError::Field("purpose")),
     }
 }

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use engine::page::map::{Checksum, PageNumber};
-use raft::{Body, CommitNews, Configuration, Entry, EntryId, Index, ReplicaId, Term};
+use raft::{Body, CommitNoticeMode, Configuration, Entry, EntryId, Index, ReplicaId, Term};
 
 use super::watermark::Watermark;
 
@@ -34,23 +34,23 @@ pub enum PeerMessage {
         reason: NotAppended,
     },
     /// A follower says how soon it wants to hear of commits; before it does, at once.
-    CommitNews {
+    CommitNoticeMode {
         /// So.
-        news: CommitNews,
+        mode: CommitNoticeMode,
     },
     /// A question that only the leader answers and that leaves no entry.
-    Ask {
+    LeaderRequest {
         /// The asker's number for it.
         sequence: u64,
         /// What is asked.
-        question: Question,
+        request: LeaderRequest,
     },
     /// Answer to a question.
-    Reply {
+    LeaderResponse {
         /// Which question.
         sequence: u64,
         /// What is answered.
-        answer: Answer,
+        response: LeaderResponse,
     },
     /// Which checkpoint can be transferred?
     MetaRequest,
@@ -68,7 +68,7 @@ pub enum PeerMessage {
         /// The asker's number for it.
         sequence: u64,
         /// At most [`limits::PAGE_RUNS_MAX`](super::limits::PAGE_RUNS_MAX) runs.
-        pages: Vec<PageWanted>,
+        pages: Vec<PageRunRequest>,
     },
     /// Answer to a page request, a run for each one asked for, in the same order.
     Pages {
@@ -131,7 +131,7 @@ pub enum NotAppended {
 
 /// What a follower asks the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum LeaderRequest {
     /// Renew a lease.
     LeaseKeepAlive {
         /// Which one.
@@ -162,7 +162,7 @@ pub enum KeysWanted {
 
 /// What the leader answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum LeaderResponse {
     /// The lease was renewed.
     KeepAlive {
         /// Its time to live from now, seconds; as etcd: 0 if there is no such lease.
@@ -182,13 +182,13 @@ pub enum Answer {
     /// No answer can be given.
     Failed {
         /// Why.
-        reason: AskFailure,
+        reason: LeaderRequestError,
     },
 }
 
 /// Why a question was not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AskFailure {
+pub enum LeaderRequestError {
     /// Nobody leads.
     NoLeader,
     /// Leadership changed meanwhile.
@@ -205,7 +205,7 @@ pub enum AskFailure {
 
 /// A run of pages that one parent names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PageWanted {
+pub struct PageRunRequest {
     /// Its first page.
     pub first: PageNumber,
     /// Pages in it, at least 1.
@@ -239,8 +239,8 @@ impl PeerMessage {
         match self {
             PeerMessage::Raft(message) => raft_lane(message),
             PeerMessage::NotAppended { .. }
-            | PeerMessage::CommitNews { .. }
-            | PeerMessage::Ask { .. }
+            | PeerMessage::CommitNoticeMode { .. }
+            | PeerMessage::LeaderRequest { .. }
             | PeerMessage::MetaRequest
             | PeerMessage::PageRequest { .. }
             | PeerMessage::EntriesRequest { .. }
@@ -248,9 +248,11 @@ impl PeerMessage {
             | PeerMessage::RecoveryRequest
             | PeerMessage::RecoveryReport(_)
             | PeerMessage::Checkpoint { .. } => Lane::Control,
-            PeerMessage::Reply { answer, .. } => match answer {
-                Answer::TimeToLive { .. } => Lane::Bulk,
-                Answer::KeepAlive { .. } | Answer::Moved | Answer::Failed { .. } => Lane::Control,
+            PeerMessage::LeaderResponse { response: answer, .. } => match answer {
+                LeaderResponse::TimeToLive { .. } => Lane::Bulk,
+                LeaderResponse::KeepAlive { .. }
+                | LeaderResponse::Moved
+                | LeaderResponse::Failed { .. } => Lane::Control,
             },
             PeerMessage::Propose { .. }
             | PeerMessage::Meta { .. }
@@ -265,16 +267,16 @@ fn raft_lane(message: &raft::Message) -> Lane {
         // The commit index keeps its place behind the entries that it speaks of.
         Body::Append { .. } | Body::Commit { .. } | Body::Snapshot { .. } => Lane::Bulk,
         Body::PreVoteRequest { .. }
-        | Body::PreVoteAnswer { .. }
+        | Body::PreVoteResponse { .. }
         | Body::VoteRequest { .. }
-        | Body::VoteAnswer { .. }
-        | Body::AppendAnswer { .. }
+        | Body::VoteResponse { .. }
+        | Body::AppendResponse { .. }
         | Body::Heartbeat { .. }
-        | Body::HeartbeatAnswer { .. }
+        | Body::HeartbeatResponse { .. }
         | Body::TimeoutNow
         | Body::TransferRequest { .. }
         | Body::ReadIndexRequest { .. }
-        | Body::ReadIndexAnswer { .. }
+        | Body::ReadIndexResponse { .. }
         | Body::StaleTerm => Lane::Control,
     }
 }

@@ -26,11 +26,12 @@ mod watermark;
 pub use connection::{Event, PeerConnection};
 pub use error::{PeerError, SendError};
 pub use hello::{
-    Hello, MAGIC, Purpose, Refusal, Sniff, VERSION_MAX, VERSION_MIN, cluster_meant, is_hello,
+    Hello, MAGIC, Purpose, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello, peek_cluster_id,
 };
 pub use kind::MessageKind;
 pub use message::{
-    Answer, AskFailure, KeysWanted, Lane, NotAppended, PageRun, PageWanted, PeerMessage, Question,
+    KeysWanted, Lane, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
+    PageRunRequest, PeerMessage,
 };
 pub use watermark::Watermark;
 

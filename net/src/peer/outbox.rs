@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use super::encode;
 use super::error::SendError;
-use super::frame::{FrameKind, begin_frame, seal_frame};
+use super::frame::{FrameKind, begin_frame, finish_frame};
 use super::limits::{
     BULK_UNSENT_BYTES_MAX, CONTROL_UNSENT_BYTES_MAX, FRAME_BODY_BYTES_TARGET,
     FRAME_HEADER_SIZE_BYTES, FRAME_MESSAGES_MAX, FRAME_SIZE_BYTES_MAX, SPARE_FRAME_SIZE_BYTES_MAX,
@@ -67,7 +67,7 @@ impl Outbox {
         self.handshake.extend_from_slice(magic);
         begin_frame(&mut self.handshake);
         encode(&mut self.handshake);
-        seal_frame(&mut self.handshake[magic.len()..], 0, kind);
+        finish_frame(&mut self.handshake[magic.len()..], 0, kind);
         self.frames_count = 1;
     }
 
@@ -103,7 +103,7 @@ impl Outbox {
         self.keep_spare(empty);
         assert!(draft.bytes.len() <= FRAME_SIZE_BYTES_MAX);
         let kind = FrameKind::Messages { count: draft.count };
-        seal_frame(&mut draft.bytes, self.frames_count, kind);
+        finish_frame(&mut draft.bytes, self.frames_count, kind);
         self.frames_count += 1;
         Some(draft.bytes)
     }

@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `size_bytes` bytes, to be kept.
-    pub(super) fn kept(&mut self, size_bytes: usize) -> Result<Bytes, PeerError> {
+    pub(super) fn shared_bytes(&mut self, size_bytes: usize) -> Result<Bytes, PeerError> {
         let start = self.offset;
         self.bytes(size_bytes)?;
         if size_bytes == 0 {

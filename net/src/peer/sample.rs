@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
-    AppendOutcome, Body, CampaignCause, CommitNews, Configuration, DiskHealth, Entry, EntryId,
-    EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+    AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
+    EntryId, EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
 };
 
 use super::hello::{Hello, Purpose};
 use super::kind::MessageKind;
 use super::message::{
-    Answer, AskFailure, KeysWanted, NotAppended, PageRun, PageWanted, PeerMessage, Question,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
+    PageRunRequest, PeerMessage,
 };
 
 /// Who sends in the tests, and who receives.
@@ -33,7 +34,7 @@ impl Sample {
         (self.next() % bound as u64) as usize
     }
 
-    fn switch(&mut self) -> bool {
+    fn boolean(&mut self) -> bool {
         self.below(2) == 1
     }
 
@@ -61,7 +62,7 @@ impl Sample {
     }
 
     fn disk(&mut self) -> DiskHealth {
-        DiskHealth { sync_age_us: self.next() as u32, is_stuck: self.switch() }
+        DiskHealth { sync_age_us: self.next() as u32, is_stuck: self.boolean() }
     }
 
     fn lease(&mut self) -> LeaseReads {
@@ -97,7 +98,7 @@ impl Sample {
             voters_outgoing: self.members(),
             learners: self.members(),
             learners_next: self.members(),
-            is_auto_leave: self.switch(),
+            is_auto_leave: self.boolean(),
         }
     }
 
@@ -105,12 +106,12 @@ impl Sample {
         match self.below(3) {
             0 => AppendOutcome::Accepted { matched: Index(self.number()) },
             1 => AppendOutcome::Rejected { previous: Index(self.number()), hint: self.entry_id() },
-            _ => AppendOutcome::Blank,
+            _ => AppendOutcome::Uninitialized,
         }
     }
 
     fn not_appended(&mut self) -> NotAppended {
-        let leader = Some(ReplicaId(7)).filter(|_| self.switch());
+        let leader = Some(ReplicaId(7)).filter(|_| self.boolean());
         self.pick(&[
             NotAppended::NotLeader { leader },
             NotAppended::TransferRunning,
@@ -121,46 +122,46 @@ impl Sample {
         ])
     }
 
-    fn question(&mut self) -> Question {
+    fn leader_request(&mut self) -> LeaderRequest {
         let id = self.next() as i64;
         let keys = self.pick(&[KeysWanted::Yes, KeysWanted::No]);
         self.pick(&[
-            Question::LeaseKeepAlive { id },
-            Question::LeaseTimeToLive { id, keys },
-            Question::MoveLeader { target: ReplicaId(self.0) },
+            LeaderRequest::LeaseKeepAlive { id },
+            LeaderRequest::LeaseTimeToLive { id, keys },
+            LeaderRequest::MoveLeader { target: ReplicaId(self.0) },
         ])
     }
 
-    fn answer(&mut self) -> Answer {
+    fn leader_response(&mut self) -> LeaderResponse {
         let reasons = [
-            AskFailure::NoLeader,
-            AskFailure::LeaderChanged,
-            AskFailure::TimedOut,
-            AskFailure::TooMany,
-            AskFailure::Stopped,
-            AskFailure::NotLeader,
+            LeaderRequestError::NoLeader,
+            LeaderRequestError::LeaderChanged,
+            LeaderRequestError::TimedOut,
+            LeaderRequestError::TooMany,
+            LeaderRequestError::Stopped,
+            LeaderRequestError::NotLeader,
         ];
         match self.below(4) {
-            0 => Answer::KeepAlive { ttl_s: self.next() as i64 },
-            1 => Answer::TimeToLive {
+            0 => LeaderResponse::KeepAlive { ttl_s: self.next() as i64 },
+            1 => LeaderResponse::TimeToLive {
                 ttl_s: -1,
                 granted_ttl_s: self.next() as i64,
                 keys: (0..self.below(5)).map(|_| self.bytes(40)).collect(),
             },
-            2 => Answer::Moved,
-            _ => Answer::Failed { reason: self.pick(&reasons) },
+            2 => LeaderResponse::Moved,
+            _ => LeaderResponse::Failed { reason: self.pick(&reasons) },
         }
     }
 
     fn page_run(&mut self) -> PageRun {
         let size = (1 + self.below(3)) * PAGE_SIZE_BYTES;
         let byte = self.next() as u8;
-        let bytes = self.switch().then(|| Bytes::from(vec![byte; size]));
+        let bytes = self.boolean().then(|| Bytes::from(vec![byte; size]));
         PageRun { first: PageNumber(self.next()), bytes }
     }
 
-    fn page_wanted(&mut self) -> PageWanted {
-        PageWanted {
+    fn page_run_request(&mut self) -> PageRunRequest {
+        PageRunRequest {
             first: PageNumber(self.next()),
             count: 1 + self.below(100) as u32,
             checksum: Checksum(self.next()),
@@ -173,12 +174,12 @@ impl Sample {
         let round = self.next();
         Some(match kind {
             MessageKind::PreVoteRequest => Body::PreVoteRequest { last, committed },
-            MessageKind::PreVoteAnswer => Body::PreVoteAnswer { verdict, committed },
+            MessageKind::PreVoteAnswer => Body::PreVoteResponse { verdict, committed },
             MessageKind::VoteRequest => {
                 let cause = self.pick(&[CampaignCause::Timeout, CampaignCause::Transfer]);
                 Body::VoteRequest { last, committed, cause }
             }
-            MessageKind::VoteAnswer => Body::VoteAnswer { verdict, committed },
+            MessageKind::VoteAnswer => Body::VoteResponse { verdict, committed },
             MessageKind::Append => Body::Append {
                 previous: last,
                 commit: committed.index,
@@ -189,7 +190,7 @@ impl Sample {
                 Body::Commit { previous: last, commit: committed.index, lease: self.lease() }
             }
             MessageKind::AppendAnswer => {
-                Body::AppendAnswer { outcome: self.append_outcome(), disk: self.disk() }
+                Body::AppendResponse { outcome: self.append_outcome(), disk: self.disk() }
             }
             MessageKind::Heartbeat => Body::Heartbeat {
                 commit: committed.index,
@@ -197,7 +198,7 @@ impl Sample {
                 lease: self.lease(),
                 disk: self.disk(),
             },
-            MessageKind::HeartbeatAnswer => Body::HeartbeatAnswer { round, disk: self.disk() },
+            MessageKind::HeartbeatAnswer => Body::HeartbeatResponse { round, disk: self.disk() },
             MessageKind::Snapshot => {
                 Body::Snapshot { snapshot: Snapshot { last, configuration: self.configuration() } }
             }
@@ -206,7 +207,7 @@ impl Sample {
                 Body::TransferRequest { target: ReplicaId(self.next()) }
             }
             MessageKind::ReadIndexRequest => Body::ReadIndexRequest { round },
-            MessageKind::ReadIndexAnswer => Body::ReadIndexAnswer { round, index: last.index },
+            MessageKind::ReadIndexAnswer => Body::ReadIndexResponse { round, index: last.index },
             MessageKind::StaleTerm => Body::StaleTerm,
             _ => return None,
         })
@@ -228,14 +229,18 @@ impl Sample {
                 PeerMessage::Propose { sequence: proposal, term, command: self.bytes(500) }
             }
             MessageKind::CommitNews => {
-                let all = [CommitNews::AtOnce, CommitNews::WithNext];
-                PeerMessage::CommitNews { news: all[self.below(2)] }
+                let all = [CommitNoticeMode::Immediate, CommitNoticeMode::Piggybacked];
+                PeerMessage::CommitNoticeMode { mode: all[self.below(2)] }
             }
             MessageKind::NotAppended => {
                 PeerMessage::NotAppended { sequence, reason: self.not_appended() }
             }
-            MessageKind::Ask => PeerMessage::Ask { sequence, question: self.question() },
-            MessageKind::Reply => PeerMessage::Reply { sequence, answer: self.answer() },
+            MessageKind::Ask => {
+                PeerMessage::LeaderRequest { sequence, request: self.leader_request() }
+            }
+            MessageKind::Reply => {
+                PeerMessage::LeaderResponse { sequence, response: self.leader_response() }
+            }
             MessageKind::MetaRequest => PeerMessage::MetaRequest,
             MessageKind::Meta => PeerMessage::Meta {
                 last: self.entry_id(),
@@ -243,7 +248,7 @@ impl Sample {
                 meta: Bytes::from(vec![sequence as u8; PAGE_SIZE_BYTES]),
             },
             MessageKind::PageRequest => {
-                let pages = (0..self.below(5)).map(|_| self.page_wanted()).collect();
+                let pages = (0..self.below(5)).map(|_| self.page_run_request()).collect();
                 PeerMessage::PageRequest { sequence, pages }
             }
             MessageKind::Pages => {

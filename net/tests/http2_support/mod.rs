@@ -125,7 +125,7 @@ impl Echo {
             }
             let end = (*sent + PIECE_BYTES).min(*size_bytes);
             let piece = &bytes[*sent..end];
-            assert!(transmit.go_on(stream, |out| out.extend_from_slice(piece)));
+            assert!(transmit.continue_message(stream, |out| out.extend_from_slice(piece)));
             *sent = end;
         }
         self.pieces.remove(&stream);
@@ -168,7 +168,7 @@ impl Application for Echo {
         match method {
             PUT => {
                 let answer = digest(body);
-                transmit.answer(id, |out| out.extend_from_slice(&answer.to_be_bytes()));
+                transmit.send_unary(id, |out| out.extend_from_slice(&answer.to_be_bytes()));
             }
             RANGE => {
                 self.range_sizes.insert(id, number(body) as usize);
@@ -192,7 +192,7 @@ impl Application for Echo {
             RANGE => {
                 let size_bytes = self.range_sizes.remove(&id).unwrap_or(0);
                 if size_bytes % 2 == 1 {
-                    if transmit.begin(id, size_bytes) {
+                    if transmit.begin_message(id, size_bytes) {
                         self.pieces.insert(id, (size_bytes, 0));
                         self.go_on(transmit, id);
                     }
@@ -210,7 +210,7 @@ impl Application for Echo {
         }
     }
 
-    fn gone(&mut self, id: StreamId, _: u32) -> Work {
+    fn aborted(&mut self, id: StreamId, _: u32) -> Work {
         self.record(|| format!("gone {}", id.0));
         self.watches.remove(&id);
         self.range_sizes.remove(&id);

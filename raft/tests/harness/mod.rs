@@ -70,8 +70,8 @@ pub struct Cluster {
     /// Kinds of messages that are lost.
     pub is_lost: fn(&Message) -> bool,
     /// Snapshot messages are delivered and reported by the test itself.
-    pub is_transfer_held: bool,
-    pub transfers: Vec<Envelope>,
+    pub are_snapshots_held: bool,
+    pub held_snapshots: Vec<Envelope>,
     /// Everything applied anywhere, in order: the entry at index i stands in slot i - 1.
     pub history: Vec<Entry>,
     pub leaders: BTreeMap<Term, u64>,
@@ -229,15 +229,15 @@ impl Cluster {
             network: VecDeque::new(),
             cuts: BTreeSet::new(),
             is_lost: |_| false,
-            is_transfer_held: false,
-            transfers: Vec::new(),
+            are_snapshots_held: false,
+            held_snapshots: Vec::new(),
             history: Vec::new(),
             leaders: BTreeMap::new(),
         }
     }
 
     /// A group whose replica 1 leads and is settled.
-    pub fn led(count: u64) -> Cluster {
+    pub fn with_leader(count: u64) -> Cluster {
         let mut cluster = Cluster::new(count);
         cluster.elect(1);
         cluster
@@ -376,14 +376,14 @@ impl Cluster {
                 self.sync(number);
                 self.apply(number, usize::MAX);
             }
-            if !self.deliver_first() && !self.numbers().iter().any(|n| self.is_restless(*n)) {
+            if !self.deliver_first() && !self.numbers().iter().any(|n| self.has_work(*n)) {
                 return;
             }
         }
         panic!("the group does not come to rest");
     }
 
-    fn is_restless(&self, number: u64) -> bool {
+    fn has_work(&self, number: u64) -> bool {
         let replica = &self.replicas[&number];
         let is_writing = !replica.writes.is_empty() && !replica.is_sync_held;
         let is_applying = !replica.to_apply.is_empty() && !replica.is_apply_held;
@@ -447,8 +447,8 @@ impl Cluster {
             let to_incarnation = to.incarnation;
             let envelope = Envelope { from_incarnation, to_incarnation, message };
             let is_transfer = matches!(envelope.message.body, Body::Snapshot { .. });
-            if is_transfer && self.is_transfer_held {
-                self.transfers.push(envelope);
+            if is_transfer && self.are_snapshots_held {
+                self.held_snapshots.push(envelope);
             } else {
                 self.network.push_back(envelope);
             }
@@ -532,7 +532,7 @@ impl Cluster {
         if is_transfer && is_sent {
             let outcome =
                 if is_delivered { SnapshotOutcome::Succeeded } else { SnapshotOutcome::Failed };
-            self.report_transfer(from, to, outcome);
+            self.report_snapshot(from, to, outcome);
         }
     }
 
@@ -541,11 +541,11 @@ impl Cluster {
         let Envelope { from_incarnation, message, .. } = envelope;
         let is_sent = self.replicas[&message.from.0].incarnation == from_incarnation;
         if is_sent && matches!(message.body, Body::Snapshot { .. }) {
-            self.report_transfer(message.from.0, message.to.0, SnapshotOutcome::Failed);
+            self.report_snapshot(message.from.0, message.to.0, SnapshotOutcome::Failed);
         }
     }
 
-    pub fn report_transfer(&mut self, from: u64, to: u64, outcome: SnapshotOutcome) {
+    pub fn report_snapshot(&mut self, from: u64, to: u64, outcome: SnapshotOutcome) {
         if let Some(sender) = &mut self.replicas.get_mut(&from).unwrap().node {
             sender.report_snapshot(id(to), outcome);
         }

@@ -71,7 +71,7 @@ pub fn read_at(node: &mut RaftNode, asker: u64, voter: u64) -> Vec<Message> {
         Body::Heartbeat { round, .. } => Some(round),
         _ => None,
     });
-    let answer = Body::HeartbeatAnswer { round: round.unwrap(), disk: Default::default() };
+    let answer = Body::HeartbeatResponse { round: round.unwrap(), disk: Default::default() };
     step(node, voter, 1, answer)
 }
 
@@ -94,22 +94,22 @@ pub fn append(previous: EntryId, terms: &[u64], commit: u64) -> Body {
 }
 
 pub fn accepted(matched: u64) -> Body {
-    Body::AppendAnswer {
+    Body::AppendResponse {
         outcome: raft::AppendOutcome::Accepted { matched: Index(matched) },
         disk: Default::default(),
     }
 }
 
 pub fn pre_vote(verdict: Verdict) -> Body {
-    Body::PreVoteAnswer { verdict, committed: EntryId::default() }
+    Body::PreVoteResponse { verdict, committed: EntryId::default() }
 }
 
 pub fn vote(verdict: Verdict) -> Body {
-    Body::VoteAnswer { verdict, committed: EntryId::default() }
+    Body::VoteResponse { verdict, committed: EntryId::default() }
 }
 
 pub fn rejected(previous: u64, hint: EntryId) -> Body {
-    Body::AppendAnswer {
+    Body::AppendResponse {
         outcome: raft::AppendOutcome::Rejected { previous: Index(previous), hint },
         disk: Default::default(),
     }

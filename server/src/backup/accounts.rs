@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use api::{Access, AuthChange, Command, Response};
-use engine::auth::{ROOT, is_range};
+use engine::auth::{ROOT, is_valid_range};
 use engine::engine::ApplyError;
 use net::etcd::backup::{record, users};
 use net::etcd::proto::authpb::{Role, User};
@@ -101,9 +101,9 @@ fn restore_role(
     let mut merged: BTreeMap<(&[u8], &[u8]), Access> = BTreeMap::new();
     for permission in &record.key_permission {
         let (key, range_end) = (&permission.key[..], &permission.range_end[..]);
-        let access = u8::try_from(permission.perm_type).ok().and_then(Access::of);
+        let access = u8::try_from(permission.perm_type).ok().and_then(Access::from_number);
         // Older versions of etcd stored these unchecked.
-        let Some(access) = access.filter(|_| is_range(key, range_end)) else {
+        let Some(access) = access.filter(|_| is_valid_range(key, range_end)) else {
             let (key, range_end) = (Quoted(key), Quoted(range_end));
             warnings.push(format!(
                 "{subject}: the permission from {key} to {range_end} is left out, because its \

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use engine::limits::LEASE_TTL_S_MAX;
-use net::etcd::backup::record::{self, Place};
+use net::etcd::backup::record::{self, RevisionKey};
 
 use super::SnapshotError;
 use super::accounts::Accounts;
@@ -50,7 +50,7 @@ pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
             summary.hash = crc32c::crc32c_append(summary.hash, key);
             summary.hash = crc32c::crc32c_append(summary.hash, value);
             if bucket == record::KEYS {
-                let (place, is_deletion) = Place::decode(key).unwrap_or_default();
+                let (place, is_deletion) = RevisionKey::decode(key).unwrap_or_default();
                 summary.revision = place.main;
                 match record::decode_key_value(value) {
                     Ok(kv) if is_deletion => live.remove(&kv.key),
@@ -90,7 +90,7 @@ impl Contents {
         let mut has_unnamed_deletion = false;
         let has_keys = backup.for_each(record::KEYS, |key, value| {
             // Records that are not valid are refused with their key when they are loaded.
-            if let Some((place, is_deletion)) = Place::decode(key) {
+            if let Some((place, is_deletion)) = RevisionKey::decode(key) {
                 revision = revision.max(place.main.min(REVISION_MAX));
                 has_unnamed_deletion |=
                     is_deletion && value.is_empty() && place.main == compact_revision;

@@ -13,18 +13,18 @@ use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
 use shard::DEFAULT_GROUP;
-use shard::config::Origin;
+use shard::config::MemberOrigin;
 use shard::effect::SegmentOrigin;
 
 use super::contents::Contents;
 use super::file::BackupFile;
 use super::new_store::{NewStore, TERM};
-use super::site::{Site, system};
+use super::site::{Destination, system};
 use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
-use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, draw_random};
-use crate::driver::wal::files::{SegmentOrder, WalDirectory};
+use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, random_u64};
+use crate::driver::wal::files::{SegmentJob, WalDirectory};
 use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, StartError};
 use crate::machine::Cpus;
@@ -40,22 +40,22 @@ pub(super) struct Restored {
 }
 
 /// Makes a member at `site`, with the store at `revision` or above.
-pub(super) fn make_member(
+pub(super) fn build_member(
     settings: &Settings,
-    site: &Site<'_>,
+    site: &Destination<'_>,
     backup: &BackupFile,
     contents: &Contents,
     revision: i64,
 ) -> Result<Restored, SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
     let cores = cpus.cores(settings.cores);
-    let born = || bootstrap::found_member(settings, cores);
-    let mut directory = DataDirectory::open::<StartError>(&site.making, site.wal, born)?;
-    directory.settle().map_err(StartError::Directory)?;
+    let born = || bootstrap::create_identity_offline(settings, cores);
+    let mut directory = DataDirectory::open::<StartError>(&site.staging, site.wal, born)?;
+    directory.commit_new_identity().map_err(StartError::Directory)?;
     let wal_path = directory.wal_directory(DEFAULT_KEYSPACE).map_err(StartError::Directory)?;
     let origin = directory.identity.origin(&settings.peer_urls);
     let config = shard_config(settings, &directory, origin, cores)?;
-    let Origin::Founder { members } = &config.origin else {
+    let MemberOrigin::Initial { members } = &config.origin else {
         unreachable!("found_member founds");
     };
 
@@ -69,7 +69,7 @@ pub(super) fn make_member(
     store.checkpoint()?;
     let last = EntryId { index: store.engine.applied_index(), term: TERM };
     drop(store);
-    begin_log(&wal_path, last)?;
+    write_initial_wal(&wal_path, last)?;
     Ok(restored)
 }
 
@@ -103,13 +103,13 @@ pub(super) fn fill(
 }
 
 /// Writes a log that says one thing: all up to `last` is in the page file.
-fn begin_log(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
+fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     let directory = WalDirectory::open(path, None).map_err(system("open the WAL directory"))?;
-    let log_id = LogId(draw_random().map_err(system("read /dev/urandom"))?);
+    let log_id = LogId(random_u64().map_err(system("read /dev/urandom"))?);
     let mut writer = Writer::new(Start::fresh(log_id, RunNumber(1)));
     let wanted = writer.wants_segment().expect("a new log has no segment");
     let (segment, size_bytes) = (wanted.id, wanted.size_bytes);
-    let order = SegmentOrder::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
+    let order = SegmentJob::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
     let ready = directory.worker(None).work(order)?.expect("a segment was asked for");
     writer.segment_ready(segment);
     let group = GroupId(DEFAULT_GROUP);
@@ -117,8 +117,9 @@ fn begin_log(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     writer.append_checkpoint(group, last);
     let fault = |error| Fault::WalSegment { segment: segment.0, error };
     // The last frame covers the one before it.
-    while !writer.is_empty() || writer.needs_cover() {
-        let write = if writer.is_empty() { writer.seal_empty() } else { writer.seal() };
+    while !writer.is_empty() || writer.needs_sync_marker() {
+        let write =
+            if writer.is_empty() { writer.finish_empty_frame() } else { writer.finish_frame() };
         let write = write.expect("a new segment has room");
         let written = ready.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes);
         written.and_then(|()| ready.file.sync_all()).map_err(fault)?;

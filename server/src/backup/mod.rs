@@ -28,9 +28,9 @@ use contents::{Contents, REVISION_MAX};
 use engine::engine::ApplyError;
 use engine::page::map::Corruption;
 use file::BackupFile;
-use site::Site;
+use site::Destination;
 
-use crate::config::{self, Asked, ConfigError, Settings};
+use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::ctl::human_size;
 use crate::error::{Fault, StartError};
 
@@ -194,7 +194,7 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         return Err(SnapshotError::Usage(reason.to_owned()));
     }
     let settings = settings_of(arguments)?;
-    let site = Site::check(&settings)?;
+    let site = Destination::check(&settings)?;
     let backup = BackupFile::open(&arguments.file, arguments.skip_hash_check)?;
     let contents = Contents::read(&backup)?;
     let bump = i64::try_from(arguments.bump_revision)
@@ -203,10 +203,10 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         .filter(|revision| *revision <= REVISION_MAX)
         .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
     let site = site.prepare(&settings)?;
-    let made = filling::make_member(&settings, &site, &backup, &contents, bump);
+    let made = filling::build_member(&settings, &site, &backup, &contents, bump);
     let filling::Restored { revision, warnings } = made
         .and_then(|restored| site.finish().map(|()| restored))
-        .inspect_err(|_| site.give_up())?;
+        .inspect_err(|_| site.roll_back())?;
     for warning in warnings {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
@@ -230,8 +230,8 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
     // Nobody is called from here: what certificates there will be is for the first start to know.
     let stated = stated.chain(["--peer-auto-tls".to_owned()]);
     match config::read(&stated.collect::<Vec<_>>(), &[])? {
-        Asked::Run(values) => Ok(Settings::check(values)?),
-        Asked::Version | Asked::Help(_) => unreachable!("no such flag was put together"),
+        Invocation::Run(values) => Ok(Settings::check(values)?),
+        Invocation::Version | Invocation::Help(_) => unreachable!("no such flag was put together"),
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
     use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
 
     /// To restore a file that is not there.
-    fn asked(data: &Path, flags: &[&str]) -> RestoreArguments {
+    fn restore_arguments(data: &Path, flags: &[&str]) -> RestoreArguments {
         let words = ["x", "restore", "no-such-file", "--data-dir", data.to_str().unwrap()];
         let words = words.into_iter().chain(flags.iter().copied());
         match SnapshotArguments::parse_from(words).command {
@@ -251,35 +251,36 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_speaks_tls_is_restored_without_its_certificates() {
+    fn a_tls_cluster_is_restored_without_its_certificates() {
         let base = tempfile::tempdir().unwrap();
         let flags = [
             "--name=a",
             "--initial-cluster=a=https://10.0.0.1:2380,b=https://10.0.0.2:2380",
             "--initial-advertise-peer-urls=https://10.0.0.1:2380",
         ];
-        let settings = settings_of(&asked(&base.path().join("data"), &flags)).unwrap();
+        let settings = settings_of(&restore_arguments(&base.path().join("data"), &flags)).unwrap();
         // Nobody is asked, or this would take its time: the addresses are somebody else's.
-        let identity = crate::bootstrap::found_member(&settings, 1).unwrap();
+        let identity = crate::bootstrap::create_identity_offline(&settings, 1).unwrap();
         assert_eq!(identity.name, "a");
         assert!(!base.path().join("data").exists());
     }
 
-    fn begin_member(site: &Site<'_>, settings: &Settings) {
-        let born = || crate::bootstrap::found_member(settings, 1);
-        let mut member = DataDirectory::open::<StartError>(&site.making, site.wal, born).unwrap();
-        member.settle().unwrap();
+    fn begin_member(site: &Destination<'_>, settings: &Settings) {
+        let born = || crate::bootstrap::create_identity_offline(settings, 1);
+        let mut member = DataDirectory::open::<StartError>(&site.staging, site.wal, born).unwrap();
+        member.commit_new_identity().unwrap();
         member.wal_directory(DEFAULT_KEYSPACE).unwrap();
     }
 
     /// One that was killed: the next takes away what it left, and nothing else.
     #[test]
-    fn an_earlier_try_is_not_in_the_way() {
+    fn a_killed_restore_does_not_block_the_next() {
         let base = tempfile::tempdir().unwrap();
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         std::fs::create_dir_all(data.join("lost+found")).unwrap();
-        let settings = settings_of(&asked(&data, &["--wal-dir", wal.to_str().unwrap()])).unwrap();
-        let site = || Site::check(&settings).and_then(|site| site.prepare(&settings));
+        let settings =
+            settings_of(&restore_arguments(&data, &["--wal-dir", wal.to_str().unwrap()])).unwrap();
+        let site = || Destination::check(&settings).and_then(|site| site.prepare(&settings));
         let tried = site().unwrap();
         assert!(site().is_err(), "one at a time");
         begin_member(&tried, &settings);
@@ -302,34 +303,35 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_try_may_have_its_log_inside_of_the_data_directory() {
+    fn a_retry_accepts_a_wal_directory_inside_the_data_directory() {
         for foreign in ["member/snap", "member/wal/0.wal"] {
             let data = tempfile::tempdir().unwrap();
             let flag = format!("--wal-dir={}/member/wal", data.path().display());
-            let settings = settings_of(&asked(data.path(), &[&flag])).unwrap();
+            let settings = settings_of(&restore_arguments(data.path(), &[&flag])).unwrap();
             // The first one got no further than this.
             std::fs::create_dir(data.path().join("member")).unwrap();
             for is_killed in [true, false, false] {
-                let site = Site::check(&settings).and_then(|it| it.prepare(&settings)).unwrap();
+                let site =
+                    Destination::check(&settings).and_then(|it| it.prepare(&settings)).unwrap();
                 begin_member(&site, &settings);
                 if !is_killed {
-                    site.give_up();
+                    site.roll_back();
                 }
             }
             std::fs::write(data.path().join(foreign), "etcd's").unwrap();
-            assert!(Site::check(&settings).is_err());
+            assert!(Destination::check(&settings).is_err());
             std::fs::rename(data.path().join("member/wal"), data.path().join("member/log"))
                 .unwrap();
-            assert!(Site::check(&settings).is_err());
+            assert!(Destination::check(&settings).is_err());
         }
     }
 
     #[test]
-    fn nothing_is_restored_over_a_log_that_lies_there() {
+    fn an_existing_wal_is_not_overwritten() {
         let base = tempfile::tempdir().unwrap();
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         std::fs::create_dir_all(wal.join("wal-0")).unwrap();
-        let arguments = asked(&data, &["--wal-dir", wal.to_str().unwrap()]);
+        let arguments = restore_arguments(&data, &["--wal-dir", wal.to_str().unwrap()]);
         let refused = |part: &str| {
             let error = restore(&arguments).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");

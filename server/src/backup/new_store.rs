@@ -11,7 +11,7 @@ use shard::DEFAULT_GROUP;
 use super::SnapshotError;
 use super::site::system;
 use crate::driver::pages::page_file;
-use crate::driver::pages::page_file::{PageFileMap, PageOrder, PageWorker};
+use crate::driver::pages::page_file::{PageFileMap, PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
 /// The term of everything that a backup brings: every leader has a higher one.
@@ -36,7 +36,7 @@ impl NewStore {
         command::encode(command, ProposalId::default(), &mut entry);
         let index = self.engine.applied_index() + 1;
         match self.engine.apply(index, TERM, &entry, &mut WorkBudget::unlimited(), None)? {
-            Applied::Done(outcome) => self.make_room().map(|()| outcome.response),
+            Applied::Done(outcome) => self.checkpoint_if_full().map(|()| outcome.response),
             Applied::More => unreachable!("an unlimited budget is never spent"),
         }
     }
@@ -54,7 +54,7 @@ impl NewStore {
     }
 
     /// Writes pages to the file before there are too many in memory.
-    pub(super) fn make_room(&mut self) -> Result<(), SnapshotError> {
+    pub(super) fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
         if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
     }
 
@@ -62,9 +62,9 @@ impl NewStore {
         let plan = self.engine.end_interval();
         let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
         let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
-        self.worker.work(PageOrder::Write { pages })?;
-        self.worker.work(PageOrder::Sync { interval })?;
-        self.worker.work(PageOrder::Meta { interval, slot, bytes })?;
+        self.worker.work(PageJob::Write { pages })?;
+        self.worker.work(PageJob::Sync { interval })?;
+        self.worker.work(PageJob::Meta { interval, slot, bytes })?;
         self.engine.checkpoint_durable(interval);
         Ok(())
     }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use api::{Access, Caller, Command, Event, EventType, Form, KeyValue, Reject};
+use api::{Access, Caller, Command, Event, EventType, KeyValue, Reject, VersionLayout};
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
-use net::etcd::backup::record::{self, Place};
+use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Writer, users};
 
 use super::contents::Contents;
@@ -38,16 +38,16 @@ impl Backup {
     }
 
     fn put(self, main: i64, sub: i64, key: &[u8], value: &[u8]) -> Backup {
-        self.version(&Place { main, sub }.encode(), KeyValue { value, ..created(key, main) })
+        self.version(&RevisionKey { main, sub }.encode(), KeyValue { value, ..created(key, main) })
     }
 
     fn delete(self, main: i64, sub: i64, key: &[u8]) -> Backup {
-        let place = Place { main, sub }.encode_deletion();
+        let place = RevisionKey { main, sub }.encode_deletion();
         self.version(&place, KeyValue { key, ..KeyValue::default() })
     }
 
     fn compacted(self, main: i64) -> Backup {
-        self.with(record::META, record::COMPACTED, &Place { main, sub: 0 }.encode())
+        self.with(record::META, record::COMPACTED, &RevisionKey { main, sub: 0 }.encode())
     }
 
     fn lease(self, id: i64, ttl_s: i64) -> Backup {
@@ -122,8 +122,8 @@ fn restore(bytes: &[u8]) -> Result<(NewStore, Restored), String> {
             value_inline_bytes_max: 1_024,
             interval_pages_max: 10_000,
             interval_bytes_max: 1 << 30,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         })?;
         let restored = fill(&mut store, &backup, &contents, contents.revision)?;
         Ok((store, restored))
@@ -222,7 +222,7 @@ fn odd_users_and_roles_are_restored_without_gaining_access() {
 #[test]
 fn the_largest_key_and_value_and_odd_leases_are_restored() {
     let (key, value) = (vec![b'k'; PUT_KEY_SIZE_BYTES_MAX], vec![7; VALUE_SIZE_BYTES_MAX]);
-    let at = |main| Place { main, sub: 0 }.encode();
+    let at = |main| RevisionKey { main, sub: 0 }.encode();
     let backup = Backup::new().lease(-5, 0).lease(6, -1);
     let backup = backup.version(&at(2), KeyValue { value: &value, lease: -5, ..created(&key, 2) });
     let backup = backup.version(&at(3), KeyValue { lease: 99, ..created(b"no such lease", 3) });
@@ -236,7 +236,7 @@ fn the_largest_key_and_value_and_odd_leases_are_restored() {
 #[test]
 fn a_refusal_names_the_offending_record() {
     let new = Backup::new;
-    let at = Place { main: 4, sub: 0 }.encode();
+    let at = RevisionKey { main: 4, sub: 0 }.encode();
     let (key, long) = (created(b"k\n", 4), vec![b'x'; VALUE_SIZE_BYTES_MAX + 1]);
     let named = r#"key "k\n" at revision"#;
     let cases = [
@@ -296,7 +296,8 @@ fn files_of_other_kinds_are_named_as_such() {
 fn no_mutated_file_panics() {
     let leased = KeyValue { value: b"v", lease: 7, ..created(b"b", 3) };
     let backup = Backup::new().lease(7, 60).put(2, 0, b"a", b"1").compacted(4);
-    let backup = backup.version(&Place { main: 3, sub: 0 }.encode(), leased).delete(4, 0, b"a");
+    let backup =
+        backup.version(&RevisionKey { main: 3, sub: 0 }.encode(), leased).delete(4, 0, b"a");
     // A value that fills a leaf gives the bucket a branch.
     let backup = backup.put(4, 1, b"c", &[0; 4_000]).delete(5, 0, b"b");
     let backup = backup.role(b"r", &[(2, b"a", b"b")]).user(b"root", b"h", &["r", "root"]);

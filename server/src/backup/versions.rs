@@ -7,7 +7,7 @@ use api::KeyValue;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
-use net::etcd::backup::record::{self, Place};
+use net::etcd::backup::record::{self, RevisionKey};
 
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
@@ -25,7 +25,7 @@ pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), S
         let corrupt = || backup.refuse(format_args!("the record {} is corrupt", Quoted(place)));
         let decoded = record::decode_key_value(value).map_err(|_| corrupt())?;
         let kv = KeyValue::from(&decoded);
-        let Some((place, is_deletion)) = Place::decode(place) else {
+        let Some((place, is_deletion)) = RevisionKey::decode(place) else {
             let key = Quoted(kv.key);
             return Err(backup.refuse(format_args!("key {key} has a corrupt revision")));
         };
@@ -41,14 +41,14 @@ pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), S
         })?;
         previous = Some(at);
         store.engine.load(at, kv, is_deletion)?;
-        store.make_room()
+        store.checkpoint_if_full()
     })?;
     Ok(())
 }
 
 /// The position at which a version is loaded, or why it cannot be.
 fn check(
-    place: Place,
+    place: RevisionKey,
     kv: &KeyValue<'_>,
     is_deletion: bool,
     previous: Option<Position>,

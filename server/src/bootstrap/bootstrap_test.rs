@@ -6,10 +6,10 @@ use std::thread::JoinHandle;
 
 use super::members::FetchError;
 use super::*;
-use crate::config::{Asked, read};
+use crate::config::{Invocation, read};
 
 /// Answers this many requests with these bytes, one connection each.
-fn member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
+fn fake_member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     (url, respond(listener, answer, requests))
@@ -35,7 +35,7 @@ fn respond(listener: TcpListener, answer: String, requests: usize) -> JoinHandle
     })
 }
 
-fn answer(json: &str) -> String {
+fn http_response(json: &str) -> String {
     format!(
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nX-Etcd-Cluster-Id: \
          536f0188ef2075ac\r\nContent-Length: {}\r\n\r\n{json}",
@@ -46,7 +46,7 @@ fn answer(json: &str) -> String {
 fn settings(flags: &[&str]) -> Settings {
     let flags: Vec<_> = flags.iter().map(|flag| (*flag).to_owned()).collect();
     match read(&flags, &[]).unwrap() {
-        Asked::Run(values) => Settings::check(values).unwrap(),
+        Invocation::Run(values) => Settings::check(values).unwrap(),
         other => panic!("asked for {other:?}"),
     }
 }
@@ -58,7 +58,7 @@ fn logger() -> Logger {
 const B: &str = "http://127.0.0.1:33390";
 
 /// A URL at which nobody listens.
-fn nobody() -> String {
+fn unused_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
@@ -69,24 +69,24 @@ fn joining(cluster: &str) -> Settings {
 }
 
 #[test]
-fn without_flags_a_member_founds_the_cluster_it_always_did() {
-    let identity = birth(&settings(&[]), 2, &logger()).unwrap();
+fn default_flags_bootstrap_etcds_default_cluster() {
+    let identity = create_identity(&settings(&[]), 2, &logger()).unwrap();
     assert_eq!(format!("{:x}", identity.member_id), "8e9e05c52164694d");
     assert_eq!(format!("{:x}", identity.cluster_id), "cdf818194e3a8c32");
     assert_eq!((identity.epoch, identity.cores), (0, 2));
-    let Some(Birth::Founder(members)) = identity.birth else { panic!("a founder") };
+    let Some(StoredOrigin::Founder(members)) = identity.birth else { panic!("a founder") };
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].name, "default");
     assert_eq!(members[0].peer_urls, ["http://localhost:2380"]);
 }
 
 #[test]
-fn founders_agree_on_ids_while_nobody_answers() {
-    let (a, c) = (nobody(), nobody());
+fn initial_members_agree_on_ids_without_contact() {
+    let (a, c) = (unused_url(), unused_url());
     let cluster = format!("--initial-cluster=a={a},b={B},c={c}");
     let of = |name: &str, url: &str| {
         let flags = [format!("--name={name}"), format!("--initial-advertise-peer-urls={url}")];
-        birth(&settings(&[&flags[0], &flags[1], &cluster]), 1, &logger()).unwrap()
+        create_identity(&settings(&[&flags[0], &flags[1], &cluster]), 1, &logger()).unwrap()
     };
     let (one, other) = (of("a", &a), of("b", B));
     assert_eq!(one.cluster_id, other.cluster_id);
@@ -97,7 +97,7 @@ fn founders_agree_on_ids_while_nobody_answers() {
 
 #[test]
 fn a_new_member_checks_peer_addresses_only_if_its_cluster_does() {
-    assert!(birth(&settings(&[]), 1, &logger()).unwrap().checks_peer_addresses);
+    assert!(create_identity(&settings(&[]), 1, &logger()).unwrap().checks_peer_addresses);
     for state in ["new", "existing"] {
         for header in ["", "X-Corestone-Peer-Address-Check: true\r\n"] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -109,7 +109,7 @@ fn a_new_member_checks_peer_addresses_only_if_its_cluster_does() {
                 ids[0], ids[1]
             );
             ids.sort_unstable();
-            let response = answer(&json)
+            let response = http_response(&json)
                 .replace("536f0188ef2075ac\r\n", &format!("{:x}\r\n{header}", cluster_id(&ids)));
             let thread = respond(listener, response, 1);
             let flags = [
@@ -118,7 +118,7 @@ fn a_new_member_checks_peer_addresses_only_if_its_cluster_does() {
                 format!("--initial-cluster-state={state}"),
             ];
             let settings = settings(&["--name=b", &flags[0], &flags[1], &flags[2]]);
-            let identity = birth(&settings, 1, &logger()).unwrap();
+            let identity = create_identity(&settings, 1, &logger()).unwrap();
             assert_eq!(identity.checks_peer_addresses, !header.is_empty(), "{state}");
             thread.join().unwrap();
         }
@@ -126,14 +126,14 @@ fn a_new_member_checks_peer_addresses_only_if_its_cluster_does() {
 }
 
 #[test]
-fn a_founder_that_lived_before_is_not_born_again() {
+fn a_member_that_has_already_run_cannot_bootstrap_again() {
     let own_id = crate::config::member_id(&[B.to_owned()], "etcd-cluster");
     for (client_urls, is_refused) in [("[\"http://127.0.0.1:1\"]", true), ("[]", false)] {
         let json = format!("[{{\"id\":{own_id},\"name\":\"b\",\"clientURLs\":{client_urls}}}]");
-        let (a, thread) = member(answer(&json), 1);
+        let (a, thread) = fake_member(http_response(&json), 1);
         let cluster = format!("--initial-cluster=a={a},b={B}");
         let advertised = format!("--initial-advertise-peer-urls={B}");
-        let born = birth(&settings(&["--name=b", &advertised, &cluster]), 1, &logger());
+        let born = create_identity(&settings(&["--name=b", &advertised, &cluster]), 1, &logger());
         assert_eq!(born.is_err(), is_refused);
         if let Err(error) = born {
             let text = format!("member {own_id:x} has already been bootstrapped");
@@ -144,8 +144,8 @@ fn a_founder_that_lived_before_is_not_born_again() {
 }
 
 #[test]
-fn one_that_joins_gets_the_id_it_was_given() {
-    let down = nobody();
+fn a_joining_member_takes_the_id_its_cluster_assigned() {
+    let down = unused_url();
     let json = |a: &str| {
         format!(
             "[{{\"id\":6662698563040693991,\"peerURLs\":[\"{a}\"],\"name\":\"a\",\
@@ -157,7 +157,7 @@ fn one_that_joins_gets_the_id_it_was_given() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let a = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
-    let (b, thread) = member(answer(&json(&a)), 1);
+    let (b, thread) = fake_member(http_response(&json(&a)), 1);
     // The first in the order of names does not answer; the second does.
     let joiner = joining(&format!("a={a},b={B},c={down}"));
     let mut cluster = joiner.initial_cluster().unwrap();
@@ -185,7 +185,7 @@ fn one_that_joins_gets_the_id_it_was_given() {
 
 /// A whole birth by joining: the member asked advertises the URL it is asked at.
 #[test]
-fn a_joiner_is_born_among_those_it_was_told() {
+fn a_joining_member_retries_and_records_its_peers() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let a = format!("http://{}", listener.local_addr().unwrap());
     let json = format!(
@@ -196,23 +196,23 @@ fn a_joiner_is_born_among_those_it_was_told() {
         // The first is broken off: asked again, it answers.
         drop(listener.accept().unwrap());
         let (mut stream, _) = listener.accept().unwrap();
-        stream.write_all(answer(&json).as_bytes()).unwrap();
+        stream.write_all(http_response(&json).as_bytes()).unwrap();
         let mut request = [0; 512];
         assert!(0 < stream.read(&mut request).unwrap());
     });
-    let identity = birth(&joining(&format!("a={a},b={B}")), 1, &logger()).unwrap();
+    let identity = create_identity(&joining(&format!("a={a},b={B}")), 1, &logger()).unwrap();
     thread.join().unwrap();
     assert_eq!((identity.cluster_id, identity.member_id), (0x536f_0188_ef20_75ac, 9));
     let known = KnownMember { id: 5, name: "a".to_owned(), peer_urls: vec![a] };
-    assert_eq!(identity.birth, Some(Birth::Joiner(vec![known])));
+    assert_eq!(identity.birth, Some(StoredOrigin::Joiner(vec![known])));
 }
 
 #[test]
-fn one_that_hears_from_nobody_says_so_as_etcd_does() {
+fn joining_without_a_response_fails_with_etcds_message() {
     let wait = Duration::from_millis(1);
     let text = "cannot fetch cluster info from peer urls: could not retrieve cluster information \
                 from the given URLs";
-    for cluster in [format!("a={},b={B}", nobody()), format!("b={B}")] {
+    for cluster in [format!("a={},b={B}", unused_url()), format!("b={B}")] {
         let settings = joining(&cluster);
         let cluster = settings.initial_cluster().unwrap();
         let error = join(&settings, &cluster, wait, &logger()).unwrap_err();
@@ -221,7 +221,7 @@ fn one_that_hears_from_nobody_says_so_as_etcd_does() {
 }
 
 #[test]
-fn answers_that_are_none_are_errors() {
+fn invalid_responses_are_errors() {
     let long = format!("HTTP/1.1 200 OK\r\nx: {}", "x".repeat(2 << 20));
     for (bytes, part) in [
         ("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", "404 Not Found"),
@@ -234,8 +234,8 @@ fn answers_that_are_none_are_errors() {
         ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n[", "end of file"),
         ("", "end of file"),
         (&long, "too long"),
-        (&answer("{}"), "no list of members"),
-        (&answer("[{\"id\":1},{\"id\":1}]"), "twice"),
+        (&http_response("{}"), "no list of members"),
+        (&http_response("[{\"id\":1},{\"id\":1}]"), "twice"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -254,7 +254,7 @@ fn answers_that_are_none_are_errors() {
 }
 
 #[test]
-fn one_who_never_answers_is_not_waited_for() {
+fn a_silent_peer_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let error = fetch(&url, Duration::from_millis(20), None).unwrap_err();
@@ -262,7 +262,7 @@ fn one_who_never_answers_is_not_waited_for() {
 }
 
 #[test]
-fn who_takes_a_connection_and_says_nothing_holds_no_start_up() {
+fn a_stalled_tls_handshake_times_out() {
     // A relay in front of a member that is not up yet does this.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());

@@ -54,14 +54,14 @@ pub enum FetchError {
     /// The URL leads nowhere, or nobody answers there.
     Io(io::Error),
     /// Something else than a list of members came back.
-    Answer(String),
+    Invalid(String),
 }
 
 impl fmt::Display for FetchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FetchError::Io(error) => error.fmt(f),
-            FetchError::Answer(reason) => f.write_str(reason),
+            FetchError::Invalid(reason) => f.write_str(reason),
         }
     }
 }
@@ -87,7 +87,7 @@ pub fn fetch(
             let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
             Box::new(StreamOwned::new(session, socket))
         }
-        (Some(_), None) => return Err(FetchError::Answer("https needs peer TLS".to_owned())),
+        (Some(_), None) => return Err(FetchError::Invalid("https needs peer TLS".to_owned())),
     };
     let host = url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/');
     let request = format!("GET /members HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
@@ -98,8 +98,8 @@ pub fn fetch(
         if let Some(body) = whole_body(&bytes)? {
             return members_of(&bytes, body);
         }
-        if ANSWER_SIZE_BYTES_MAX < bytes.len() {
-            return Err(FetchError::Answer("the answer is too long".to_owned()));
+        if RESPONSE_SIZE_BYTES_MAX < bytes.len() {
+            return Err(FetchError::Invalid("the answer is too long".to_owned()));
         }
         match stream.read(&mut chunk) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
@@ -119,19 +119,19 @@ impl<T: Read + Write> Stream for T {}
 /// writes, so the time is looked at here, in each call.
 struct TimedSocket {
     socket: Socket,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Read for TimedSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.socket.set_read_timeout(Some(left(self.until)?))?;
+        self.socket.set_read_timeout(Some(time_left(self.deadline)?))?;
         self.socket.read(buffer).map_err(timed_out)
     }
 }
 
 impl Write for TimedSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.set_write_timeout(Some(left(self.until)?))?;
+        self.socket.set_write_timeout(Some(time_left(self.deadline)?))?;
         self.socket.write(bytes).map_err(timed_out)
     }
 
@@ -154,15 +154,15 @@ fn connect(url: &str, until: Instant) -> io::Result<TimedSocket> {
     for address in dialer::resolve(url) {
         let domain = Domain::from(i32::from(address.family()));
         let socket = Socket::new(domain, Type::STREAM, None)?;
-        match socket.connect_timeout(&address, left(until)?) {
-            Ok(()) => return Ok(TimedSocket { socket, until }),
+        match socket.connect_timeout(&address, time_left(until)?) {
+            Ok(()) => return Ok(TimedSocket { socket, deadline: until }),
             Err(error) => last = error,
         }
     }
     Err(last)
 }
 
-fn left(until: Instant) -> io::Result<Duration> {
+fn time_left(until: Instant) -> io::Result<Duration> {
     match until.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
         left => Ok(left),
@@ -176,8 +176,8 @@ fn whole_body(bytes: &[u8]) -> Result<Option<std::ops::Range<usize>>, FetchError
     };
     let size = field(&bytes[..head_end], "content-length")?
         .and_then(|text| text.parse::<usize>().ok())
-        .filter(|size| *size <= ANSWER_SIZE_BYTES_MAX)
-        .ok_or_else(|| FetchError::Answer("the answer has no usable length".to_owned()))?;
+        .filter(|size| *size <= RESPONSE_SIZE_BYTES_MAX)
+        .ok_or_else(|| FetchError::Invalid("the answer has no usable length".to_owned()))?;
     let start = head_end + 4;
     Ok((start + size <= bytes.len()).then_some(start..start + size))
 }
@@ -185,14 +185,14 @@ fn whole_body(bytes: &[u8]) -> Result<Option<std::ops::Range<usize>>, FetchError
 /// The value of a header field of an answer whose status is 200.
 fn field<'a>(head: &'a [u8], name: &str) -> Result<Option<&'a str>, FetchError> {
     let head = std::str::from_utf8(head)
-        .map_err(|_| FetchError::Answer("the answer is not HTTP".to_owned()))?;
+        .map_err(|_| FetchError::Invalid("the answer is not HTTP".to_owned()))?;
     let mut lines = head.split("\r\n");
     let status = lines.next().unwrap_or_default();
     let after_version = status.strip_prefix("HTTP/1.").and_then(|rest| rest.get(1..));
     let is_ok = after_version.is_some_and(|rest| rest.starts_with(" 200"));
     if !is_ok {
         let start: String = status.chars().take(STATUS_CHARS_SHOWN).collect();
-        return Err(FetchError::Answer(format!("the answer is {start:?}")));
+        return Err(FetchError::Invalid(format!("the answer is {start:?}")));
     }
     Ok(lines
         .filter_map(|line| line.split_once(':'))
@@ -201,7 +201,7 @@ fn field<'a>(head: &'a [u8], name: &str) -> Result<Option<&'a str>, FetchError> 
 }
 
 fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluster, FetchError> {
-    let wrong = |reason: String| FetchError::Answer(reason);
+    let wrong = |reason: String| FetchError::Invalid(reason);
     let head = &bytes[..body.start - 4];
     let id = field(head, "x-etcd-cluster-id")?
         .and_then(|text| u64::from_str_radix(text, 16).ok())
@@ -226,5 +226,5 @@ fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluste
 }
 
 /// Far above what any cluster needs: a hundred members with long names.
-const ANSWER_SIZE_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 20;
 const STATUS_CHARS_SHOWN: usize = 60;

@@ -16,17 +16,21 @@ use serde_json::json;
 
 use crate::config::initial_cluster::InitialCluster;
 use crate::config::{ClusterState, Settings, cluster_id};
-use crate::data_directory::draw_random;
+use crate::data_directory::random_u64;
 use crate::error::StartError;
-use crate::identity::{Birth, FORMAT_VERSION, Identity, KnownMember};
+use crate::identity::{FORMAT_VERSION, Identity, KnownMember, StoredOrigin};
 use crate::log::Logger;
 use crate::tls::TlsFiles;
 
 /// Makes the identity of a new member.
-pub fn birth(settings: &Settings, cores: u16, logger: &Logger) -> Result<Identity, StartError> {
+pub fn create_identity(
+    settings: &Settings,
+    cores: u16,
+    logger: &Logger,
+) -> Result<Identity, StartError> {
     let cluster = settings.initial_cluster()?;
     let born = match settings.cluster_state {
-        ClusterState::New => found(settings, &cluster)?,
+        ClusterState::New => bootstrap_cluster(settings, &cluster)?,
         ClusterState::Existing => join(settings, &cluster, JOIN_WAIT_MAX, logger)?,
     };
     identity(settings, cores, born)
@@ -34,8 +38,8 @@ pub fn birth(settings: &Settings, cores: u16, logger: &Logger) -> Result<Identit
 
 /// Makes the identity of a new member of a new cluster, without asking anybody: the others are made
 /// elsewhere, and who listens at their addresses may be the cluster that is to be replaced.
-pub fn found_member(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
-    let (_, born) = founder(settings, &settings.initial_cluster()?)?;
+pub fn create_identity_offline(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
+    let (_, born) = initial_membership(settings, &settings.initial_cluster()?)?;
     identity(settings, cores, (Inherited::NEW_CLUSTER, born))
 }
 
@@ -54,11 +58,11 @@ impl Inherited {
 fn identity(
     settings: &Settings,
     cores: u16,
-    (inherited, born): (Inherited, Born),
+    (inherited, born): (Inherited, Membership),
 ) -> Result<Identity, StartError> {
     let (cluster_id, member_id, birth) = born;
     let birth_id =
-        draw_random().map_err(|error| StartError::System { what: "read /dev/urandom", error })?;
+        random_u64().map_err(|error| StartError::System { what: "read /dev/urandom", error })?;
     Ok(Identity {
         format_version: FORMAT_VERSION,
         birth_id,
@@ -74,15 +78,15 @@ fn identity(
 }
 
 /// Ids of cluster and member, and among whom it is born.
-type Born = (u64, u64, Birth);
+type Membership = (u64, u64, StoredOrigin);
 
 /// A founder by the flags, and where the others are.
-fn founder(
+fn initial_membership(
     settings: &Settings,
     cluster: &InitialCluster,
-) -> Result<(Vec<String>, Born), StartError> {
-    cluster.check_founding(&settings.name, &settings.peer_urls)?;
-    let founders = cluster.founders(&settings.cluster_token);
+) -> Result<(Vec<String>, Membership), StartError> {
+    cluster.check_bootstrapping(&settings.name, &settings.peer_urls)?;
+    let founders = cluster.initial_members(&settings.cluster_token);
     let ids: Vec<_> = founders.iter().map(|member| member.id).collect();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(StartError::Bootstrap(format!("two members of {cluster} have one id")));
@@ -92,11 +96,14 @@ fn founder(
     let others = founders.iter().filter(|member| member.id != own_id);
     let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
     let founders = founders.into_iter().map(KnownMember::from).collect();
-    Ok((urls, (cluster_id(&ids), own_id, Birth::Founder(founders))))
+    Ok((urls, (cluster_id(&ids), own_id, StoredOrigin::Founder(founders))))
 }
 
-fn found(settings: &Settings, cluster: &InitialCluster) -> Result<(Inherited, Born), StartError> {
-    let (urls, born) = founder(settings, cluster)?;
+fn bootstrap_cluster(
+    settings: &Settings,
+    cluster: &InitialCluster,
+) -> Result<(Inherited, Membership), StartError> {
+    let (urls, born) = initial_membership(settings, cluster)?;
     let (cluster_id, own_id, _) = born;
     // The first that answers tells; those that are not up yet cannot know of an earlier life.
     let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
@@ -122,7 +129,7 @@ fn join(
     cluster: &InitialCluster,
     wait: Duration,
     logger: &Logger,
-) -> Result<(Inherited, Born), StartError> {
+) -> Result<(Inherited, Membership), StartError> {
     cluster.check_joining(&settings.name)?;
     let others = cluster.iter().filter(|(name, _)| *name != settings.name);
     let urls: Vec<&String> = others.flat_map(|(_, urls)| urls).collect();
@@ -141,7 +148,7 @@ fn join(
                         logger.info("joining a cluster", &cluster_id);
                         let RemoteCluster { epoch, checks_peer_addresses, .. } = remote;
                         let inherited = Inherited { epoch, checks_peer_addresses };
-                        return Ok((inherited, (remote.id, own_id, Birth::Joiner(others))));
+                        return Ok((inherited, (remote.id, own_id, StoredOrigin::Joiner(others))));
                     }
                     // Another one may have heard of more changes.
                     Err(mismatch) => reason = format!("error validating peerURLs: {mismatch}"),
@@ -164,7 +171,7 @@ fn join(
             logger.warn("not joined yet; trying again", &[("reason", json!(reason)), wait_ms]);
         }
         is_first = false;
-        std::thread::sleep(FETCH_DISTANCE);
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
@@ -214,7 +221,7 @@ fn match_members(
 /// For one answer.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Between two rounds over all URLs.
-const FETCH_DISTANCE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long one that joins asks again: a member may lag behind the change that added it, and the
 /// whole cluster may be on its way up.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(5);

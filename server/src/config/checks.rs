@@ -10,32 +10,32 @@ use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
 use net::http2::Limits;
 use shard::config::AutoCompaction;
 
-use super::flags::{self, FLAGS, Standing};
+use super::flags::{self, FLAGS, Support};
 use super::values::{Values, parse_switch};
 use super::{ClusterState, ConfigError, duration, url};
 use crate::driver::wal::faults::WalFaults;
 
 /// Answers why nobody can be born with these flags, if so.
-pub(super) fn check_standing(
+pub(super) fn check_support(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<Option<ConfigError>, ConfigError> {
-    let mut birth_refusal = values.birth_refusal.clone();
+    let mut birth_refusal = values.bootstrap_refusal.clone();
     for (name, value, _) in values.iter() {
         let flag = flags::find(name).expect("values holds only flags of the table");
-        let is_switch = flag.form == flags::Form::Switch;
+        let is_switch = flag.syntax == flags::Syntax::Switch;
         let is_harmless = value == flag.default
             || value.is_empty()
             || (is_switch && parse_switch(name, value) == parse_switch(name, flag.default))
-            || (flag.form == flags::Form::Duration && is_equal_duration(value, flag.default));
-        match flag.standing {
+            || (flag.syntax == flags::Syntax::Duration && is_equal_duration(value, flag.default));
+        match flag.support {
             _ if is_harmless => {}
-            Standing::Implemented => {}
-            Standing::Tuning => {
+            Support::Implemented => {}
+            Support::Ignored => {
                 warnings.push(format!("--{name}={value} has no effect in corestone"));
             }
-            Standing::Refused => return Err(ConfigError::refused(name, value)),
-            Standing::RefusedAtBirth => {
+            Support::Refused => return Err(ConfigError::refused(name, value)),
+            Support::RefusedAtBootstrap => {
                 birth_refusal.get_or_insert_with(|| ConfigError::refused(name, value));
             }
         }
@@ -67,7 +67,7 @@ pub(super) fn check_gates(
             "InitialCorruptCheck" => is_compared_first = is_on,
             // Every checkpoint is compared, whether asked for or not.
             "CompactHashCheck" => {}
-            other if flags::OTHER_GATES.contains(&other) => {
+            other if flags::IGNORED_GATES.contains(&other) => {
                 warnings.push(format!("feature gate {gate}={is_on} has no effect in corestone"));
             }
             _ => return Err(ConfigError::Invalid(format!("unrecognized feature gate: {gate}"))),
@@ -162,7 +162,7 @@ pub(super) fn check_http2(values: &Values) -> Result<Limits, ConfigError> {
     };
     Ok(Limits {
         streams_max,
-        client_ping_distance_ms_min: ms("grpc-keepalive-min-time", CLIENT_PING_MS_MIN_DEFAULT)?,
+        client_ping_interval_ms_min: ms("grpc-keepalive-min-time", CLIENT_PING_MS_MIN_DEFAULT)?,
         keep_alive_interval_ms: ms("grpc-keepalive-interval", limits.keep_alive_interval_ms)?,
         keep_alive_timeout_ms: ms("grpc-keepalive-timeout", limits.keep_alive_timeout_ms)?,
         ..limits
@@ -220,17 +220,17 @@ const REQUEST_BYTES_MAX: usize = ENTRY_DATA_BYTES_MAX / 2;
 /// A flag's duration, in microseconds.
 pub(super) fn parse_duration(values: &Values, name: &str) -> Result<u64, ConfigError> {
     let text = values.text(name);
-    duration::parse_us(text).ok_or_else(|| unreadable(text, name))
+    duration::parse_us(text).ok_or_else(|| parse_error(text, name))
 }
 
-fn unreadable(text: &str, name: &str) -> ConfigError {
+fn parse_error(text: &str, name: &str) -> ConfigError {
     ConfigError::Usage(format!("invalid value {text:?} for flag -{name}: parse error"))
 }
 
 pub(super) fn number(values: &Values, name: &str, min: i64, max: i64) -> Result<i64, ConfigError> {
     assert!(FLAGS.iter().any(|flag| flag.name == name));
     let text = values.text(name);
-    let parsed = text.parse::<i64>().map_err(|_| unreadable(text, name))?;
+    let parsed = text.parse::<i64>().map_err(|_| parse_error(text, name))?;
     if parsed < min || max < parsed {
         return Err(ConfigError::Invalid(format!("--{name}={text} must be in {min}..={max}")));
     }

@@ -9,20 +9,20 @@
 
 /// What becomes of a flag that is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Support {
     /// It does what etcd's documentation says.
     Implemented,
     /// Accepted without effect, with one warning.
-    Tuning,
+    Ignored,
     /// It promises safety that is not built.
     Refused,
     /// It says how a member finds its cluster when it is born, and is not built: later it says nothing.
-    RefusedAtBirth,
+    RefusedAtBootstrap,
 }
 
 /// How a flag's value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum Syntax {
     /// Any text, also numbers.
     Text,
     /// `--flag` alone means true; `--flag=false`.
@@ -39,9 +39,9 @@ pub struct Flag {
     /// Value when nothing sets it.
     pub default: &'static str,
     /// How it is written.
-    pub form: Form,
+    pub syntax: Syntax,
     /// What becomes of it.
-    pub standing: Standing,
+    pub support: Support,
     /// One line for `--help`.
     pub help: &'static str,
 }
@@ -49,15 +49,15 @@ pub struct Flag {
 const fn flag(
     name: &'static str,
     default: &'static str,
-    form: Form,
-    standing: Standing,
+    form: Syntax,
+    standing: Support,
     help: &'static str,
 ) -> Flag {
-    Flag { name, default, form, standing, help }
+    Flag { name, default, syntax: form, support: standing, help }
 }
 
-use Form::{Duration, Switch, Text};
-use Standing::{Implemented, Refused, RefusedAtBirth, Tuning};
+use Support::{Ignored, Implemented, Refused, RefusedAtBootstrap};
+use Syntax::{Duration, Switch, Text};
 
 /// The flags, in the order of `--help`.
 pub const FLAGS: &[Flag] = &[
@@ -84,27 +84,33 @@ pub const FLAGS: &[Flag] = &[
     flag("initial-cluster-token", "etcd-cluster", Text, Implemented, "Goes into the ids."),
     flag("advertise-client-urls", DEFAULT_CLIENT, Text, Implemented, "Client URLs published."),
     flag("force-new-cluster", "false", Switch, Implemented, "Leave all other members behind."),
-    flag("discovery-token", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-endpoints", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-dial-timeout", "2s", Duration, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-request-timeout", "5s", Duration, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-keepalive-time", "2s", Duration, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-keepalive-timeout", "6s", Duration, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-insecure-transport", "true", Switch, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-insecure-skip-tls-verify", "false", Switch, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-cert", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-key", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-cacert", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-user", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-password", "", Text, RefusedAtBirth, "v3 discovery."),
-    flag("discovery-fallback", "exit", Text, Tuning, "v2 discovery, which etcd has no more."),
-    flag("discovery-srv", "", Text, RefusedAtBirth, "DNS discovery."),
-    flag("discovery-srv-name", "", Text, RefusedAtBirth, "DNS discovery."),
+    flag("discovery-token", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-endpoints", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-dial-timeout", "2s", Duration, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-request-timeout", "5s", Duration, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-keepalive-time", "2s", Duration, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-keepalive-timeout", "6s", Duration, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-insecure-transport", "true", Switch, RefusedAtBootstrap, "v3 discovery."),
+    flag(
+        "discovery-insecure-skip-tls-verify",
+        "false",
+        Switch,
+        RefusedAtBootstrap,
+        "v3 discovery.",
+    ),
+    flag("discovery-cert", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-key", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-cacert", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-user", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-password", "", Text, RefusedAtBootstrap, "v3 discovery."),
+    flag("discovery-fallback", "exit", Text, Ignored, "v2 discovery, which etcd has no more."),
+    flag("discovery-srv", "", Text, RefusedAtBootstrap, "DNS discovery."),
+    flag("discovery-srv-name", "", Text, RefusedAtBootstrap, "DNS discovery."),
     flag("strict-reconfig-check", "true", Switch, Implemented, "Refuse changes that risk quorum."),
     flag("pre-vote", "true", Switch, Implemented, "Raft pre-vote."),
     flag("max-learners", "1", Text, Implemented, "Learners permitted at one time."),
-    flag("initial-election-tick-advance", "true", Switch, Tuning, "Shorten the first timeout."),
-    flag("downgrade-check-time", "5s", Duration, Tuning, "Period of the downgrade check."),
+    flag("initial-election-tick-advance", "true", Switch, Ignored, "Shorten the first timeout."),
+    flag("downgrade-check-time", "5s", Duration, Ignored, "Period of the downgrade check."),
     // Logging.
     flag("logger", "zap", Text, Implemented, "Only 'zap': JSON lines in its shape."),
     flag("log-outputs", "default", Text, Implemented, "default, stderr, stdout or a file."),
@@ -112,14 +118,14 @@ pub const FLAGS: &[Flag] = &[
     flag("log-format", "json", Text, Implemented, "json or console."),
     flag("enable-log-rotation", "false", Switch, Implemented, "Rotate a log file."),
     flag("log-rotation-config-json", LOG_ROTATION, Text, Implemented, "How it is rotated."),
-    flag("warning-apply-duration", "100ms", Duration, Tuning, "Log applies slower than this."),
+    flag("warning-apply-duration", "100ms", Duration, Ignored, "Log applies slower than this."),
     flag("warning-unary-request-duration", "300ms", Duration, Implemented, "Log slower calls."),
     // Security.
     flag("cert-file", "", Text, Implemented, "Client TLS: the certificate, PEM."),
     flag("key-file", "", Text, Implemented, "Client TLS: its key."),
     flag("client-cert-auth", "false", Switch, Implemented, "Clients need certificates."),
-    flag("client-cert-file", "", Text, Tuning, "Certificate of etcd's gateway."),
-    flag("client-key-file", "", Text, Tuning, "Key of etcd's gateway."),
+    flag("client-cert-file", "", Text, Ignored, "Certificate of etcd's gateway."),
+    flag("client-key-file", "", Text, Ignored, "Key of etcd's gateway."),
     flag("client-crl-file", "", Text, Implemented, "Clients' certificates revoked, DER."),
     flag("client-cert-allowed-hostname", "", Text, Implemented, "Hosts clients may be."),
     flag("trusted-ca-file", "", Text, Implemented, "Who signs clients' certificates."),
@@ -168,20 +174,20 @@ pub const FLAGS: &[Flag] = &[
         "compact-hash-check-time",
         "1m",
         Duration,
-        Tuning,
+        Ignored,
         "Stores are compared at each checkpoint.",
     ),
     flag("feature-gates", "", Text, Implemented, "Name=true,...; safety gates are refused."),
     // Tuning.
-    flag("snapshot-count", "10000", Text, Tuning, "Entries between snapshots."),
-    flag("snapshot-catchup-entries", "5000", Text, Tuning, "Entries kept for followers."),
-    flag("max-snapshots", "5", Text, Tuning, "Snapshot files kept."),
+    flag("snapshot-count", "10000", Text, Ignored, "Entries between snapshots."),
+    flag("snapshot-catchup-entries", "5000", Text, Ignored, "Entries kept for followers."),
+    flag("max-snapshots", "5", Text, Ignored, "Snapshot files kept."),
     flag("v2-deprecation", "write-only", Text, Implemented, "There is no second API here."),
-    flag("max-wals", "5", Text, Tuning, "WAL files kept."),
-    flag("memory-mlock", "false", Switch, Tuning, "Lock pages in memory."),
-    flag("backend-bbolt-freelist-type", "map", Text, Tuning, "bbolt's free list."),
-    flag("backend-batch-interval", "0", Duration, Tuning, "Time between backend commits."),
-    flag("backend-batch-limit", "0", Text, Tuning, "Operations between backend commits."),
+    flag("max-wals", "5", Text, Ignored, "WAL files kept."),
+    flag("memory-mlock", "false", Switch, Ignored, "Lock pages in memory."),
+    flag("backend-bbolt-freelist-type", "map", Text, Ignored, "bbolt's free list."),
+    flag("backend-batch-interval", "0", Duration, Ignored, "Time between backend commits."),
+    flag("backend-batch-limit", "0", Text, Ignored, "Operations between backend commits."),
     flag(
         "max-concurrent-streams",
         "4294967295",
@@ -195,19 +201,19 @@ pub const FLAGS: &[Flag] = &[
     flag("socket-reuse-port", "false", Switch, Implemented, "SO_REUSEPORT on listeners."),
     flag("socket-reuse-address", "false", Switch, Implemented, "SO_REUSEADDR on listeners."),
     flag("enable-grpc-gateway", "true", Switch, Implemented, "JSON gateway."),
-    flag("raft-read-timeout", "5s", Duration, Tuning, "Read timeout of peer connections."),
-    flag("raft-write-timeout", "5s", Duration, Tuning, "Write timeout of peer connections."),
-    flag("enable-pprof", "false", Switch, Tuning, "Go's profiles."),
-    flag("metrics", "basic", Text, Tuning, "basic or extensive."),
-    flag("enable-distributed-tracing", "false", Switch, Tuning, "OTLP tracing."),
-    flag("distributed-tracing-address", "localhost:4317", Text, Tuning, "Its collector."),
-    flag("distributed-tracing-service-name", "etcd", Text, Tuning, "Its service name."),
-    flag("distributed-tracing-instance-id", "", Text, Tuning, "Its instance id."),
-    flag("distributed-tracing-sampling-rate", "0", Text, Tuning, "Samples in a million."),
-    flag("compaction-batch-limit", "0", Text, Tuning, "Revisions removed in a batch."),
-    flag("compaction-sleep-interval", "0", Duration, Tuning, "Pause between batches."),
-    flag("bootstrap-defrag-threshold-megabytes", "0", Text, Tuning, "Defragment at start."),
-    flag("unsafe-no-fsync", "false", Switch, Tuning, "Ignored: every commit is synced."),
+    flag("raft-read-timeout", "5s", Duration, Ignored, "Read timeout of peer connections."),
+    flag("raft-write-timeout", "5s", Duration, Ignored, "Write timeout of peer connections."),
+    flag("enable-pprof", "false", Switch, Ignored, "Go's profiles."),
+    flag("metrics", "basic", Text, Ignored, "basic or extensive."),
+    flag("enable-distributed-tracing", "false", Switch, Ignored, "OTLP tracing."),
+    flag("distributed-tracing-address", "localhost:4317", Text, Ignored, "Its collector."),
+    flag("distributed-tracing-service-name", "etcd", Text, Ignored, "Its service name."),
+    flag("distributed-tracing-instance-id", "", Text, Ignored, "Its instance id."),
+    flag("distributed-tracing-sampling-rate", "0", Text, Ignored, "Samples in a million."),
+    flag("compaction-batch-limit", "0", Text, Ignored, "Revisions removed in a batch."),
+    flag("compaction-sleep-interval", "0", Duration, Ignored, "Pause between batches."),
+    flag("bootstrap-defrag-threshold-megabytes", "0", Text, Ignored, "Defragment at start."),
+    flag("unsafe-no-fsync", "false", Switch, Ignored, "Ignored: every commit is synced."),
     // Our own.
     flag("listen-binary-urls", DEFAULT_BINARY, Text, Implemented, "URLs of the binary protocol."),
     flag("advertise-binary-urls", "", Text, Implemented, "Those published [as listened on]."),
@@ -248,7 +254,7 @@ pub const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// Feature gates of etcd that have no effect here.
-pub const OTHER_GATES: &[&str] = &[
+pub const IGNORED_GATES: &[&str] = &[
     "StopGRPCServiceOnDefrag",
     "TxnModeWriteWithSharedBuffer",
     "LeaseCheckpoint",
@@ -284,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_aliases_lead_somewhere() {
+    fn names_are_unique_and_aliases_resolve() {
         let names: BTreeSet<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(names.len(), FLAGS.len());
         for (old, new) in ALIASES {
@@ -294,8 +300,8 @@ mod tests {
     }
 
     #[test]
-    fn switches_default_to_a_truth_value() {
-        for flag in FLAGS.iter().filter(|flag| flag.form == Switch) {
+    fn switches_have_boolean_defaults() {
+        for flag in FLAGS.iter().filter(|flag| flag.syntax == Switch) {
             assert!(matches!(flag.default, "true" | "false"), "{}", flag.name);
         }
     }

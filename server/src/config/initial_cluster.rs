@@ -33,14 +33,18 @@ impl InitialCluster {
     }
 
     /// The cluster of one member, for which nothing was named.
-    pub fn of_one(name: &str, peer_urls: &[String]) -> InitialCluster {
+    pub fn single_member(name: &str, peer_urls: &[String]) -> InitialCluster {
         let mut urls = peer_urls.to_vec();
         urls.sort();
         InitialCluster { members: BTreeMap::from([(name.to_owned(), urls)]) }
     }
 
     /// Checks it for a member that founds a cluster with the others.
-    pub fn check_founding(&self, name: &str, advertised: &[String]) -> Result<(), ConfigError> {
+    pub fn check_bootstrapping(
+        &self,
+        name: &str,
+        advertised: &[String],
+    ) -> Result<(), ConfigError> {
         let own = self.urls_of(name)?;
         check_advertised(name, own, advertised)?;
         self.check_duplicates()
@@ -71,7 +75,7 @@ impl InitialCluster {
     }
 
     /// The founders with their ids, ascending by id.
-    pub fn founders(&self, cluster_token: &str) -> Vec<InitialMember> {
+    pub fn initial_members(&self, cluster_token: &str) -> Vec<InitialMember> {
         let mut founders: Vec<_> = self
             .members
             .iter()
@@ -193,11 +197,11 @@ fn resolved(url: &str) -> String {
 mod tests {
     use super::*;
 
-    fn founding(cluster: &str, advertised: &str) -> Result<Vec<InitialMember>, String> {
+    fn initial_members_of(cluster: &str, advertised: &str) -> Result<Vec<InitialMember>, String> {
         let check = || {
             let cluster = InitialCluster::parse(cluster)?;
-            cluster.check_founding("a", &super::super::url::split(advertised))?;
-            Ok(cluster.founders("etcd-cluster"))
+            cluster.check_bootstrapping("a", &super::super::url::split(advertised))?;
+            Ok(cluster.initial_members("etcd-cluster"))
         };
         check().map_err(|error: ConfigError| error.to_string())
     }
@@ -205,9 +209,9 @@ mod tests {
     const A: &str = "http://127.0.0.1:33380";
 
     #[test]
-    fn founders_are_ascending_by_the_ids_that_etcd_gives_them() {
+    fn initial_members_have_etcds_ids_and_are_sorted_by_them() {
         let text = "b=http://127.0.0.1:33390,a=http://127.0.0.1:33380";
-        let founders = founding(text, A).unwrap();
+        let founders = initial_members_of(text, A).unwrap();
         let ids: Vec<_> = founders.iter().map(|m| (format!("{:x}", m.id), &m.name[..])).collect();
         // As `etcd` logs them for these flags.
         assert_eq!(
@@ -220,7 +224,7 @@ mod tests {
 
     #[test]
     fn what_etcd_refuses_is_refused_with_its_texts() {
-        let text_of = |cluster: &str| founding(cluster, A).expect_err(cluster);
+        let text_of = |cluster: &str| initial_members_of(cluster, A).expect_err(cluster);
         for (cluster, text) in [
             (
                 "b=http://127.0.0.1:33380",
@@ -275,7 +279,7 @@ mod tests {
         }
         assert!(text_of("a=unixs://127.0.0.1:33380").contains("TLS"));
         let two = "http://127.0.0.1:33380,http://127.0.0.1:33381";
-        let text = founding("a=http://127.0.0.1:33380", two).unwrap_err();
+        let text = initial_members_of("a=http://127.0.0.1:33380", two).unwrap_err();
         assert!(text.contains("missing from --initial-cluster=a=http://127.0.0.1:33380"), "{text}");
     }
 
@@ -294,7 +298,7 @@ mod tests {
     #[test]
     fn a_name_may_have_several_urls_in_any_order() {
         let text = "a=http://127.0.0.1:2,b=http://10.0.0.1:1,a=http://127.0.0.1:1";
-        let founders = founding(text, "http://127.0.0.1:1,http://127.0.0.1:2").unwrap();
+        let founders = initial_members_of(text, "http://127.0.0.1:1,http://127.0.0.1:2").unwrap();
         assert_eq!(founders.len(), 2);
         let cluster = InitialCluster::parse(text).unwrap();
         assert_eq!(
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_joins_may_advertise_what_it_was_added_with() {
+    fn a_joining_member_only_has_to_be_listed() {
         let cluster = InitialCluster::parse("a=http://127.0.0.1:1,b=http://127.0.0.1:2").unwrap();
         cluster.check_joining("b").unwrap();
         assert!(cluster.check_joining("c").unwrap_err().to_string().contains("\"c\""));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use shard::keyspace::{NAME_SIZE_BYTES_MAX, is_name};
+use shard::keyspace::{NAME_SIZE_BYTES_MAX, is_valid_name};
 
 use super::ConfigError;
 use super::url::{self, ListenAddress};
@@ -48,14 +48,14 @@ pub fn check(
         }
     }
     let keyspaces = listened.into_iter().map(|(name, urls)| {
-        let listen_client = url::joined(url::check_listen(LISTEN, &urls)?);
+        let listen_client = url::merge_duplicates(url::check_listen(LISTEN, &urls)?);
         let stated = binary.get(&name).map_or("", String::as_str);
         let listen_binary = url::check_listen(LISTEN_BINARY, stated)?;
         let client_urls = match advertised.get(&name) {
             Some(urls) => url::check_advertised(ADVERTISE, urls)?,
-            None => url::told_of(&listen_client, default_urls),
+            None => url::default_advertised(&listen_client, default_urls),
         };
-        let binary_urls = url::told_of(&listen_binary, &client_urls);
+        let binary_urls = url::default_advertised(&listen_binary, &client_urls);
         Ok(KeyspaceSettings { name, listen_client, listen_binary, client_urls, binary_urls })
     });
     keyspaces.collect()
@@ -70,7 +70,7 @@ fn pairs(flag: &str, text: &str) -> Result<BTreeMap<String, String>, ConfigError
         };
         let (name, url) =
             pair.split_once('=').ok_or_else(|| invalid("it must be name=URL".to_owned()))?;
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(invalid(format!(
                 "a keyspace's name is made of small letters, digits and dashes, begins with a letter, has \
                  {NAME_SIZE_BYTES_MAX} characters at most, and is not 'default'"
@@ -88,17 +88,17 @@ fn pairs(flag: &str, text: &str) -> Result<BTreeMap<String, String>, ConfigError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::values::{Asked, read};
+    use crate::config::values::{Invocation, read};
 
     fn checked(arguments: &[&str]) -> Result<Vec<KeyspaceSettings>, String> {
         let arguments: Vec<_> = arguments.iter().map(|it| (*it).to_owned()).collect();
-        let Ok(Asked::Run(values)) = read(&arguments, &[]) else { panic!("it can be read") };
+        let Ok(Invocation::Run(values)) = read(&arguments, &[]) else { panic!("it can be read") };
         let default_urls = ["http://10.0.0.1:2379".to_owned()];
         check(&values, &default_urls).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn keyspaces_come_in_the_order_of_their_names() {
+    fn keyspaces_are_sorted_by_name() {
         let listen = "--listen-keyspace-urls=leases=http://127.0.0.1:7,events=http://0.0.0.0:5,\
                       events=https://10.0.0.1:6";
         let binary = "--listen-keyspace-binary-urls=events=http://0.0.0.0:8";
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn invalid_keyspace_flags_are_refused() {
         for (arguments, part) in [
             (vec!["--listen-keyspace-urls=http://127.0.0.1:5"], "name"),
             (vec!["--listen-keyspace-urls=default=http://127.0.0.1:5"], "not 'default'"),

@@ -10,7 +10,7 @@ use crate::log_file::Rotation;
 /// `--log-rotation-config-json`; what is not named counts as 0, and what is not known as nothing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Stated {
+struct RotationJson {
     /// MiB; 0 is the default.
     maxsize: u32,
     /// Days.
@@ -29,13 +29,13 @@ pub(super) fn check(
     if !parse_switch("enable-log-rotation", values.text("enable-log-rotation"))? {
         return Ok(None);
     }
-    let is_file = |output: &&String| !NO_FILES.contains(&output.as_str());
+    let is_file = |output: &&String| !STREAM_OUTPUTS.contains(&output.as_str());
     if outputs.iter().filter(is_file).count() != 1 {
         let reason =
             "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError::Invalid(reason.to_owned()));
     }
-    let stated: Stated = serde_json::from_str(values.text("log-rotation-config-json"))
+    let stated: RotationJson = serde_json::from_str(values.text("log-rotation-config-json"))
         .map_err(|error| ConfigError::Invalid(format!("invalid log rotation config: {error}")))?;
     for (name, is_asked) in [("compress", stated.compress), ("localtime", stated.localtime)] {
         if is_asked {
@@ -51,24 +51,26 @@ pub(super) fn check(
 }
 
 /// Outputs that are no files.
-const NO_FILES: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
+const STREAM_OUTPUTS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 const SIZE_MIB_DEFAULT: u32 = 100;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Asked, Settings, read};
+    use crate::config::{Invocation, Settings, read};
 
     fn settings(flags: &[&str]) -> Result<Settings, String> {
         let flags: Vec<_> = flags.iter().map(|flag| format!("--{flag}")).collect();
         match read(&flags, &[]) {
-            Ok(Asked::Run(values)) => Settings::check(values).map_err(|error| error.to_string()),
+            Ok(Invocation::Run(values)) => {
+                Settings::check(values).map_err(|error| error.to_string())
+            }
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn one_file_is_rotated_as_it_was_asked_for() {
+    fn rotation_needs_one_file_and_follows_the_json_settings() {
         const ON: &str = "enable-log-rotation";
         let rotation = |flags: &[&str]| settings(flags).map(|settings| settings.log_rotation);
         let expected = |mib: u64, backups_max, days: u64| {

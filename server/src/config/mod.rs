@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use auth_token::TokenFiles;
 use checks::{
     check_auto_compaction, check_cluster_state, check_gates, check_http2, check_intervals,
-    check_one_of, check_progress_interval, check_standing, check_wal_faults, max_request_bytes,
+    check_one_of, check_progress_interval, check_support, check_wal_faults, max_request_bytes,
     number, parse_duration,
 };
 pub use error::ConfigError;
@@ -33,7 +33,7 @@ use net::http2::Limits;
 use shard::config::AutoCompaction;
 use tls::Side;
 use url::ListenAddress;
-pub use values::{Asked, read};
+pub use values::{Invocation, read};
 use values::{Values, parse_switch};
 
 use crate::driver::wal::faults::WalFaults;
@@ -84,11 +84,11 @@ pub struct Settings {
     /// The peer protocol.
     pub listen_peer: Vec<ListenAddress>,
     /// The peer URLs were named, so that a taken port is an error.
-    pub is_peer_stated: bool,
+    pub is_peer_explicit: bool,
     /// The binary protocol.
     pub listen_binary: Vec<ListenAddress>,
     /// The binary URLs were named, so that a taken port is an error.
-    pub is_binary_stated: bool,
+    pub is_binary_explicit: bool,
     /// Advertised.
     pub peer_urls: Vec<String>,
     /// Advertised.
@@ -110,7 +110,7 @@ pub struct Settings {
     /// Ask for an election before raising the term.
     pub is_pre_vote: bool,
     /// Compare the store with the others' before serving.
-    pub is_compared_first: bool,
+    pub has_initial_corrupt_check: bool,
     /// Leave all other members behind.
     pub is_force_new_cluster: bool,
     /// Drop no entry of the log.
@@ -162,7 +162,7 @@ pub struct Settings {
     /// What a test wants to be wrong with the WAL's disk.
     pub wal_faults: Option<WalFaults>,
     /// Why nobody can be born with what was set; who lives is not concerned.
-    pub birth_refusal: Option<ConfigError>,
+    pub bootstrap_refusal: Option<ConfigError>,
     /// Lines to be logged as warnings at the start.
     pub warnings: Vec<String>,
 }
@@ -171,7 +171,7 @@ impl Settings {
     /// Checks everything that was set.
     pub fn check(values: Values) -> Result<Settings, ConfigError> {
         let mut warnings = values.warnings.clone();
-        let birth_refusal = check_standing(&values, &mut warnings)?;
+        let birth_refusal = check_support(&values, &mut warnings)?;
         let is_compared_first = check_gates(&values, &mut warnings)?;
         let log_outputs = url::split(values.text("log-outputs"));
         let log_rotation = log_rotation::check(&values, &log_outputs, &mut warnings)?;
@@ -188,10 +188,10 @@ impl Settings {
         let switch = |flag: &str| parse_switch(flag, values.text(flag));
         let mut listen_client = listen("listen-client-urls")?;
         listen_client.extend(listen("listen-client-http-urls")?);
-        let listen_client = url::joined(listen_client);
+        let listen_client = url::merge_duplicates(listen_client);
         // As in etcd, a configuration file may leave it at the default.
         let is_stated =
-            values.is_set("listen-client-urls") && !values.is_of_file("listen-client-urls");
+            values.is_set("listen-client-urls") && !values.is_from_file("listen-client-urls");
         if is_stated && !values.is_set("advertise-client-urls") {
             return Err(ConfigError::Invalid(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
@@ -217,11 +217,11 @@ impl Settings {
         let listened =
             listen_client.iter().chain(&listen_metrics).chain(&listen_binary).chain(of_keyspaces);
         let listened: Vec<_> = listened.cloned().collect();
-        let is_sealed = listened.iter().any(ListenAddress::is_sealed);
+        let is_sealed = listened.iter().any(ListenAddress::accepts_tls);
         tls::check_metrics(&values, &listen_client, &listen_metrics)?;
         let choice = tls::check_choice(&values, &mut warnings)?;
         let mut check_tls = |side, listened: (&[ListenAddress], bool)| {
-            TlsFiles::of_flags(&values, side, listened, &data_directory, &choice, &mut warnings)
+            TlsFiles::from_flags(&values, side, listened, &data_directory, &choice, &mut warnings)
         };
         let tls = check_tls(Side::Clients, (&listened, is_sealed))?;
         let is_guarded = tls.as_ref().is_some_and(TlsFiles::needs_certificates);
@@ -230,12 +230,12 @@ impl Settings {
             listen_binary.clear();
         }
         let binary_urls = match values.text("advertise-binary-urls") {
-            "" => url::told_of(&listen_binary, &client_urls),
+            "" => url::default_advertised(&listen_binary, &client_urls),
             stated => url::check_advertised("advertise-binary-urls", stated)?,
         };
         let wal = values.text("wal-dir");
         let listen_peer = listen("listen-peer-urls")?;
-        let is_sealed = listen_peer.iter().any(ListenAddress::is_sealed)
+        let is_sealed = listen_peer.iter().any(ListenAddress::accepts_tls)
             || peer_urls.iter().any(|url| url.starts_with("https://"))
             || values.text("initial-cluster").contains("=https://");
         let peer_tls = check_tls(Side::Peers, (&listen_peer, is_sealed))?;
@@ -249,9 +249,9 @@ impl Settings {
             listen_client,
             listen_metrics,
             listen_peer,
-            is_peer_stated: values.is_set("listen-peer-urls"),
+            is_peer_explicit: values.is_set("listen-peer-urls"),
             listen_binary,
-            is_binary_stated: values.is_set("listen-binary-urls"),
+            is_binary_explicit: values.is_set("listen-binary-urls"),
             client_urls,
             binary_urls,
             keyspaces,
@@ -262,7 +262,7 @@ impl Settings {
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,
             is_pre_vote: switch("pre-vote")?,
-            is_compared_first,
+            has_initial_corrupt_check: is_compared_first,
             is_force_new_cluster: switch("force-new-cluster")?,
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
             response_memory_bytes: match values.text("response-memory-bytes") {
@@ -319,7 +319,7 @@ impl Settings {
             },
             name,
             wal_faults: check_wal_faults(&values, &mut warnings)?,
-            birth_refusal,
+            bootstrap_refusal: birth_refusal,
             warnings,
         })
     }
@@ -328,7 +328,7 @@ impl Settings {
     /// nothing of it counts later.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
         match self.initial_cluster.as_str() {
-            "" => Ok(InitialCluster::of_one(&self.name, &self.peer_urls)),
+            "" => Ok(InitialCluster::single_member(&self.name, &self.peer_urls)),
             text => InitialCluster::parse(text),
         }
     }

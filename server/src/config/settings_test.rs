@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::flags::{FLAGS, Standing};
+use super::flags::{FLAGS, Support};
 use super::*;
 
 fn settings(arguments: &[&str]) -> Result<Settings, ConfigError> {
     let arguments: Vec<_> = arguments.iter().map(|s| (*s).to_owned()).collect();
     match read(&arguments, &[])? {
-        Asked::Run(values) => Settings::check(values),
+        Invocation::Run(values) => Settings::check(values),
         other => panic!("asked for {other:?}"),
     }
 }
@@ -18,19 +18,19 @@ fn refusal(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn no_flag_at_all_is_a_member_on_the_usual_port() {
+fn defaults_listen_on_the_usual_ports() {
     let settings = settings(&[]).unwrap();
     assert_eq!(settings.data_directory, PathBuf::from("corestone.data"));
     assert_eq!(settings.listen_client[0].to_string(), "127.0.0.1:2379");
     assert_eq!(settings.listen_binary[0].to_string(), "127.0.0.1:2378");
-    assert!(!settings.is_binary_stated);
+    assert!(!settings.is_binary_explicit);
     assert_eq!(settings.auto_compaction, AutoCompaction::Off);
     assert_eq!(settings.watch_progress_interval_us, 600_000_000);
     assert!(settings.warnings.is_empty(), "{:?}", settings.warnings);
 }
 
 #[test]
-fn the_binary_port_has_the_lock_of_the_clients_one() {
+fn the_default_binary_port_is_as_secure_as_the_client_port() {
     let binary = |client: &str, binary: &[&str]| {
         let client = format!("--listen-client-urls={client}");
         let files = ["--cert-file=c", "--key-file=k", "--advertise-client-urls=https://a:1"];
@@ -50,18 +50,18 @@ fn the_binary_port_has_the_lock_of_the_clients_one() {
 }
 
 #[test]
-fn a_promise_of_safety_is_never_broken_silently() {
-    for flag in FLAGS.iter().filter(|flag| flag.standing == Standing::Refused) {
+fn unsupported_security_settings_are_refused() {
+    for flag in FLAGS.iter().filter(|flag| flag.support == Support::Refused) {
         let value = if flag.default == "true" { "false" } else { "true" };
         let text = refusal(&[&format!("--{}={value}", flag.name)]);
         assert!(text.contains(flag.name), "{text}");
         // What equals the default promises nothing.
         settings(&[&format!("--{}={}", flag.name, flag.default)]).unwrap();
     }
-    for flag in FLAGS.iter().filter(|flag| flag.standing == Standing::RefusedAtBirth) {
+    for flag in FLAGS.iter().filter(|flag| flag.support == Support::RefusedAtBootstrap) {
         let refusal = |value: &str| {
             let set = settings(&[&format!("--{}={value}", flag.name)]).unwrap();
-            set.birth_refusal.map(|error| error.to_string())
+            set.bootstrap_refusal.map(|error| error.to_string())
         };
         let text = refusal(if flag.default == "true" { "false" } else { "true" }).unwrap();
         assert!(text.contains(flag.name), "{text}");
@@ -78,8 +78,8 @@ fn a_promise_of_safety_is_never_broken_silently() {
 }
 
 #[test]
-fn each_tuning_flag_draws_one_warning_naming_it() {
-    for flag in FLAGS.iter().filter(|flag| flag.standing == Standing::Tuning) {
+fn each_ignored_flag_causes_one_warning_naming_it() {
+    for flag in FLAGS.iter().filter(|flag| flag.support == Support::Ignored) {
         let value = if flag.default == "true" { "false" } else { "true" };
         let warnings = settings(&[&format!("--{}={value}", flag.name)]).unwrap().warnings;
         assert_eq!(warnings.len(), 1, "{}: {warnings:?}", flag.name);
@@ -88,7 +88,7 @@ fn each_tuning_flag_draws_one_warning_naming_it() {
 }
 
 #[test]
-fn intervals_are_held_to_etcds_relations() {
+fn raft_intervals_are_validated_as_in_etcd() {
     for (flags, text) in [
         (
             ["--heartbeat-interval=100", "--election-timeout=499"],
@@ -114,7 +114,7 @@ fn intervals_are_held_to_etcds_relations() {
 }
 
 #[test]
-fn the_initial_cluster_is_read_only_when_it_is_asked_for() {
+fn the_initial_cluster_is_parsed_lazily() {
     let two = "--initial-cluster=m=http://localhost:2380,n=http://localhost:2381";
     let found = settings(&["--name=m", two]).unwrap();
     assert_eq!(found.initial_cluster().unwrap().count(), 2);
@@ -134,7 +134,7 @@ fn the_initial_cluster_is_read_only_when_it_is_asked_for() {
 }
 
 #[test]
-fn test_flags_say_that_they_are_there() {
+fn test_flags_cause_a_warning() {
     assert_eq!(settings(&[]).unwrap().wal_faults, None);
     let set = settings(&["--test-wal-sync-delay-ms=15", "--test-wal-hang-file=/tmp/h"]).unwrap();
     let faults = set.wal_faults.unwrap();
@@ -156,11 +156,11 @@ fn flags_of_membership_reach_the_member() {
 }
 
 #[test]
-fn pings_are_held_to_what_was_said() {
+fn keepalive_flags_set_the_http2_limits() {
     let pings = |flags: &[&str]| {
         let http2 = settings(flags).unwrap().http2;
         [
-            http2.client_ping_distance_ms_min,
+            http2.client_ping_interval_ms_min,
             http2.keep_alive_interval_ms,
             http2.keep_alive_timeout_ms,
         ]
@@ -174,7 +174,7 @@ fn pings_are_held_to_what_was_said() {
 }
 
 #[test]
-fn streams_of_a_connection_have_no_bound_but_the_one_that_was_said() {
+fn concurrent_streams_are_unlimited_by_default() {
     let streams_max = |flags: &[&str]| {
         let set = settings(flags).unwrap();
         assert!(set.warnings.is_empty(), "{:?}", set.warnings);
@@ -184,14 +184,14 @@ fn streams_of_a_connection_have_no_bound_but_the_one_that_was_said() {
     assert_eq!(streams_max(&["--max-concurrent-streams=100"]), 100);
     assert_eq!(streams_max(&["--max-concurrent-streams=0"]), u32::MAX, "as gRPC reads it");
     let environment = [("ETCD_MAX_CONCURRENT_STREAMS".to_owned(), "7".to_owned())];
-    let Ok(Asked::Run(values)) = read(&[], &environment) else { panic!("it is a flag") };
+    let Ok(Invocation::Run(values)) = read(&[], &environment) else { panic!("it is a flag") };
     assert_eq!(Settings::check(values).unwrap().http2.streams_max, 7);
     assert!(refusal(&["--max-concurrent-streams=many"]).contains("parse error"));
     assert!(refusal(&["--max-concurrent-streams=4294967296"]).contains("must be in"));
 }
 
 #[test]
-fn the_log_is_bounded_unless_all_of_it_is_asked_for() {
+fn log_retention_is_bounded_by_default() {
     assert!(!settings(&[]).unwrap().is_log_retained);
     assert!(!settings(&["--log-retention=bounded"]).unwrap().is_log_retained);
     assert!(settings(&["--log-retention=all"]).unwrap().is_log_retained);
@@ -220,13 +220,13 @@ fn retention_is_hours_a_duration_or_revisions() {
 }
 
 #[test]
-fn listening_where_told_needs_an_address_to_publish() {
+fn an_explicit_listen_url_needs_an_advertise_url() {
     let text = refusal(&["--listen-client-urls=http://0.0.0.0:2379"]);
     assert!(text.contains("--advertise-client-urls is required"), "{text}");
 }
 
 #[test]
-fn a_configuration_file_may_leave_what_is_published_at_its_default() {
+fn a_configuration_file_may_omit_the_advertise_url() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     std::io::Write::write_all(&mut file, b"listen-client-urls: http://127.0.0.1:4\n").unwrap();
     let found = settings(&["--config-file", file.path().to_str().unwrap()]).unwrap();

@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use super::url::{ListenAddress, split};
 use super::{ConfigError, Values, parse_switch};
 use crate::data_directory::CERTIFICATES_NAME;
-use crate::tls::{AddressPolicy, Choice, DemandFiles, KeyFiles, SelfMade, TlsFiles};
+use crate::tls::{AddressPolicy, KeyFiles, Protocols, RequirementFlags, SelfSigned, TlsFiles};
 
 /// Whose connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +24,9 @@ pub(super) enum Side {
 pub(super) fn check_choice(
     values: &Values,
     warnings: &mut Vec<String>,
-) -> Result<Choice, ConfigError> {
+) -> Result<Protocols, ConfigError> {
     let versions = ["tls-min-version", "tls-max-version"].map(|flag| values.text(flag));
-    Choice::check(versions, split(values.text("cipher-suites")), warnings)
+    Protocols::check(versions, split(values.text("cipher-suites")), warnings)
 }
 
 /// Sealed metrics beside plain clients need the clients' certificates, and etcd says so in its own words.
@@ -35,8 +35,8 @@ pub(super) fn check_metrics(
     listen_client: &[ListenAddress],
     listen_metrics: &[ListenAddress],
 ) -> Result<(), ConfigError> {
-    let is_alone = listen_metrics.iter().any(ListenAddress::is_sealed)
-        && !listen_client.iter().any(ListenAddress::is_sealed);
+    let is_alone = listen_metrics.iter().any(ListenAddress::accepts_tls)
+        && !listen_client.iter().any(ListenAddress::accepts_tls);
     let is_shown = parse_switch("auto-tls", values.text("auto-tls"))?
         || ["cert-file", "key-file"].iter().all(|flag| !values.text(flag).is_empty());
     if is_alone && !is_shown {
@@ -51,12 +51,12 @@ pub(super) fn check_metrics(
 impl TlsFiles {
     /// Reads the flags of one side, whose listeners are given; `is_sealed` says that some URL of it is
     /// https.
-    pub(super) fn of_flags(
+    pub(super) fn from_flags(
         values: &Values,
         side: Side,
         (listened, is_sealed): (&[ListenAddress], bool),
         data_directory: &Path,
-        choice: &Choice,
+        choice: &Protocols,
         warnings: &mut Vec<String>,
     ) -> Result<Option<TlsFiles>, ConfigError> {
         let (prefix, whose) = match side {
@@ -93,36 +93,36 @@ impl TlsFiles {
             }
         };
         let files = TlsFiles {
-            shown,
-            shown_dialing: dialing_files(
+            own: shown,
+            own_for_dialing: dialing_files(
                 prefix,
                 path("client-cert-file"),
                 path("client-key-file"),
             )?,
-            self_made: is_self_made.then(|| self_made(values, listened)).transpose()?,
+            self_signed: is_self_made.then(|| self_made(values, listened)).transpose()?,
             // As in etcd, authorities alone ask for certificates as well.
             authorities: path("trusted-ca-file"),
-            demands: demand_files(values, side)?,
-            choice: choice.clone(),
-            is_naming_users: asks_for_certificates && side == Side::Clients,
+            requirements: demand_files(values, side)?,
+            protocols: choice.clone(),
+            authenticates_users: asks_for_certificates && side == Side::Clients,
             address_policy: address_policy(values, side)?,
         };
         if files.authorities.is_none() {
-            check_openness(&files, asks_for_certificates, prefix, whose, warnings)?;
+            check_without_ca(&files, asks_for_certificates, prefix, whose, warnings)?;
         }
         Ok(Some(files))
     }
 }
 
 /// Nobody's signature is asked for: whatever needs it is refused.
-fn check_openness(
+fn check_without_ca(
     files: &TlsFiles,
     asks_for_certificates: bool,
     prefix: &str,
     whose: &str,
     warnings: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
-    if asks_for_certificates || files.demands != DemandFiles::default() {
+    if asks_for_certificates || files.requirements != RequirementFlags::default() {
         let text = format!("what {whose} certificates need asks for --{prefix}trusted-ca-file");
         return Err(ConfigError::Invalid(text));
     }
@@ -162,7 +162,7 @@ fn dialing_files(
     }
 }
 
-fn self_made(values: &Values, listened: &[ListenAddress]) -> Result<SelfMade, ConfigError> {
+fn self_made(values: &Values, listened: &[ListenAddress]) -> Result<SelfSigned, ConfigError> {
     let years = values.text("self-signed-cert-validity");
     let validity_years = years.parse().ok().filter(|years| (1..=YEARS_MAX).contains(years));
     let validity_years = validity_years.ok_or_else(|| {
@@ -170,10 +170,10 @@ fn self_made(values: &Values, listened: &[ListenAddress]) -> Result<SelfMade, Co
         ConfigError::Invalid(text)
     })?;
     let ip_of = |address: &ListenAddress| -> Option<IpAddr> { Some(address.socket()?.ip()) };
-    Ok(SelfMade { addresses: listened.iter().filter_map(ip_of).collect(), validity_years })
+    Ok(SelfSigned { addresses: listened.iter().filter_map(ip_of).collect(), validity_years })
 }
 
-fn demand_files(values: &Values, side: Side) -> Result<DemandFiles, ConfigError> {
+fn demand_files(values: &Values, side: Side) -> Result<RequirementFlags, ConfigError> {
     let (revocations, hostnames, common_names) = match side {
         Side::Clients => ("client-crl-file", "client-cert-allowed-hostname", ""),
         Side::Peers => ("peer-crl-file", "peer-cert-allowed-hostname", "peer-cert-allowed-cn"),
@@ -193,7 +193,7 @@ fn demand_files(values: &Values, side: Side) -> Result<DemandFiles, ConfigError>
         let text = format!("{host:?} is no host that a certificate could be good for");
         ServerName::try_from(host).map_err(|_| ConfigError::Invalid(text))
     };
-    Ok(DemandFiles {
+    Ok(RequirementFlags {
         revocations: (!revocations.is_empty()).then(|| PathBuf::from(revocations)),
         common_names,
         hostnames: hostnames.into_iter().map(name_of).collect::<Result<_, _>>()?,

@@ -42,13 +42,13 @@ impl ListenAddress {
     }
 
     /// Whether TLS is spoken there.
-    pub fn is_sealed(&self) -> bool {
+    pub fn accepts_tls(&self) -> bool {
         matches!(self, ListenAddress::Tls(_) | ListenAddress::Either(_))
     }
 }
 
 /// One address where the same one was named for http and for https, or twice.
-pub fn joined(addresses: Vec<ListenAddress>) -> Vec<ListenAddress> {
+pub fn merge_duplicates(addresses: Vec<ListenAddress>) -> Vec<ListenAddress> {
     let mut joined: Vec<ListenAddress> = Vec::new();
     for address in addresses {
         // A port that the kernel chooses is another one each time.
@@ -118,7 +118,7 @@ pub fn check_advertised(flag: &str, list: &str) -> Result<Vec<String>, ConfigErr
 
 /// The URLs of `listened` that somebody who knows the client URLs can dial: what is bound on every
 /// address is told by the clients' host, and a loopback address only if theirs is one as well.
-pub fn told_of(listened: &[ListenAddress], client_urls: &[String]) -> Vec<String> {
+pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) -> Vec<String> {
     let client_host = client_urls.iter().find_map(|url| {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let (host, _port) = rest?.rsplit_once(':')?;
@@ -131,7 +131,7 @@ pub fn told_of(listened: &[ListenAddress], client_urls: &[String]) -> Vec<String
     let told = listened.iter().filter_map(|listened| {
         // A path means nothing elsewhere, nor does a port that nobody knows before the kernel chose it.
         let address = listened.socket().filter(|address| address.port() != 0)?;
-        let scheme = if listened.is_sealed() { "https" } else { "http" };
+        let scheme = if listened.accepts_tls() { "https" } else { "http" };
         if address.ip().is_unspecified() {
             return client_host.map(|host| format!("{scheme}://{host}:{}", address.port()));
         }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_address_is_refused_by_name() {
+    fn invalid_listen_urls_are_refused_with_a_reason() {
         for (url, part) in [
             ("http://example.com:2379", "expected IP in URL for binding"),
             ("unixs://x", "TLS"),
@@ -212,10 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn what_others_cannot_dial_is_not_told() {
+    fn unreachable_addresses_are_not_advertised() {
         let told = |listened: &str, client: &str| {
             let clients = check_advertised("advertise-client-urls", client).unwrap();
-            told_of(&check(listened).unwrap(), &clients).join(",")
+            default_advertised(&check(listened).unwrap(), &clients).join(",")
         };
         let local = "http://127.0.0.1:2378";
         assert_eq!(told(local, "http://localhost:2379"), local);
@@ -232,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn an_address_named_for_both_speaks_both() {
+    fn an_address_listed_for_http_and_https_accepts_both() {
         let local = "http://127.0.0.1:1,https://localhost:1,http://127.0.0.1:2,http://127.0.0.1:2";
         let others = "unix:///a,unix:///b,http://127.0.0.1:0,http://127.0.0.1:0";
-        let addresses = joined(check(&format!("{local},{others}")).unwrap());
+        let addresses = merge_duplicates(check(&format!("{local},{others}")).unwrap());
         assert_eq!(addresses.len(), 6);
         assert_eq!(addresses[0], ListenAddress::Either("127.0.0.1:1".parse().unwrap()));
         assert_eq!(addresses[1], ListenAddress::Tcp("127.0.0.1:2".parse().unwrap()));

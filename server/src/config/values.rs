@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
-use super::flags::{self, ALIASES, FLAGS, Form, HIDDEN_PREFIX};
+use super::flags::{self, ALIASES, FLAGS, HIDDEN_PREFIX, Syntax};
 
 /// Who set a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Values {
     /// Gates named by old switches or by `--feature-gates`.
     pub gates: Vec<(String, bool)>,
     /// Why nobody can be born with what the configuration file says.
-    pub birth_refusal: Option<ConfigError>,
+    pub bootstrap_refusal: Option<ConfigError>,
     /// One line each, for the log.
     pub warnings: Vec<String>,
 }
@@ -50,7 +50,7 @@ impl Values {
     }
 
     /// Whether it was the configuration file that set this.
-    pub fn is_of_file(&self, name: &str) -> bool {
+    pub fn is_from_file(&self, name: &str) -> bool {
         self.set.get(name).is_some_and(|(_, origin)| *origin == Origin::File)
     }
 
@@ -69,7 +69,7 @@ impl Values {
         let Some(flag) = flags::find(target) else {
             return Err(ConfigError::Usage(format!("flag provided but not defined: -{name}")));
         };
-        if flag.form == Form::Switch {
+        if flag.syntax == Syntax::Switch {
             parse_switch(name, value)?;
         }
         if origin == Origin::Environment && self.set.contains_key(flag.name) {
@@ -82,7 +82,7 @@ impl Values {
 
 /// What the command line asks for besides running.
 #[derive(Debug)]
-pub enum Asked {
+pub enum Invocation {
     /// Run with these values.
     Run(Values),
     /// `--version`.
@@ -92,16 +92,19 @@ pub enum Asked {
 }
 
 /// Reads arguments (without the program's name) and the environment.
-pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<Asked, ConfigError> {
-    let matches = match command().try_get_matches_from(doubled_dashes(arguments)) {
+pub fn read(
+    arguments: &[String],
+    environment: &[(String, String)],
+) -> Result<Invocation, ConfigError> {
+    let matches = match command().try_get_matches_from(normalize_dashes(arguments)) {
         Ok(matches) => matches,
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
-            return Ok(Asked::Help(error.render().to_string()));
+            return Ok(Invocation::Help(error.render().to_string()));
         }
         Err(error) => return Err(usage_error(&error, arguments)),
     };
     if matches.get_flag("version") {
-        return Ok(Asked::Version);
+        return Ok(Invocation::Version);
     }
     let file = matches.get_one::<String>("config-file").cloned().or_else(|| {
         environment.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE").map(|(_, v)| v.clone())
@@ -117,7 +120,7 @@ pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<As
                 "configuration file {path} is used: flags and environment are ignored"
             ));
         }
-        return Ok(Asked::Run(values));
+        return Ok(Invocation::Run(values));
     }
     for name in all_names() {
         if let Some(value) = matches.get_one::<String>(name) {
@@ -125,7 +128,7 @@ pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<As
         }
     }
     read_environment(&mut values, environment)?;
-    Ok(Asked::Run(values))
+    Ok(Invocation::Run(values))
 }
 
 /// A stray word is named by its position: it may be a secret that a space separated from its flag.
@@ -151,7 +154,7 @@ fn all_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Go's flag package takes `-name` and `--name` alike; clap only the latter.
-fn doubled_dashes(arguments: &[String]) -> Vec<String> {
+fn normalize_dashes(arguments: &[String]) -> Vec<String> {
     let mut out = vec!["corestone".to_owned()];
     let mut value_follows = false;
     for argument in arguments {
@@ -174,7 +177,7 @@ fn is_switch(name: &str) -> bool {
     let target = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
     old_gate
         || matches!(name, "version" | "help" | "h")
-        || flags::find(target).is_some_and(|flag| flag.form == Form::Switch)
+        || flags::find(target).is_some_and(|flag| flag.syntax == Syntax::Switch)
 }
 
 fn command() -> Command {
@@ -191,7 +194,7 @@ fn command() -> Command {
         } else {
             format!("{} [{}]", flag.help, flag.default)
         };
-        let argument = argument(flag.name, flag.form == Form::Switch).help(help);
+        let argument = argument(flag.name, flag.syntax == Syntax::Switch).help(help);
         command = command.arg(argument.hide(flag.name.starts_with(HIDDEN_PREFIX)));
     }
     for (old, new) in ALIASES {
@@ -287,8 +290,8 @@ fn read_file(values: &mut Values, text: &str) -> Result<(), ConfigError> {
         if let Some((_, keys)) = SECTIONS.iter().find(|(section, _)| *section == key) {
             read_section(values, key, keys, value)?;
         } else if key == "discovery-config" {
-            if !is_void(value) {
-                values.birth_refusal = Some(ConfigError::refused("discovery-config", "set"));
+            if !is_empty_value(value) {
+                values.bootstrap_refusal = Some(ConfigError::refused("discovery-config", "set"));
             }
         } else if flags::find(key).is_some() {
             read_key(values, key, value)?;
@@ -317,7 +320,7 @@ fn read_section(
         match keys.iter().find(|(known, _)| *known == key) {
             Some((_, name)) => read_key(values, name, value)?,
             // What a section on security does not let us understand, it may have promised.
-            None if section != "socket-options" && !is_void(value) => {
+            None if section != "socket-options" && !is_empty_value(value) => {
                 return Err(ConfigError::refused(&format!("{section}.{key}"), "set"));
             }
             None => values.warnings.push(format!("unknown key {section}.{key}")),
@@ -326,13 +329,13 @@ fn read_section(
     Ok(())
 }
 
-fn is_void(value: &serde_yaml_ng::Value) -> bool {
+fn is_empty_value(value: &serde_yaml_ng::Value) -> bool {
     use serde_yaml_ng::Value;
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::String(text) => text.is_empty(),
         Value::Sequence(list) => list.is_empty(),
-        Value::Mapping(map) => map.values().all(is_void),
+        Value::Mapping(map) => map.values().all(is_empty_value),
         _ => false,
     }
 }
@@ -343,7 +346,7 @@ fn read_key(
     value: &serde_yaml_ng::Value,
 ) -> Result<(), ConfigError> {
     use serde_yaml_ng::Value;
-    let is_duration = flags::find(name).is_some_and(|flag| flag.form == Form::Duration);
+    let is_duration = flags::find(name).is_some_and(|flag| flag.syntax == Syntax::Duration);
     let text = match value {
         Value::Null => return Ok(()),
         Value::Bool(truth) => truth.to_string(),
@@ -380,7 +383,7 @@ mod tests {
         let environment: Vec<_> =
             environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         match read(&arguments, &environment)? {
-            Asked::Run(values) => Ok(values),
+            Invocation::Run(values) => Ok(values),
             other => panic!("asked for {other:?}"),
         }
     }
@@ -411,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_beats_the_environment_and_strangers_are_named() {
+    fn flags_override_the_environment_and_unknown_variables_cause_warnings() {
         let values = run(
             &["--name=flag"],
             &[
@@ -437,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_file_stands_alone() {
+    fn a_configuration_file_overrides_all_flags() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("etcd.yaml");
         let text = "name: 'filed'\ndata-dir:\nsnapshot-count: 10000\nlog-outputs: [stderr]\n\
@@ -461,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn old_spellings_are_understood() {
+    fn experimental_aliases_are_accepted() {
         let values = run(
             &[
                 "--experimental-watch-progress-notify-interval=5s",
@@ -475,10 +478,10 @@ mod tests {
     }
 
     #[test]
-    fn version_and_help_are_asked_for() {
+    fn version_and_help_are_recognized() {
         let ask = |flag: &str| read(&[flag.to_owned()], &[]).unwrap();
-        assert!(matches!(ask("-version"), Asked::Version));
-        let Asked::Help(text) = ask("--help") else { panic!("asked for help") };
+        assert!(matches!(ask("-version"), Invocation::Version));
+        let Invocation::Help(text) = ask("--help") else { panic!("asked for help") };
         assert!(text.contains("--data-dir") && !text.contains("--test-"), "{text}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use super::caller::CallerArguments;
+use super::caller::SecurityArguments;
 
 /// A command line client, in etcdctl's words.
 #[derive(Debug, Parser)]
@@ -33,7 +33,7 @@ pub struct CtlArguments {
     #[arg(long, global = true, default_value = "6s", value_parser = go_duration)]
     pub(super) keepalive_timeout: Duration,
     #[command(flatten)]
-    pub(super) caller: CallerArguments,
+    pub(super) caller: SecurityArguments,
     #[command(subcommand)]
     pub(super) command: CtlCommand,
 }

@@ -13,7 +13,7 @@ use crate::config::ConfigError;
 use crate::tls::{KeyFiles, client_config};
 
 #[derive(Debug, Args)]
-pub(super) struct CallerArguments {
+pub(super) struct SecurityArguments {
     /// username[:password] for authentication (prompt if password is not supplied)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     user: String,
@@ -34,10 +34,10 @@ pub(super) struct CallerArguments {
     insecure_skip_tls_verify: bool,
 }
 
-impl CallerArguments {
+impl SecurityArguments {
     /// Puts what was said into the options, whose endpoints are known.
     pub(super) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
-        options.credentials = self.credentials(ask_password)?;
+        options.credentials = self.credentials(prompt_for_password)?;
         let shown = match (&self.cert, &self.key) {
             (Some(certificates), Some(key)) => {
                 Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
@@ -53,7 +53,7 @@ impl CallerArguments {
             let config = client_config(authorities, shown.as_ref(), self.insecure_skip_tls_verify);
             options.tls = Some(config.map_err(unusable)?);
         }
-        seal(options)
+        enable_tls_for_https(options)
     }
 
     fn credentials(
@@ -74,7 +74,7 @@ impl CallerArguments {
 }
 
 /// Where an endpoint says https and nothing was said of certificates, those count that the system trusts.
-pub(super) fn seal(options: &mut Options) -> Result<(), Failure> {
+pub(super) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
     let is_sealed = options.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
     if is_sealed && options.tls.is_none() {
         options.tls = Some(client_config(None, None, false).map_err(unusable)?);
@@ -87,7 +87,7 @@ fn unusable(error: ConfigError) -> Failure {
 }
 
 /// Reads a password from the terminal, which does not show it.
-fn ask_password() -> io::Result<String> {
+fn prompt_for_password() -> io::Result<String> {
     let terminal = File::options().read(true).write(true).open(Path::new("/dev/tty"))?;
     (&terminal).write_all(b"Password: ")?;
     let before = tcgetattr(&terminal)?;
@@ -111,7 +111,7 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Words {
         #[command(flatten)]
-        caller: CallerArguments,
+        caller: SecurityArguments,
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, DelArguments, GetArguments,
     MemberCommand, PutArguments, TxnArguments,
 };
-use super::printer::{Format, Printer, Shown};
+use super::printer::{Format, Printable, Printer};
 use super::txn_text::TxnText;
 use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, lease, member, status, watch,
@@ -21,7 +21,7 @@ use super::{
 
 /// Runs a command to its end; what it shows goes to `out`.
 pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Failure> {
-    let format = Format::of(&arguments.write_out)?;
+    let format = Format::parse(&arguments.write_out)?;
     check_format(format, &arguments.command)?;
     let mut printer = Printer::new(format, arguments.hex, out);
     let options = options(&arguments)?;
@@ -29,13 +29,13 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::Put(put) => {
             let put = OwnedPut::from_arguments(put, Some(&mut io::stdin()))?;
             let answer = connect(options)?.put_with(put.request()).await?;
-            printer.show(&answer.header, &Shown::Put(&answer.body))?;
+            printer.show(&answer.header, &Printable::Put(&answer.body))?;
         }
         CtlCommand::Get(get) => run_get(get, options, &mut printer).await?,
         CtlCommand::Del(del) => {
             let del = OwnedDelete::from_arguments(del)?;
             let answer = connect(options)?.delete_range(del.request()).await?;
-            printer.show(&answer.header, &Shown::Del(&answer.body))?;
+            printer.show(&answer.header, &Printable::Del(&answer.body))?;
         }
         CtlCommand::Txn(txn) => run_txn(&txn, options, &mut printer).await?,
         CtlCommand::Watch(watch) => watch::run(watch, connect(options)?, &mut printer).await?,
@@ -48,7 +48,7 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::Member(command) => member::run(command, options, &mut printer).await?,
         CtlCommand::Cluster(ClusterCommand::Upgrade) => {
             let response = connect(options)?.cluster_upgrade().await?;
-            printer.show(&response.header, &Shown::Upgraded(&response.body))?;
+            printer.show(&response.header, &Printable::Upgraded(&response.body))?;
         }
         CtlCommand::MoveLeader { words } => {
             member::move_leader(&words, options, &mut printer).await?;
@@ -111,7 +111,7 @@ async fn run_get<W: Write>(
     }
     let range = OwnedRange::from_arguments(get)?;
     let answer = connect(options)?.range(range.request()).await?;
-    Ok(printer.show(&answer.header, &Shown::Get(&answer.body))?)
+    Ok(printer.show(&answer.header, &Printable::Get(&answer.body))?)
 }
 
 async fn run_txn<W: Write>(
@@ -123,7 +123,7 @@ async fn run_txn<W: Write>(
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
     let text = TxnText::read(&mut io::stdin().lock(), prompts)?;
     let answer = connect(options)?.txn(&Txn::from(text.request())).await?;
-    Ok(printer.show(&answer.header, &Shown::Txn(&answer.body))?)
+    Ok(printer.show(&answer.header, &Printable::Txn(&answer.body))?)
 }
 
 async fn run_compaction<W: Write>(

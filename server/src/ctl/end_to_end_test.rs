@@ -62,7 +62,7 @@ async fn commands_print_what_etcdctl_prints() {
 }
 
 #[tokio::test]
-async fn members_come_and_go() {
+async fn member_commands_change_the_membership() {
     let server = FakeServer::start(5).await;
     let endpoint = format!("http://{}", server.address);
     server.change(|world| {
@@ -139,13 +139,13 @@ async fn member_commands_refuse_what_etcdctl_refuses() {
     fails(&server, &["member", "remove", "12"], EXIT_ERROR, why).await;
     let why = "unknown consistency flag \"x\"";
     fails(&server, &["member", "list", "--consistency=x"], EXIT_BAD_FEATURE, why).await;
-    let asked = server.see(|world| world.requests);
+    let asked = server.inspect(|world| world.requests);
     for format in ["table", "fields"] {
         let why = format!("{format} not supported as output format");
         let add = ["member", "add", "a", "--peer-urls=http://b:1", "-w", format];
         fails(&server, &add, EXIT_BAD_FEATURE, &why).await;
     }
-    assert_eq!(server.see(|world| world.requests), asked, "nothing was done");
+    assert_eq!(server.inspect(|world| world.requests), asked, "nothing was done");
 }
 
 #[tokio::test]

@@ -8,38 +8,38 @@ use corestone_client::{
     ResponseOp, TxnResponse,
 };
 
-use super::printer::{EndpointHealth, Shown, Style};
+use super::printer::{EndpointHealth, Printable, Style};
 use super::quoted::quote;
 
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Shown<'_>,
+    shown: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
     let mut fields = Fields { out, style };
     match shown {
-        Shown::Watch(message) => {
+        Printable::Watch(message) => {
             fields.header(&ResponseHeader { revision: message.revision, ..*header })?;
         }
         // Each endpoint has a header of its own, or none.
-        Shown::Statuses(_) | Shown::Healths(_) => {}
-        Shown::Members(_) | Shown::Upgraded(_) => fields.header_of_cluster(header)?,
+        Printable::Statuses(_) | Printable::Healths(_) => {}
+        Printable::Members(_) | Printable::Upgraded(_) => fields.header_of_cluster(header)?,
         _ => fields.header(header)?,
     }
     match shown {
-        Shown::Put(put) => put.prev_kv.iter().try_for_each(|kv| fields.kv("Prev", kv)),
-        Shown::Get(range) => {
+        Printable::Put(put) => put.prev_kv.iter().try_for_each(|kv| fields.kv("Prev", kv)),
+        Printable::Get(range) => {
             range.kvs.iter().try_for_each(|kv| fields.kv("", kv))?;
             fields.field("More", range.more)?;
             fields.field("Count", range.count)
         }
-        Shown::Del(delete) => {
+        Printable::Del(delete) => {
             fields.field("Deleted", delete.deleted)?;
             delete.prev_kvs.iter().try_for_each(|kv| fields.kv("Prev", kv))
         }
-        Shown::Txn(txn) => fields.txn(txn),
-        Shown::Watch(message) => message.events.iter().try_for_each(|event| {
+        Printable::Txn(txn) => fields.txn(txn),
+        Printable::Watch(message) => message.events.iter().try_for_each(|event| {
             let event_type = match event.event_type {
                 EventType::Put => "PUT",
                 EventType::Delete => "DELETE",
@@ -50,20 +50,20 @@ pub(super) fn show(
             }
             fields.kv("", event.kv)
         }),
-        Shown::LeaseGrant(lease) | Shown::LeaseKeepAlive(lease) => fields.lease(*lease),
-        Shown::LeaseRevoke { .. } => Ok(()),
-        Shown::LeaseTimeToLive { lease, .. } => fields.time_to_live(lease),
-        Shown::Leases(ids) => ids.iter().try_for_each(|id| fields.lease_id("ID", *id)),
-        Shown::Statuses(statuses) => statuses.iter().try_for_each(|one| {
+        Printable::LeaseGrant(lease) | Printable::LeaseKeepAlive(lease) => fields.lease(*lease),
+        Printable::LeaseRevoke { .. } => Ok(()),
+        Printable::LeaseTimeToLive { lease, .. } => fields.time_to_live(lease),
+        Printable::Leases(ids) => ids.iter().try_for_each(|id| fields.lease_id("ID", *id)),
+        Printable::Statuses(statuses) => statuses.iter().try_for_each(|one| {
             fields.header(&one.header)?;
             fields.status(&one.header, &one.endpoint, &one.status)?;
             fields.versions(&one.versions)?;
             writeln!(fields.out)
         }),
-        Shown::Upgraded(versions) => fields.versions(versions),
-        Shown::Healths(healths) => healths.iter().try_for_each(|health| fields.health(health)),
-        Shown::Members(members) => members.iter().try_for_each(|member| fields.member(member)),
-        Shown::MemberAdd { .. } | Shown::MemberChange { .. } => {
+        Printable::Upgraded(versions) => fields.versions(versions),
+        Printable::Healths(healths) => healths.iter().try_for_each(|health| fields.health(health)),
+        Printable::Members(members) => members.iter().try_for_each(|member| fields.member(member)),
+        Printable::MemberAdd { .. } | Printable::MemberChange { .. } => {
             unreachable!("refused before it was done")
         }
     }
@@ -139,10 +139,10 @@ impl Fields<'_> {
         self.field("Succeeded", txn.succeeded)?;
         for op in &txn.responses {
             let (shown, revision) = match op {
-                ResponseOp::Range(range) => (Shown::Get(range), range.revision),
-                ResponseOp::Put(put) => (Shown::Put(put), put.revision),
-                ResponseOp::DeleteRange(delete) => (Shown::Del(delete), delete.revision),
-                ResponseOp::Txn(txn) => (Shown::Txn(txn), 0),
+                ResponseOp::Range(range) => (Printable::Get(range), range.revision),
+                ResponseOp::Put(put) => (Printable::Put(put), put.revision),
+                ResponseOp::DeleteRange(delete) => (Printable::Del(delete), delete.revision),
+                ResponseOp::Txn(txn) => (Printable::Txn(txn), 0),
             };
             let header = ResponseHeader { revision, ..ResponseHeader::default() };
             show(self.out, &header, &shown, self.style)?;

@@ -9,56 +9,58 @@ use corestone_client::{
 };
 use serde::{Serialize, Serializer};
 
-use super::printer::{EndpointHealth, EndpointStatus, Shown, Style};
+use super::printer::{EndpointHealth, EndpointStatus, Printable, Style};
 
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Shown<'_>,
+    shown: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
     let header = Header::of(header);
     match shown {
-        Shown::Put(put) => line(out, &Put::of(header, put)),
-        Shown::Get(range) => line(out, &Range::of(header, range)),
-        Shown::Del(delete) => line(out, &Delete::of(header, delete)),
-        Shown::Txn(txn) => line(out, &Txn::of(header, txn)),
-        Shown::Watch(message) => line(out, &Watch::of(header, message)),
-        Shown::LeaseGrant(lease) => {
+        Printable::Put(put) => line(out, &Put::of(header, put)),
+        Printable::Get(range) => line(out, &Range::of(header, range)),
+        Printable::Del(delete) => line(out, &Delete::of(header, delete)),
+        Printable::Txn(txn) => line(out, &Txn::of(header, txn)),
+        Printable::Watch(message) => line(out, &Watch::of(header, message)),
+        Printable::LeaseGrant(lease) => {
             let error = Some("");
             line(out, &Lease { header, id: lease.id, ttl_s: lease.ttl_s, error })
         }
-        Shown::LeaseKeepAlive(lease) => {
+        Printable::LeaseKeepAlive(lease) => {
             line(out, &Lease { header, id: lease.id, ttl_s: lease.ttl_s, error: None })
         }
-        Shown::LeaseRevoke { .. } => line(out, &HeaderOnly { header }),
-        Shown::LeaseTimeToLive { lease, .. } => {
+        Printable::LeaseRevoke { .. } => line(out, &HeaderOnly { header }),
+        Printable::LeaseTimeToLive { lease, .. } => {
             let keys: Vec<String> = lease.keys.iter().map(|key| base64(key)).collect();
             let keys = (!keys.is_empty()).then_some(keys);
             let (id, ttl_s, granted_ttl_s) = (lease.id, lease.ttl_s, lease.granted_ttl_s);
             line(out, &TimeToLive { header, id, ttl_s, granted_ttl_s, keys })
         }
-        Shown::Leases(ids) => {
+        Printable::Leases(ids) => {
             let leases = ids.iter().map(|id| LeaseId { id: *id }).collect();
             line(out, &Leases { header, leases })
         }
-        Shown::Upgraded(versions) => {
+        Printable::Upgraded(versions) => {
             line(out, &Upgraded { header, corestone: Versions::of(versions) })
         }
-        Shown::Statuses(statuses) => {
+        Printable::Statuses(statuses) => {
             let endpoints: Vec<Endpoint<'_>> = statuses.iter().map(Endpoint::of).collect();
             // etcdctl shows an empty list so.
             line(out, &(!endpoints.is_empty()).then_some(endpoints))
         }
-        Shown::Healths(healths) => {
+        Printable::Healths(healths) => {
             line(out, &healths.iter().map(Health::of).collect::<Vec<Health<'_>>>())
         }
-        Shown::Members(list) if style.hex => line(out, &Members::of(header, None, list, Id::Hex)),
-        Shown::Members(list) => line(out, &Members::of(header, None, list, Id::Decimal)),
-        Shown::MemberAdd { added, .. } => {
+        Printable::Members(list) if style.hex => {
+            line(out, &Members::of(header, None, list, Id::Hex))
+        }
+        Printable::Members(list) => line(out, &Members::of(header, None, list, Id::Decimal)),
+        Printable::MemberAdd { added, .. } => {
             line(out, &Members::of(header, Some(added.id), &added.members, Id::Decimal))
         }
-        Shown::MemberChange { members, .. } => {
+        Printable::MemberChange { members, .. } => {
             line(out, &Members::of(header, None, members, Id::Decimal))
         }
     }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
 use super::commands::{connect, parse_lease_id};
-use super::printer::{Printer, Shown};
+use super::printer::{Printable, Printer};
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 
 pub(super) async fn run<W: Write>(
@@ -18,13 +18,13 @@ pub(super) async fn run<W: Write>(
 ) -> Result<(), Failure> {
     match command {
         LeaseCommand::Grant { words } => {
-            let ttl = one(&words, "lease grant command needs TTL argument")?;
+            let ttl = single_argument(&words, "lease grant command needs TTL argument")?;
             let ttl_s: i64 = ttl.parse().map_err(|_not_a_number| {
                 let message = format!("bad TTL (parsing {ttl:?}: invalid syntax)");
                 Failure::new(EXIT_BAD_ARGUMENTS, message)
             })?;
             let granted = connect(options)?.lease_grant(ttl_s).await?;
-            printer.show(&granted.header, &Shown::LeaseGrant(granted.body))?;
+            printer.show(&granted.header, &Printable::LeaseGrant(granted.body))?;
         }
         LeaseCommand::Revoke { words } => {
             let id = lease_id(&words, "lease revoke command needs 1 argument")?;
@@ -32,7 +32,7 @@ pub(super) async fn run<W: Write>(
                 let message = format!("failed to revoke lease ({error})");
                 Failure::new(super::EXIT_ERROR, message)
             })?;
-            printer.show(&revoked.header, &Shown::LeaseRevoke { id })?;
+            printer.show(&revoked.header, &Printable::LeaseRevoke { id })?;
         }
         LeaseCommand::Timetolive { words, keys } => {
             let id = lease_id(&words, "lease timetolive command needs lease ID as argument")?;
@@ -42,7 +42,8 @@ pub(super) async fn run<W: Write>(
             } else {
                 client.lease_time_to_live(id).await?
             };
-            printer.show(&lease.header, &Shown::LeaseTimeToLive { lease: &lease.body, keys })?;
+            printer
+                .show(&lease.header, &Printable::LeaseTimeToLive { lease: &lease.body, keys })?;
         }
         LeaseCommand::KeepAlive { words, once } => {
             let id = lease_id(&words, "lease keep-alive command needs lease ID as argument")?;
@@ -50,7 +51,7 @@ pub(super) async fn run<W: Write>(
         }
         LeaseCommand::List => {
             let leases = connect(options)?.leases().await?;
-            printer.show(&leases.header, &Shown::Leases(&leases.body))?;
+            printer.show(&leases.header, &Printable::Leases(&leases.body))?;
         }
     }
     Ok(())
@@ -73,7 +74,7 @@ async fn keep_alive<W: Write>(
             printer.show_line(&format!("lease {id:016x} expired or revoked."))?;
             return Ok(());
         }
-        printer.show(&renewed.header, &Shown::LeaseKeepAlive(renewed.body))?;
+        printer.show(&renewed.header, &Printable::LeaseKeepAlive(renewed.body))?;
         if once {
             return Ok(());
         }
@@ -82,7 +83,7 @@ async fn keep_alive<W: Write>(
     }
 }
 
-fn one<'a>(words: &'a [String], needs: &str) -> Result<&'a str, Failure> {
+fn single_argument<'a>(words: &'a [String], needs: &str) -> Result<&'a str, Failure> {
     match words {
         [word] => Ok(word),
         _ => Err(Failure::new(EXIT_BAD_ARGUMENTS, needs)),
@@ -90,7 +91,7 @@ fn one<'a>(words: &'a [String], needs: &str) -> Result<&'a str, Failure> {
 }
 
 fn lease_id(words: &[String], needs: &str) -> Result<i64, Failure> {
-    parse_lease_id(one(words, needs)?).map_err(|why| {
+    parse_lease_id(single_argument(words, needs)?).map_err(|why| {
         let message = format!("bad lease ID arg ({why}), expecting ID in Hex");
         Failure::new(EXIT_BAD_ARGUMENTS, message)
     })

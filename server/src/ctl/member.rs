@@ -6,9 +6,9 @@ use corestone_client::{MemberAdded, Options};
 
 use super::arguments::MemberCommand;
 use super::commands::connect;
-use super::printer::{Format, MemberChange, Printer, Shown};
+use super::printer::{Format, MemberChange, Printable, Printer};
 use super::quoted::quote;
-use super::status::{ask_all, only};
+use super::status::{fetch_statuses, with_endpoint};
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 pub(super) async fn run<W: Write>(
@@ -27,7 +27,7 @@ pub(super) async fn run<W: Write>(
                 }
             };
             let members = connect(options)?.member_list_with(is_linearizable).await?;
-            printer.show(&members.header, &Shown::Members(&members.body))?;
+            printer.show(&members.header, &Printable::Members(&members.body))?;
         }
         MemberCommand::Add { words, peer_urls, learner } => {
             add(&words, &peer_urls, learner, options, printer).await?;
@@ -36,21 +36,21 @@ pub(super) async fn run<W: Write>(
             let id = member_id(&words)?;
             let left = connect(options)?.member_remove(id).await?;
             let change = MemberChange::Removed;
-            let shown = Shown::MemberChange { id, change, members: &left.body };
+            let shown = Printable::MemberChange { id, change, members: &left.body };
             printer.show(&left.header, &shown)?;
         }
         MemberCommand::Update { words, peer_urls } => {
             let id = member_id(&words)?;
             let members = connect(options)?.member_update(id, &split(&peer_urls)?).await?;
             let change = MemberChange::Updated;
-            let shown = Shown::MemberChange { id, change, members: &members.body };
+            let shown = Printable::MemberChange { id, change, members: &members.body };
             printer.show(&members.header, &shown)?;
         }
         MemberCommand::Promote { words } => {
             let id = member_id(&words)?;
             let members = connect(options)?.member_promote(id).await?;
             let change = MemberChange::Promoted;
-            let shown = Shown::MemberChange { id, change, members: &members.body };
+            let shown = Printable::MemberChange { id, change, members: &members.body };
             printer.show(&members.header, &shown)?;
         }
     }
@@ -71,7 +71,7 @@ async fn add<W: Write>(
         _ => return Err(Failure::new(EXIT_BAD_ARGUMENTS, "too many arguments")),
     };
     let added = connect(options)?.member_add(&split(peer_urls)?, is_learner).await?;
-    printer.show(&added.header, &Shown::MemberAdd { added: &added.body, is_learner })?;
+    printer.show(&added.header, &Printable::MemberAdd { added: &added.body, is_learner })?;
     if printer.format() == Format::Simple {
         for line in environment(name, peer_urls, &added.body) {
             printer.show_line(&line)?;
@@ -108,13 +108,13 @@ pub(super) async fn move_leader<W: Write>(
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
     };
     let target_id = parse_id(word).map_err(|message| Failure::new(EXIT_BAD_ARGUMENTS, message))?;
-    for (endpoint, answer) in ask_all(&options).await? {
+    for (endpoint, answer) in fetch_statuses(&options).await? {
         let status = answer.map_err(Failure::from)?;
         let leader_id = status.header.member_id;
         if status.leader != leader_id {
             continue;
         }
-        connect(only(&options, &endpoint))?.move_leader(target_id).await?;
+        connect(with_endpoint(&options, &endpoint))?.move_leader(target_id).await?;
         let line = format!("Leadership transferred from {leader_id:x} to {target_id:x}");
         return Ok(printer.show_line(&line)?);
     }

@@ -73,11 +73,11 @@ impl From<io::Error> for Failure {
 pub fn run(arguments: CtlArguments) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return end(&Failure::from(error)),
+        Err(error) => return report_failure(&Failure::from(error)),
     };
     match runtime.block_on(commands::run(arguments, io::stdout())) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => end(&failure),
+        Err(failure) => report_failure(&failure),
     }
 }
 
@@ -107,7 +107,7 @@ fn exit_code_of(kind: ErrorKind) -> u8 {
     }
 }
 
-fn end(failure: &Failure) -> ExitCode {
+fn report_failure(failure: &Failure) -> ExitCode {
     // When nobody reads the explanation, the exit code still tells.
     let _ = writeln!(io::stderr(), "Error: {}", crate::config::secrets::redact(&failure.message));
     ExitCode::from(failure.code)

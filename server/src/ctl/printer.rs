@@ -19,7 +19,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    pub(super) fn of(name: &str) -> Result<Format, Failure> {
+    pub(super) fn parse(name: &str) -> Result<Format, Failure> {
         match name {
             "simple" => Ok(Format::Simple),
             "json" => Ok(Format::Json),
@@ -78,7 +78,7 @@ pub(super) enum MemberChange {
 }
 
 /// What can be shown.
-pub(super) enum Shown<'a> {
+pub(super) enum Printable<'a> {
     Put(&'a PutResponse),
     Get(&'a RangeResponse),
     Del(&'a DeleteRangeResponse),
@@ -124,7 +124,11 @@ impl<W: Write> Printer<W> {
     }
 
     /// Shows an answer and makes it visible at once: a watch is read by other programs.
-    pub(super) fn show(&mut self, header: &ResponseHeader, shown: &Shown<'_>) -> io::Result<()> {
+    pub(super) fn show(
+        &mut self,
+        header: &ResponseHeader,
+        shown: &Printable<'_>,
+    ) -> io::Result<()> {
         let mut text = Vec::new();
         match self.format {
             Format::Simple => simple::show(&mut text, header, shown, self.style)?,

@@ -8,7 +8,7 @@ use corestone_client::{
     ResponseOp, TxnResponse, WatchMessage,
 };
 
-use super::printer::{EndpointHealth, EndpointStatus, Format, MemberChange, Printer, Shown};
+use super::printer::{EndpointHealth, EndpointStatus, Format, MemberChange, Printable, Printer};
 
 const HEADER: ResponseHeader = ResponseHeader {
     cluster_id: 13_455_796_455_940_752_355,
@@ -23,13 +23,13 @@ const JSON_HEADER: &str = "\"cluster_id\":13455796455940752355,\
 const FIELDS_HEADER: &str = "\"ClusterID\" : 13455796455940752355\n\
      \"MemberID\" : 443629905751424238\n\"Revision\" : 3\n\"RaftTerm\" : 2\n";
 
-fn shown(format: Format, hex: bool, shown: &Shown<'_>) -> String {
+fn shown(format: Format, hex: bool, shown: &Printable<'_>) -> String {
     let mut out = Vec::new();
     Printer::new(format, hex, &mut out).show(&HEADER, shown).unwrap();
     String::from_utf8(out).unwrap()
 }
 
-fn check(what: &Shown<'_>, simple: &str, json: &str, fields: &str) {
+fn check(what: &Printable<'_>, simple: &str, json: &str, fields: &str) {
     assert_eq!(shown(Format::Simple, false, what), simple);
     let json = json.replace("HEADER", JSON_HEADER) + "\n";
     assert_eq!(shown(Format::Json, false, what), json);
@@ -52,7 +52,7 @@ fn one(value: &[u8]) -> KvList {
 #[test]
 fn puts_gets_and_deletions() {
     let put = PutResponse { revision: 3, prev_kv: KvList::default() };
-    check(&Shown::Put(&put), "OK\n", "{\"header\":{HEADER}}", "");
+    check(&Printable::Put(&put), "OK\n", "{\"header\":{HEADER}}", "");
     let put = PutResponse { revision: 3, prev_kv: one(b"1") };
     let kv = "{\"key\":\"YQ==\",\"create_revision\":2,\"mod_revision\":3,\"version\":2,\
               \"value\":\"MQ==\"}";
@@ -71,26 +71,26 @@ fn puts_gets_and_deletions() {
         },
     );
     let json = format!("{{\"header\":{{HEADER}},\"prev_kv\":{kv}}}");
-    check(&Shown::Put(&put), "OK\na\n1\n", &json, &prev_fields);
+    check(&Printable::Put(&put), "OK\na\n1\n", &json, &prev_fields);
 
     let range = RangeResponse { revision: 3, kvs: one(b"1"), more: true, count: 2 };
     let json = format!("{{\"header\":{{HEADER}},\"kvs\":[{kv}],\"more\":true,\"count\":2}}");
     let fields = format!("{kv_fields}\"More\" : true\n\"Count\" : 2\n");
-    check(&Shown::Get(&range), "a\n1\n", &json, &fields);
+    check(&Printable::Get(&range), "a\n1\n", &json, &fields);
     let nothing = RangeResponse::default();
     let fields = "\"More\" : false\n\"Count\" : 0\n";
-    check(&Shown::Get(&nothing), "", "{\"header\":{HEADER}}", fields);
-    assert_eq!(shown(Format::Simple, true, &Shown::Get(&range)), "\\x61\n\\x31\n");
+    check(&Printable::Get(&nothing), "", "{\"header\":{HEADER}}", fields);
+    assert_eq!(shown(Format::Simple, true, &Printable::Get(&range)), "\\x61\n\\x31\n");
     let mut out = Vec::new();
     let mut printer = Printer::new(Format::Simple, false, &mut out);
     printer.show_values_only();
-    printer.show(&HEADER, &Shown::Get(&range)).unwrap();
+    printer.show(&HEADER, &Printable::Get(&range)).unwrap();
     assert_eq!(out, b"1\n");
 
     let delete = DeleteRangeResponse { revision: 3, deleted: 1, prev_kvs: one(b"1") };
     let json = format!("{{\"header\":{{HEADER}},\"deleted\":1,\"prev_kvs\":[{kv}]}}");
     let fields = format!("\"Deleted\" : 1\n{prev_fields}");
-    check(&Shown::Del(&delete), "1\na\n1\n", &json, &fields);
+    check(&Printable::Del(&delete), "1\na\n1\n", &json, &fields);
 }
 
 #[test]
@@ -122,10 +122,10 @@ fn transactions() {
          \"ModRevision\" : 3\n\"Version\" : 2\n\"Value\" : \"1\"\n\"Lease\" : 0\n\
          \"More\" : false\n\"Count\" : 1\n{inner}\"Deleted\" : 0\n"
     );
-    check(&Shown::Txn(&txn), "SUCCESS\n\nOK\n\na\n1\n\n0\n", &json, &fields);
+    check(&Printable::Txn(&txn), "SUCCESS\n\nOK\n\na\n1\n\n0\n", &json, &fields);
     let failed = TxnResponse { succeeded: false, ..TxnResponse::default() };
     let fields = "\"Succeeded\" : false\n";
-    check(&Shown::Txn(&failed), "FAILURE\n", "{\"header\":{HEADER}}", fields);
+    check(&Printable::Txn(&failed), "FAILURE\n", "{\"header\":{HEADER}}", fields);
 }
 
 #[test]
@@ -144,9 +144,9 @@ fn watches() {
                   \"PrevModRevision\" : 3\n\"PrevVersion\" : 2\n\"PrevValue\" : \"2\"\n\
                   \"PrevLease\" : 0\n\"Key\" : \"w\"\n\"CreateRevision\" : 0\n\
                   \"ModRevision\" : 14\n\"Version\" : 0\n\"Value\" : \"\"\n\"Lease\" : 0\n";
-    check(&Shown::Watch(&message), "DELETE\na\n2\nw\n\n", json, fields);
+    check(&Printable::Watch(&message), "DELETE\na\n2\nw\n\n", json, fields);
     let progress = WatchMessage { revision: 3, events: EventList::default() };
-    let text = shown(Format::Simple, false, &Shown::Watch(&progress));
+    let text = shown(Format::Simple, false, &Printable::Watch(&progress));
     assert_eq!(text, "progress notify: 3\n");
 }
 
@@ -154,19 +154,19 @@ fn watches() {
 fn leases() {
     let granted = Granted { id: 0x3cee_a204_5526_1a12, ttl_s: 60 };
     check(
-        &Shown::LeaseGrant(granted),
+        &Printable::LeaseGrant(granted),
         "lease 3ceea20455261a12 granted with TTL(60s)\n",
         "{HEADER,\"ID\":4390624826224941586,\"TTL\":60,\"Error\":\"\"}",
         "\"ID\" : 4390624826224941586\n\"TTL\" : 60\n",
     );
     check(
-        &Shown::LeaseKeepAlive(granted),
+        &Printable::LeaseKeepAlive(granted),
         "lease 3ceea20455261a12 keepalived with TTL(60)\n",
         "{HEADER,\"ID\":4390624826224941586,\"TTL\":60}",
         "\"ID\" : 4390624826224941586\n\"TTL\" : 60\n",
     );
     let revoked = "lease 0000000000001234 revoked\n";
-    check(&Shown::LeaseRevoke { id: 0x1234 }, revoked, "{\"header\":{HEADER}}", "");
+    check(&Printable::LeaseRevoke { id: 0x1234 }, revoked, "{\"header\":{HEADER}}", "");
     let lease = LeaseTimeToLive {
         id: 0x1234,
         ttl_s: 99,
@@ -174,20 +174,20 @@ fn leases() {
         keys: vec![b"k".to_vec(), b"l".to_vec()],
     };
     check(
-        &Shown::LeaseTimeToLive { lease: &lease, keys: true },
+        &Printable::LeaseTimeToLive { lease: &lease, keys: true },
         "lease 0000000000001234 granted with TTL(100s), remaining(99s), attached keys([k l])\n",
         "{HEADER,\"id\":4660,\"ttl\":99,\"granted-ttl\":100,\"keys\":[\"aw==\",\"bA==\"]}",
         "\"ID\" : 4660\n\"TTL\" : 99\n\"GrantedTTL\" : 100\n\"Key\" : \"k\"\n\"Key\" : \"l\"\n",
     );
     let gone = LeaseTimeToLive { id: 0x1234, ttl_s: -1, ..LeaseTimeToLive::default() };
     check(
-        &Shown::LeaseTimeToLive { lease: &gone, keys: false },
+        &Printable::LeaseTimeToLive { lease: &gone, keys: false },
         "lease 0000000000001234 already expired\n",
         "{HEADER,\"id\":4660,\"ttl\":-1,\"granted-ttl\":0,\"keys\":null}",
         "\"ID\" : 4660\n\"TTL\" : -1\n\"GrantedTTL\" : 0\n",
     );
     check(
-        &Shown::Leases(&[1, 4660]),
+        &Printable::Leases(&[1, 4660]),
         "found 2 leases\n0000000000000001\n0000000000001234\n",
         "{HEADER,\"leases\":[{\"id\":1},{\"id\":4660}]}",
         "\"ID\" : 1\n\"ID\" : 4660\n",
@@ -235,7 +235,7 @@ fn the_status_of_members() {
          \"ClusterVersionMax\" : 2\n\n"
     );
     let two = [status(), status()];
-    let shown = |format| shown(format, false, &Shown::Statuses(&two));
+    let shown = |format| shown(format, false, &Printable::Statuses(&two));
     assert_eq!(shown(Format::Simple), simple.repeat(2));
     assert_eq!(shown(Format::Json), format!("[{json},{json}]\n"));
     assert_eq!(shown(Format::Fields), fields.repeat(2));
@@ -256,7 +256,10 @@ fn the_status_of_members() {
                \x20 0.2.0 │               1 │                   2 │";
     assert_eq!((lines[3], lines[4]), (row, row));
     assert_eq!(lines.len(), 6);
-    assert_eq!(super::printer_test::shown(Format::Json, false, &Shown::Statuses(&[])), "null\n");
+    assert_eq!(
+        super::printer_test::shown(Format::Json, false, &Printable::Statuses(&[])),
+        "null\n"
+    );
 }
 
 #[test]
@@ -270,7 +273,7 @@ fn the_health_of_endpoints() {
         health("127.0.0.1:33791", 8_552_111, ""),
         health("127.0.0.1:1", 300_732_225, "context deadline exceeded"),
     ];
-    let shown = |format| shown(format, false, &Shown::Healths(&healths));
+    let shown = |format| shown(format, false, &Printable::Healths(&healths));
     let simple = "127.0.0.1:33791 is healthy: successfully committed proposal: took = 8.552111ms\n";
     assert_eq!(shown(Format::Simple), simple, "who is not is told on standard error");
     let json = "[{\"endpoint\":\"127.0.0.1:33791\",\"health\":true,\"took\":\"8.552111ms\"},\
@@ -321,12 +324,12 @@ fn the_members_of_a_cluster() {
         revision: 0,
         raft_term: 2,
     };
-    let shown = |format, hex, shown: &Shown<'_>| {
+    let shown = |format, hex, shown: &Printable<'_>| {
         let mut out = Vec::new();
         Printer::new(format, hex, &mut out).show(&header, shown).unwrap();
         String::from_utf8(out).unwrap()
     };
-    let list = Shown::Members(&members);
+    let list = Printable::Members(&members);
     let simple = "cc4ac920d46ff089, started, m1, http://127.0.0.1:33801, http://127.0.0.1:33791, \
                   false\nf018f3003c165149, unstarted, , http://127.0.0.1:33802, , true\n";
     assert_eq!(shown(Format::Simple, false, &list), simple);
@@ -359,7 +362,7 @@ fn the_members_of_a_cluster() {
                \"members\":[{\"ID\":\"cc4ac920d46ff089\",\"name\":\"m1\",\
                \"peerURLs\":[\"http://127.0.0.1:33801\"],\
                \"clientURLs\":[\"http://127.0.0.1:33791\"]}]}\n";
-    assert_eq!(shown(Format::Json, true, &Shown::Members(&members[..1])), hex);
+    assert_eq!(shown(Format::Json, true, &Printable::Members(&members[..1])), hex);
     let fields = "\"ClusterID\" : 11894470811451714410\n\"MemberID\" : 14720799474854129801\n\
                   \"RaftTerm\" : 2\n\"ID\" : 14720799474854129801\n\"Name\" : \"m1\"\n\
                   \"PeerURL\" : \"http://127.0.0.1:33801\"\n\
@@ -370,10 +373,10 @@ fn the_members_of_a_cluster() {
 
     let added = MemberAdded { id: members[1].id, members: members.to_vec() };
     let json = format!("{head}\"member\":{learner},\"members\":[{started},{learner}]}}\n");
-    let add = Shown::MemberAdd { added: &added, is_learner: true };
+    let add = Printable::MemberAdd { added: &added, is_learner: true };
     assert_eq!(shown(Format::Json, false, &add), json);
     let removed = MemberChange::Removed;
-    let change = Shown::MemberChange { id: 0x1f, change: removed, members: &members[..1] };
+    let change = Printable::MemberChange { id: 0x1f, change: removed, members: &members[..1] };
     let line = "Member               1f removed from cluster a511a62ef3d4eb6a\n";
     assert_eq!(shown(Format::Simple, false, &change), line);
     let json = format!("{head}\"members\":[{started}]}}\n");

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoted_words_come_back() {
+    fn quoting_round_trips() {
         for bytes in
             [&b""[..], b"plain", b"a \"b\" \\ c\n\t\x00\x7f\xff\xc3\xbc", "größer\u{85}".as_bytes()]
         {

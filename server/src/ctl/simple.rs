@@ -6,30 +6,30 @@ use corestone_client::{
     EventType, KeyValue, LeaseTimeToLive, ResponseHeader, ResponseOp, TxnResponse,
 };
 
-use super::printer::{MemberChange, Shown, Style};
+use super::printer::{MemberChange, Printable, Style};
 use super::table::{member_row, status_row};
 
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Shown<'_>,
+    shown: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
     match shown {
-        Shown::Put(put) => {
+        Printable::Put(put) => {
             writeln!(out, "OK")?;
             put.prev_kv.iter().try_for_each(|kv| show_kv(out, kv, style))
         }
-        Shown::Get(range) => range.kvs.iter().try_for_each(|kv| show_kv(out, kv, style)),
-        Shown::Del(delete) => {
+        Printable::Get(range) => range.kvs.iter().try_for_each(|kv| show_kv(out, kv, style)),
+        Printable::Del(delete) => {
             writeln!(out, "{}", delete.deleted)?;
             delete.prev_kvs.iter().try_for_each(|kv| show_kv(out, kv, style))
         }
-        Shown::Txn(txn) => show_txn(out, header, txn, style),
-        Shown::Watch(message) if message.is_progress() => {
+        Printable::Txn(txn) => show_txn(out, header, txn, style),
+        Printable::Watch(message) if message.is_progress() => {
             writeln!(out, "progress notify: {}", message.revision)
         }
-        Shown::Watch(message) => message.events.iter().try_for_each(|event| {
+        Printable::Watch(message) => message.events.iter().try_for_each(|event| {
             let name = match event.event_type {
                 EventType::Put => "PUT",
                 EventType::Delete => "DELETE",
@@ -40,26 +40,26 @@ pub(super) fn show(
             }
             show_kv(out, event.kv, style)
         }),
-        Shown::LeaseGrant(lease) => {
+        Printable::LeaseGrant(lease) => {
             writeln!(out, "lease {:016x} granted with TTL({}s)", lease.id, lease.ttl_s)
         }
-        Shown::LeaseRevoke { id } => writeln!(out, "lease {id:016x} revoked"),
-        Shown::LeaseKeepAlive(lease) => {
+        Printable::LeaseRevoke { id } => writeln!(out, "lease {id:016x} revoked"),
+        Printable::LeaseKeepAlive(lease) => {
             writeln!(out, "lease {:016x} keepalived with TTL({})", lease.id, lease.ttl_s)
         }
-        Shown::LeaseTimeToLive { lease, keys } => show_time_to_live(out, lease, *keys),
-        Shown::Leases(ids) => {
+        Printable::LeaseTimeToLive { lease, keys } => show_time_to_live(out, lease, *keys),
+        Printable::Leases(ids) => {
             writeln!(out, "found {} leases", ids.len())?;
             ids.iter().try_for_each(|id| writeln!(out, "{id:016x}"))
         }
-        Shown::Statuses(statuses) => {
+        Printable::Statuses(statuses) => {
             statuses.iter().try_for_each(|one| writeln!(out, "{}", status_row(one).join(", ")))
         }
-        Shown::Upgraded(versions) => {
+        Printable::Upgraded(versions) => {
             let (cluster_id, version) = (header.cluster_id, versions.cluster_version);
             writeln!(out, "Cluster {cluster_id:x} is at cluster version {version}")
         }
-        Shown::Healths(healths) => healths.iter().try_for_each(|health| {
+        Printable::Healths(healths) => healths.iter().try_for_each(|health| {
             let (endpoint, took) = (&health.endpoint, health.took);
             match health.is_healthy() {
                 true => writeln!(
@@ -70,14 +70,14 @@ pub(super) fn show(
                 false => Ok(()),
             }
         }),
-        Shown::Members(members) => {
+        Printable::Members(members) => {
             members.iter().try_for_each(|member| writeln!(out, "{}", member_row(member).join(", ")))
         }
-        Shown::MemberAdd { added, is_learner } => {
+        Printable::MemberAdd { added, is_learner } => {
             let added_as = if *is_learner { "added as learner" } else { "added" };
             writeln!(out, "Member {:16x} {added_as} to cluster {:16x}", added.id, header.cluster_id)
         }
-        Shown::MemberChange { id, change, .. } => {
+        Printable::MemberChange { id, change, .. } => {
             let done = match change {
                 MemberChange::Removed => "removed from",
                 MemberChange::Updated => "updated in",
@@ -98,10 +98,10 @@ fn show_txn(
     for op in &txn.responses {
         writeln!(out)?;
         let shown = match op {
-            ResponseOp::Range(range) => Shown::Get(range),
-            ResponseOp::Put(put) => Shown::Put(put),
-            ResponseOp::DeleteRange(delete) => Shown::Del(delete),
-            ResponseOp::Txn(txn) => Shown::Txn(txn),
+            ResponseOp::Range(range) => Printable::Get(range),
+            ResponseOp::Put(put) => Printable::Put(put),
+            ResponseOp::DeleteRange(delete) => Printable::Del(delete),
+            ResponseOp::Txn(txn) => Printable::Txn(txn),
         };
         show(out, header, &shown, style)?;
     }

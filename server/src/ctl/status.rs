@@ -6,9 +6,9 @@ use std::time::Instant;
 use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
 
 use super::arguments::{EndpointArguments, EndpointCommand};
-use super::caller::seal;
+use super::caller::enable_tls_for_https;
 use super::commands::connect;
-use super::printer::{EndpointHealth, EndpointStatus, Format, Printer, Shown};
+use super::printer::{EndpointHealth, EndpointStatus, Format, Printable, Printer};
 use super::{EXIT_ERROR, Failure};
 
 pub(super) async fn run<W: Write>(
@@ -19,7 +19,7 @@ pub(super) async fn run<W: Write>(
     let mut silent = Vec::new();
     if arguments.cluster {
         (options.endpoints, silent) = endpoints_of_cluster(&options).await?;
-        seal(&mut options)?;
+        enable_tls_for_https(&mut options)?;
     }
     match arguments.command {
         EndpointCommand::Status => run_status(options, printer).await?,
@@ -51,18 +51,18 @@ async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<Str
 }
 
 /// Each endpoint with its answer.
-pub(super) async fn ask_all(
+pub(super) async fn fetch_statuses(
     options: &Options,
 ) -> Result<Vec<(String, Result<Response<MemberStatus>, Error>)>, Failure> {
     let mut answers = Vec::with_capacity(options.endpoints.len());
     for endpoint in &options.endpoints {
-        answers.push((endpoint.clone(), connect(only(options, endpoint))?.status().await));
+        answers.push((endpoint.clone(), connect(with_endpoint(options, endpoint))?.status().await));
     }
     Ok(answers)
 }
 
 /// The same, for one endpoint.
-pub(super) fn only(options: &Options, endpoint: &str) -> Options {
+pub(super) fn with_endpoint(options: &Options, endpoint: &str) -> Options {
     Options { endpoints: vec![endpoint.to_owned()], ..options.clone() }
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn run_status<W: Write>(
     let mut failed = 0;
     let mut statuses = Vec::new();
     for endpoint in &options.endpoints {
-        match status_of(endpoint, &connect(only(&options, endpoint))?).await {
+        match status_of(endpoint, &connect(with_endpoint(&options, endpoint))?).await {
             Ok(status) => statuses.push(status),
             Err(error) => {
                 failed += 1;
@@ -83,7 +83,7 @@ pub(super) async fn run_status<W: Write>(
             }
         }
     }
-    printer.show(&ResponseHeader::default(), &Shown::Statuses(&statuses))?;
+    printer.show(&ResponseHeader::default(), &Printable::Statuses(&statuses))?;
     match failed {
         0 => Ok(()),
         _ => Err(Failure::new(EXIT_ERROR, "not every endpoint told its status")),
@@ -106,7 +106,7 @@ async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Res
     let mut healths = Vec::new();
     for endpoint in &options.endpoints {
         let asked_at = Instant::now();
-        let answer = connect(only(&options, endpoint))?.get("health").await;
+        let answer = connect(with_endpoint(&options, endpoint))?.get("health").await;
         let took = asked_at.elapsed();
         let error = match answer {
             Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => String::new(),
@@ -119,7 +119,7 @@ async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Res
         }
         healths.push(EndpointHealth { endpoint: endpoint.clone(), took, error });
     }
-    printer.show(&ResponseHeader::default(), &Shown::Healths(&healths))?;
+    printer.show(&ResponseHeader::default(), &Printable::Healths(&healths))?;
     match healths.iter().all(EndpointHealth::is_healthy) {
         true => Ok(()),
         false => Err(Failure::new(EXIT_ERROR, "unhealthy cluster")),

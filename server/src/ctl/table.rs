@@ -6,20 +6,20 @@ use std::io::{self, Write};
 
 use corestone_client::ClusterMember;
 
-use super::printer::{EndpointStatus, Shown};
+use super::printer::{EndpointStatus, Printable};
 use super::simple::human_size;
 
-pub(super) fn show(out: &mut Vec<u8>, shown: &Shown<'_>) -> io::Result<()> {
+pub(super) fn show(out: &mut Vec<u8>, shown: &Printable<'_>) -> io::Result<()> {
     match shown {
-        Shown::Members(members) => {
+        Printable::Members(members) => {
             let rows: Vec<_> = members.iter().map(|member| member_row(member).to_vec()).collect();
             draw(out, &MEMBER_COLUMNS, &rows)
         }
-        Shown::Statuses(statuses) => {
+        Printable::Statuses(statuses) => {
             let row = |one| status_row(one).to_vec();
             draw(out, &STATUS_COLUMNS, &statuses.iter().map(row).collect::<Vec<_>>())
         }
-        Shown::Healths(healths) => {
+        Printable::Healths(healths) => {
             let rows = healths.iter().map(|health| {
                 let is_healthy = health.is_healthy().to_string();
                 let took = format!("{:?}", health.took);

@@ -11,7 +11,7 @@ use corestone_client::{
 
 use super::arguments::WatchArguments;
 use super::commands::key_range;
-use super::printer::{Printer, Shown};
+use super::printer::{Printable, Printer};
 use super::quoted::quote;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
 
@@ -35,7 +35,7 @@ pub(super) async fn run<W: Write>(
     while let Some(message) = watch.next().await {
         let message = message.map_err(failure_of)?;
         let header = ResponseHeader { revision: message.revision, ..header };
-        printer.show(&header, &Shown::Watch(&message))?;
+        printer.show(&header, &Printable::Watch(&message))?;
         run_for_each(&arguments.exec, &message)?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
-use crate::identity::{Birth, Identity};
+use crate::identity::{Identity, StoredOrigin};
 
 /// Starts a thread that may run on all CPUs of the process.
 ///
@@ -82,12 +82,12 @@ fn bind(name: &str) -> io::Result<UnixDatagram> {
 /// default flags, so they use the random id of their directory.
 fn preference(identity: &Identity) -> usize {
     let (base, rank) = match &identity.birth {
-        Some(Birth::Founder(members)) if 1 < members.len() => {
+        Some(StoredOrigin::Founder(members)) if 1 < members.len() => {
             let before = members.iter().filter(|member| member.id < identity.member_id);
             (identity.cluster_id, before.count())
         }
-        Some(Birth::Joiner(others)) => (identity.cluster_id, others.len()),
-        Some(Birth::Founder(_)) | None => (identity.birth_id, 0),
+        Some(StoredOrigin::Joiner(others)) => (identity.cluster_id, others.len()),
+        Some(StoredOrigin::Founder(_)) | None => (identity.birth_id, 0),
     };
     usize::from(base as u16) + rank
 }
@@ -98,11 +98,11 @@ const CLAIMS_PER_CPU_MAX: usize = 16;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_directory::draw_random;
+    use crate::data_directory::random_u64;
     use crate::identity::KnownMember;
 
     fn namespace() -> String {
-        format!("corestone-test-{:x}", draw_random().unwrap())
+        format!("corestone-test-{:x}", random_u64().unwrap())
     }
 
     #[test]
@@ -123,10 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_cluster_differ_without_seeing_each_other() {
+    fn cluster_members_pick_different_cpus_without_seeing_claims() {
         let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
-        let founders = Birth::Founder([10, 20, 30].map(known).to_vec());
-        let joiner = Birth::Joiner([10, 20, 30].map(known).to_vec());
+        let founders = StoredOrigin::Founder([10, 20, 30].map(known).to_vec());
+        let joiner = StoredOrigin::Joiner([10, 20, 30].map(known).to_vec());
         let text = r#"{"format_version": 1, "birth_id": "1", "cluster_id": "cd", "member_id": "1",
                        "name": "m", "cores": 2}"#;
         let members = [(10, &founders), (20, &founders), (30, &founders), (5, &joiner)];

@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
 use shard::call::Message;
-use shard::input::{CoreId, Door, Input};
-use shard::metrics::counters::Cells;
+use shard::input::{CoreId, Input, ListenerKind};
+use shard::metrics::counters::Counters;
 use socket2::Socket;
 
-use super::net::connection::Moved;
-use super::net::slots::{Seat, Seats};
-use super::net::tls::Seal;
+use super::net::connection::MovedConnection;
+use super::net::slots::{ClientSlot, ClientSlots};
+use super::net::tls::TlsMode;
 use super::waker::Waker;
 
 /// A connection on its way to the core that will serve it.
@@ -24,20 +24,20 @@ pub struct Arrival {
     /// The socket, not blocking.
     pub socket: Socket,
     /// The door it came in by.
-    pub door: Door,
+    pub listener: ListenerKind,
     /// It was counted where connections are spread over the cores, and is to be counted out.
     pub is_placed: bool,
     /// What it is to be sealed with.
-    pub tls: Option<Seal>,
+    pub tls: Option<TlsMode>,
     /// A client's.
-    pub seat: Option<Seat>,
+    pub client_slot: Option<ClientSlot>,
 }
 
 /// All cores of a member, as each of them sees the others.
 #[derive(Debug)]
 pub struct Mesh {
     cores: Vec<Mailbox>,
-    seats: Arc<Seats>,
+    client_slots: Arc<ClientSlots>,
     shutdown: AtomicBool,
 }
 
@@ -48,23 +48,23 @@ struct Mailbox {
     messages: Vec<ArrayQueue<Box<Message>>>,
     arrivals: ArrayQueue<Arrival>,
     /// Connections that another core accepted and found to be this one's.
-    moved: ArrayQueue<Moved>,
+    moved: ArrayQueue<MovedConnection>,
     /// Connections that ended here since the accepting core last asked.
     departures: AtomicU64,
     /// The figures of its shard.
-    cells: OnceLock<Cells>,
+    counters: OnceLock<Counters>,
 }
 
 impl Mesh {
     /// The mesh of as many cores as there are wakers, with room for as many clients as the process may
     /// have.
     pub fn new(wakers: Vec<Waker>) -> Arc<Mesh> {
-        let seats = Seats::of_process(wakers.len());
-        Mesh::with_seats(wakers, seats)
+        let seats = ClientSlots::of_process(wakers.len());
+        Mesh::with_client_slots(wakers, seats)
     }
 
     /// The same with room for so many clients.
-    pub fn with_seats(wakers: Vec<Waker>, seats: Arc<Seats>) -> Arc<Mesh> {
+    pub fn with_client_slots(wakers: Vec<Waker>, seats: Arc<ClientSlots>) -> Arc<Mesh> {
         let count = wakers.len();
         assert!(1 <= count);
         let cores = wakers
@@ -75,10 +75,10 @@ impl Mesh {
                 arrivals: ArrayQueue::new(ARRIVALS_MAX),
                 moved: ArrayQueue::new(MOVED_MAX),
                 departures: AtomicU64::new(0),
-                cells: OnceLock::new(),
+                counters: OnceLock::new(),
             })
             .collect();
-        Arc::new(Mesh { cores, seats, shutdown: AtomicBool::new(false) })
+        Arc::new(Mesh { cores, client_slots: seats, shutdown: AtomicBool::new(false) })
     }
 
     /// How many cores there are.
@@ -87,8 +87,8 @@ impl Mesh {
     }
 
     /// Room for clients, at all cores together.
-    pub fn seats(&self) -> &Arc<Seats> {
-        &self.seats
+    pub fn client_slots(&self) -> &Arc<ClientSlots> {
+        &self.client_slots
     }
 
     /// The waker of a core.
@@ -131,19 +131,19 @@ impl Mesh {
                 inputs.push(Input::Forwarded { from, message });
             }
             if !queue.is_empty() {
-                mailbox.waker.leave_word();
+                mailbox.waker.mark_work();
             }
         }
     }
 
     /// Takes one connection placed on a core.
-    pub fn arrival(&self, core: CoreId) -> Option<Arrival> {
+    pub fn take_arrival(&self, core: CoreId) -> Option<Arrival> {
         self.mailbox(core).arrivals.pop()
     }
 
     /// Hands on a connection that was accepted already. Where nobody takes it in it is closed, and its other
     /// end tries again.
-    pub fn move_to(&self, to: CoreId, moved: Moved) {
+    pub fn move_to(&self, to: CoreId, moved: MovedConnection) {
         let mailbox = self.mailbox(to);
         if mailbox.moved.push(moved).is_ok() {
             mailbox.waker.wake();
@@ -151,12 +151,12 @@ impl Mesh {
     }
 
     /// Takes one connection handed on to a core.
-    pub fn moved(&self, core: CoreId) -> Option<Moved> {
+    pub fn take_moved(&self, core: CoreId) -> Option<MovedConnection> {
         self.mailbox(core).moved.pop()
     }
 
     /// Counts a connection that ended on a core.
-    pub fn departed(&self, core: CoreId) {
+    pub fn record_departure(&self, core: CoreId) {
         self.mailbox(core).departures.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -166,14 +166,14 @@ impl Mesh {
     }
 
     /// Shows a core's figures to all.
-    pub fn show(&self, core: CoreId, cells: Cells) {
-        assert!(self.mailbox(core).cells.set(cells).is_ok(), "a core begins once");
+    pub fn publish_counters(&self, core: CoreId, cells: Counters) {
+        assert!(self.mailbox(core).counters.set(cells).is_ok(), "a core begins once");
     }
 
     /// Copies of the figures of these cores, as far as they have begun.
-    pub fn shown(&self, cores: &[CoreId]) -> Vec<Vec<u64>> {
-        let shown = cores.iter().filter_map(|core| self.mailbox(*core).cells.get());
-        shown.map(Cells::copy).collect()
+    pub fn copy_counters(&self, cores: &[CoreId]) -> Vec<Vec<u64>> {
+        let shown = cores.iter().filter_map(|core| self.mailbox(*core).counters.get());
+        shown.map(Counters::snapshot).collect()
     }
 
     /// Asks all cores to stop cleanly.

@@ -31,26 +31,26 @@ use mesh::Mesh;
 use net::address_check::{AddressChecks, Verdict};
 use net::connection::Connections;
 use net::dialer::Dialer;
-use net::fair_polling::Turns;
+use net::fair_polling::FairPolling;
 use net::listener::Acceptor;
-use net::rejections::Rejections;
-use pages::page_file::{PageOrder, PageReport, PageWorker};
-use pages::space_reserve::{SpaceReserve, SpaceWatch};
+use net::rejections::RejectionLog;
+use pages::page_file::{PageJob, PageReport, PageWorker};
+use pages::space_reserve::{ReserveMonitor, SpaceReserve};
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use rustls::ClientConfig;
 use serde_json::json;
 use shard::call::Message;
-use shard::effect::{Effect, Effects, PasswordOrder, TokenOrder};
+use shard::effect::{Effect, Effects, PasswordJob, TokenJob};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::io_policy::IoHint;
-use shard::metrics::counters::Cells;
+use shard::metrics::counters::Counters;
 use waker::Waker;
 use wal::faults::{FaultyWalWriter, WalFaults};
-use wal::files::{SegmentOrder, SegmentWorker};
+use wal::files::{SegmentJob, SegmentWorker};
 use wal::open_segments::OpenSegment;
 use wal::writer::WalWriter;
 use workers::password::PasswordWorker;
-use workers::thread::FileThread;
+use workers::thread::WorkerThread;
 use workers::token::{TokenKeys, TokenWorker};
 
 use crate::error::Fault;
@@ -61,7 +61,7 @@ pub trait Program {
     /// Takes what happened, asks for effects.
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects);
     /// Its figures, the same as long as it lives.
-    fn cells(&self) -> &Cells;
+    fn counters(&self) -> &Counters;
 }
 
 /// Text of the metrics from copies of all cores' figures.
@@ -72,7 +72,7 @@ pub struct CoreParts {
     /// Its number.
     pub core: CoreId,
     /// The cores that serve the same as this one, itself too: their figures are shown together.
-    pub companions: Vec<CoreId>,
+    pub keyspace_cores: Vec<CoreId>,
     /// The clock of the process.
     pub clock: Clock,
     /// The other cores.
@@ -126,7 +126,7 @@ fn run_until_stopped<P: Program, W: WalWriter>(
 }
 
 fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) -> Result<(), Fault> {
-    let mut core = core.map_err(Fault::Wait)?;
+    let mut core = core.map_err(Fault::EventLoop)?;
     let mut next = Next::Again;
     while next != Next::Stopped {
         match core.turn(next) {
@@ -151,17 +151,17 @@ pub struct Core<P, W> {
     epoll: OwnedFd,
     events: Vec<Event>,
     connections: Connections,
-    turns: Turns,
-    rejections: Rejections,
+    fair_polling: FairPolling,
+    rejections: RejectionLog,
     address_checks: AddressChecks,
     dialer: Dialer,
-    segments: Option<FileThread<SegmentWorker>>,
-    pages: Option<FileThread<PageWorker>>,
+    segments: Option<WorkerThread<SegmentWorker>>,
+    pages: Option<WorkerThread<PageWorker>>,
     /// Not before there is a password.
-    passwords: Option<FileThread<PasswordWorker>>,
+    passwords: Option<WorkerThread<PasswordWorker>>,
     /// Only where they are signed.
-    tokens: Option<FileThread<TokenWorker>>,
-    space: SpaceWatch,
+    tokens: Option<WorkerThread<TokenWorker>>,
+    space: ReserveMonitor,
     inputs: Vec<Input>,
     effects: Effects,
     /// The step's write of the WAL, until it is begun.
@@ -171,8 +171,8 @@ pub struct Core<P, W> {
     /// Pages written in this step.
     page_batch: Vec<(u64, PageBytes)>,
     /// Text of metrics rendered for the next step.
-    answers: Vec<Input>,
-    is_shutdown_told: bool,
+    metrics_responses: Vec<Input>,
+    is_shutdown_reported: bool,
     is_stopped: bool,
     parts: Parts,
 }
@@ -180,7 +180,7 @@ pub struct Core<P, W> {
 /// What of `CoreParts` is used as it is.
 struct Parts {
     core: CoreId,
-    companions: Vec<CoreId>,
+    keyspace_cores: Vec<CoreId>,
     clock: Clock,
     mesh: Arc<Mesh>,
     acceptor: Option<Acceptor>,
@@ -202,13 +202,13 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         if let Some(acceptor) = &mut parts.acceptor {
             acceptor.open_at_start(&epoll)?;
         }
-        parts.mesh.show(parts.core, program.cells().clone());
+        parts.mesh.publish_counters(parts.core, program.counters().clone());
         let dialer = Dialer::new(waker.clone(), parts.peer_tls.clone());
-        let start = |worker| FileThread::start(worker, waker.clone());
+        let start = |worker| WorkerThread::start(worker, waker.clone());
         let segments = parts.segments.map(start).transpose()?;
-        let start = |worker| FileThread::start(worker, waker.clone());
+        let start = |worker| WorkerThread::start(worker, waker.clone());
         let pages = parts.pages.map(start).transpose()?;
-        let start = |keys| FileThread::start(TokenWorker(keys), waker.clone());
+        let start = |keys| WorkerThread::start(TokenWorker(keys), waker.clone());
         let tokens = parts.token_keys.map(start).transpose()?;
         Ok(Core {
             program,
@@ -218,25 +218,25 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             epoll,
             events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
             connections: Connections::new(),
-            turns: Turns::default(),
-            rejections: Rejections::default(),
+            fair_polling: FairPolling::default(),
+            rejections: RejectionLog::default(),
             dialer,
             segments,
             pages,
             passwords: None,
             tokens,
-            space: SpaceWatch::new(parts.space_reserve),
+            space: ReserveMonitor::new(parts.space_reserve),
             inputs: Vec::new(),
             unforwarded: VecDeque::new(),
             effects: Effects::default(),
             wal_write: None,
             page_batch: Vec::new(),
-            answers: Vec::new(),
-            is_shutdown_told: false,
+            metrics_responses: Vec::new(),
+            is_shutdown_reported: false,
             is_stopped: false,
             parts: Parts {
                 core: parts.core,
-                companions: parts.companions,
+                keyspace_cores: parts.keyspace_cores,
                 clock: parts.clock,
                 mesh: parts.mesh,
                 acceptor: parts.acceptor,
@@ -275,32 +275,32 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.wal.on_event();
         }
         self.wal.completed(&mut self.inputs)?;
-        let has_backlog = self.segments.as_ref().is_some_and(FileThread::has_backlog)
-            || self.pages.as_ref().is_some_and(FileThread::has_backlog);
-        if self.waker.take_word() || has_backlog {
+        let has_backlog = self.segments.as_ref().is_some_and(WorkerThread::has_backlog)
+            || self.pages.as_ref().is_some_and(WorkerThread::has_backlog);
+        if self.waker.take_work() || has_backlog {
             self.gather_from_threads()?;
         }
-        self.inputs.extend(self.space.news());
-        self.inputs.append(&mut self.answers);
+        self.inputs.extend(self.space.take_change());
+        self.inputs.append(&mut self.metrics_responses);
         self.connections.take_inputs(&mut self.inputs);
         if is_ready {
             self.gather_ready();
         }
         let now_us = self.parts.clock.now_us();
-        for (check, claim) in self.connections.take_unchecked() {
+        for (check, claim) in self.connections.take_address_checks() {
             if let Some(verdict) = self.address_checks.begin(check, claim, now_us) {
                 self.on_address_checked(verdict, now_us);
             }
         }
-        for rejected in self.connections.take_rejected() {
-            self.rejections.tell(&rejected, now_us, &self.parts.logger);
+        for rejected in self.connections.take_tls_failures() {
+            self.rejections.log_tls_failure(&rejected, now_us, &self.parts.logger);
         }
-        for connected in self.dialer.gather(&self.epoll, now_us, &mut self.inputs) {
-            self.connections.adopt(&self.epoll, connected);
+        for connected in self.dialer.poll(&self.epoll, now_us, &mut self.inputs) {
+            self.connections.adopt_dialed(&self.epoll, connected);
         }
         self.connections.on_deadline(&self.epoll, now_us, &mut self.inputs);
         if let Some(acceptor) = &mut self.parts.acceptor {
-            acceptor.on_deadline(&self.epoll, now_us).map_err(Fault::Wait)?;
+            acceptor.on_deadline(&self.epoll, now_us).map_err(Fault::EventLoop)?;
         }
         Ok(now_us)
     }
@@ -309,8 +309,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     #[inline(never)]
     fn gather_from_threads(&mut self) -> Result<(), Fault> {
         let core = self.parts.core;
-        if self.parts.mesh.is_shutdown_requested() && !self.is_shutdown_told {
-            self.is_shutdown_told = true;
+        if self.parts.mesh.is_shutdown_requested() && !self.is_shutdown_reported {
+            self.is_shutdown_reported = true;
             self.inputs.push(Input::ShutdownRequested);
         }
         if let Some(segments) = &mut self.segments {
@@ -324,10 +324,10 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.inputs.push(match report {
                     PageReport::Synced { interval } => Input::PagesSynced { interval },
                     PageReport::MetaSynced { interval } => Input::MetaSynced { interval },
-                    PageReport::SideSynced { number } => Input::SideSynced { number },
-                    PageReport::SideShort { number } => Input::SideShort { number },
+                    PageReport::StagingSynced { number } => Input::StagingSynced { number },
+                    PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
                     PageReport::Installed => Input::PagesInstalled,
-                    PageReport::NotPunched { error } => {
+                    PageReport::PunchFailed { error } => {
                         let fields = [("error", json!(error))];
                         let message = "free pages keep their space on the disk for now";
                         self.parts.logger.warn(message, &fields);
@@ -351,12 +351,12 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.on_address_checked(verdict, now_us);
         }
         self.parts.mesh.receive(core, &mut self.inputs);
-        while let Some(arrival) = self.parts.mesh.arrival(core) {
+        while let Some(arrival) = self.parts.mesh.take_arrival(core) {
             self.admit(arrival);
         }
-        while let Some(moved) = self.parts.mesh.moved(core) {
-            if let Err(error) = self.connections.take_in(&self.epoll, moved) {
-                self.tell_untaken(&error);
+        while let Some(moved) = self.parts.mesh.take_moved(core) {
+            if let Err(error) = self.connections.adopt_moved(&self.epoll, moved) {
+                self.log_dropped_connection(&error);
             }
         }
         Ok(())
@@ -375,15 +375,15 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let is_placed = arrival.is_placed;
         let admitted = self.connections.accept(&self.epoll, arrival);
         if let Err(error) = admitted {
-            self.tell_untaken(&error);
+            self.log_dropped_connection(&error);
             if is_placed {
-                self.parts.mesh.departed(self.parts.core);
+                self.parts.mesh.record_departure(self.parts.core);
             }
         }
     }
 
     /// The socket is closed: its other end will try again.
-    fn tell_untaken(&self, error: &io::Error) {
+    fn log_dropped_connection(&self, error: &io::Error) {
         let fields = [("error", json!(error.to_string()))];
         self.parts.logger.warn("a connection was not taken", &fields);
     }
@@ -394,7 +394,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let is_heard = self.unforwarded.is_empty() || self.parts.core == net::listener::PEERS_CORE;
         let mut budget = if is_heard { RECEIVE_PER_STEP_BYTES_MAX } else { 0 };
         let events = std::mem::take(&mut self.events);
-        for event in self.turns.order(&events) {
+        for event in self.fair_polling.begin_turn(&events) {
             match event.data.u64() {
                 KEY_WAKER => self.waker.drain(),
                 // Told to the writer before.
@@ -405,11 +405,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     // What is left over is reported again: readiness is level-triggered.
                     let id = ConnectionId(id);
                     // Members are heard whatever clients send: commits and leadership wait for them.
-                    let has_room = 0 < budget || is_heard && !self.connections.is_of_client(id);
+                    let has_room = 0 < budget || is_heard && !self.connections.is_client(id);
                     let flags = if has_room {
                         self.flags_for_now(id, event.flags)
                     } else {
-                        self.turns.pass_over(id);
+                        self.fair_polling.skip(id);
                         event.flags & EventFlags::OUT
                     };
                     let inputs = &mut self.inputs;
@@ -424,10 +424,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     /// What of a connection's readiness this turn has room for: not for what a client says while others wait
     /// in the program, and for few handshakes.
     fn flags_for_now(&mut self, id: ConnectionId, flags: EventFlags) -> EventFlags {
-        if self.effects.hint == IoHint::Backpressure && self.connections.is_of_client(id) {
+        if self.effects.hint == IoHint::Backpressure && self.connections.is_client(id) {
             return flags & EventFlags::OUT;
         }
-        let is_in_turn = !self.connections.is_shaking_hands(id) || self.turns.has_room_for(id);
+        let is_in_turn =
+            !self.connections.is_handshaking(id) || self.fair_polling.admit_handshake(id);
         if is_in_turn { flags } else { EventFlags::empty() }
     }
 
@@ -445,7 +446,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     fn connect(&mut self, key: u64) {
         let now_us = self.parts.clock.now_us();
         if let Some(connected) = self.dialer.on_ready(&self.epoll, key, now_us) {
-            self.connections.adopt(&self.epoll, connected);
+            self.connections.adopt_dialed(&self.epoll, connected);
         }
     }
 
@@ -459,22 +460,22 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.forward();
         self.order_page_batch();
         if self.space.wants_restore(now_us) {
-            self.order_pages(PageOrder::RestoreReserve);
+            self.order_pages(PageJob::RestoreReserve);
         }
-        for buffer in self.effects.spent.drain(..) {
-            self.connections.give_back(buffer);
+        for buffer in self.effects.spent_inputs.drain(..) {
+            self.connections.recycle_receive_buffer(buffer);
         }
         // Few messages leave before it, since another member may begin its own write with one; many clients'
         // answers would hold it up.
-        if SENDS_FIRST_MAX < self.connections.touched_count()
+        if SENDS_FIRST_MAX < self.connections.dirty_count()
             || self.effects.hint == IoHint::WriteFirst
         {
             self.begin_wal_write()?;
         }
         self.connections.flush(&self.epoll);
-        self.connections.take_emptied(&mut self.effects.emptied);
-        for _ in 0..self.connections.take_ended() {
-            self.parts.mesh.departed(self.parts.core);
+        self.connections.take_sent_buffers(&mut self.effects.spare_outputs);
+        for _ in 0..self.connections.take_closed_placed_count() {
+            self.parts.mesh.record_departure(self.parts.core);
         }
         self.begin_wal_write()
     }
@@ -507,7 +508,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Effect::Transmit { .. } | Effect::WalWrite(_) | Effect::Forward { .. } => {
                 unreachable!("the caller does these")
             }
-            Effect::PauseReceive { connection, is_awaited } => {
+            Effect::PauseReceive { connection, allows_half_close: is_awaited } => {
                 self.connections.pause(&self.epoll, connection, is_awaited);
             }
             Effect::ResumeReceive { connection } => {
@@ -525,51 +526,52 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 if let shard::effect::SegmentOrigin::Recycled(old) = origin {
                     self.wal.detach(old);
                 }
-                self.order_segment(SegmentOrder::Prepare { segment, size_bytes, origin });
+                self.order_segment(SegmentJob::Prepare { segment, size_bytes, origin });
             }
             Effect::WalSegmentDelete { segment } => {
                 self.wal.detach(segment);
-                self.order_segment(SegmentOrder::Delete { segment });
+                self.order_segment(SegmentJob::Delete { segment });
             }
             Effect::PageWrite { first, bytes } => {
                 self.page_batch.push((first, bytes));
             }
-            Effect::PageSync { interval } => self.order_pages(PageOrder::Sync { interval }),
+            Effect::PageSync { interval } => self.order_pages(PageJob::Sync { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
-                self.order_pages(PageOrder::Meta { interval, slot, bytes });
+                self.order_pages(PageJob::Meta { interval, slot, bytes });
             }
             Effect::PunchHole { first, pages } => {
-                self.order_pages(PageOrder::Punch { runs: vec![(first, pages)] });
+                self.order_pages(PageJob::Punch { runs: vec![(first, pages)] });
             }
             Effect::Dial { dial, url } => {
                 if let Some(connected) = self.dialer.dial(&self.epoll, dial, &url, now_us) {
-                    self.connections.adopt(&self.epoll, connected);
+                    self.connections.adopt_dialed(&self.epoll, connected);
                 }
             }
-            Effect::SideWrite { first, bytes, is_urgent } => {
-                self.order_pages(PageOrder::SideWrite { first, bytes, is_urgent });
+            Effect::StagingWrite { first, bytes, is_urgent } => {
+                self.order_pages(PageJob::StagingWrite { first, bytes, is_urgent });
             }
-            Effect::SideSync { number } => self.order_pages(PageOrder::SideSync { number }),
-            Effect::LookForRoom { runs, whole_pages } => {
-                self.order_pages(PageOrder::LookForRoom { runs, whole_pages });
+            Effect::StagingSync { number } => self.order_pages(PageJob::StagingSync { number }),
+            Effect::CheckInstallSpace { runs, checkpoint_pages: whole_pages } => {
+                self.order_pages(PageJob::CheckSpace { runs, snapshot_pages: whole_pages });
             }
-            Effect::PagesInstall { runs, whole_pages } => {
-                self.order_pages(PageOrder::Install { runs, whole_pages });
+            Effect::PagesInstall { runs, checkpoint_pages: whole_pages } => {
+                self.order_pages(PageJob::Install { runs, snapshot_pages: whole_pages });
             }
-            Effect::SideDiscard => self.order_pages(PageOrder::SideDiscard),
-            Effect::Password { number, order } => self.order_password(number, order)?,
-            Effect::Token { number, order } => self.order_token(number, order),
+            Effect::StagingDiscard => self.order_pages(PageJob::StagingDiscard),
+            Effect::Password { number, job: order } => self.order_password(number, order)?,
+            Effect::Token { number, job: order } => self.order_token(number, order),
             Effect::Log { level, message, fields, caller } => {
-                self.parts.logger.log_of(caller, level, &message, &fields);
+                self.parts.logger.log_from(caller, level, &message, &fields);
             }
             Effect::ReadMetrics { token } => {
-                let text =
-                    (self.parts.render_metrics)(&self.parts.mesh.shown(&self.parts.companions));
-                self.answers.push(Input::MetricsRead { token, text });
+                let text = (self.parts.render_metrics)(
+                    &self.parts.mesh.copy_counters(&self.parts.keyspace_cores),
+                );
+                self.metrics_responses.push(Input::MetricsRead { token, text });
             }
             Effect::Serve => {
                 if let Some(acceptor) = &mut self.parts.acceptor {
-                    acceptor.open_to_clients(&self.epoll).map_err(Fault::Wait)?;
+                    acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;
                 }
                 (self.parts.on_serve)();
             }
@@ -580,41 +582,41 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         Ok(())
     }
 
-    fn order_password(&mut self, number: u64, order: PasswordOrder) -> Result<(), Fault> {
+    fn order_password(&mut self, number: u64, order: PasswordJob) -> Result<(), Fault> {
         if self.passwords.is_none() {
             let waker = self.waker.clone();
             let worker = PasswordWorker::new(self.parts.password_cost);
-            self.passwords = Some(FileThread::start(worker, waker).map_err(Fault::Wait)?);
+            self.passwords = Some(WorkerThread::start(worker, waker).map_err(Fault::EventLoop)?);
         }
         let passwords = self.passwords.as_mut().expect("just started");
-        passwords.order((number, order));
+        passwords.submit((number, order));
         Ok(())
     }
 
-    fn order_token(&mut self, number: u64, order: TokenOrder) {
+    fn order_token(&mut self, number: u64, order: TokenJob) {
         let tokens = self.tokens.as_mut().expect("only who has keys has signed tokens");
-        tokens.order((number, order));
+        tokens.submit((number, order));
     }
 
-    fn order_segment(&mut self, order: SegmentOrder) {
+    fn order_segment(&mut self, order: SegmentJob) {
         let segments = self.segments.as_mut().expect("only a program with a WAL has segments");
-        segments.order(order);
+        segments.submit(order);
     }
 
     /// Page writes of a step go to their thread as one order, before any order behind them.
-    fn order_pages(&mut self, order: PageOrder) {
+    fn order_pages(&mut self, order: PageJob) {
         self.order_page_batch();
         let pages = self.pages.as_mut().expect("only a program with a page file writes pages");
-        pages.order(order);
+        pages.submit(order);
     }
 
     fn order_page_batch(&mut self) {
         if self.page_batch.is_empty() {
             return;
         }
-        let order = PageOrder::Write { pages: std::mem::take(&mut self.page_batch) };
+        let order = PageJob::Write { pages: std::mem::take(&mut self.page_batch) };
         let pages = self.pages.as_mut().expect("only a program with a page file writes pages");
-        pages.order(order);
+        pages.submit(order);
     }
 
     /// When the next turn is due. A stop is complete when no I/O is under way any more.
@@ -624,14 +626,14 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 acceptor.close();
             }
             let is_idle = self.wal.is_idle()
-                && self.segments.as_ref().is_none_or(FileThread::is_idle)
-                && self.pages.as_ref().is_none_or(FileThread::is_idle);
+                && self.segments.as_ref().is_none_or(WorkerThread::is_idle)
+                && self.pages.as_ref().is_none_or(WorkerThread::is_idle);
             if is_idle {
                 return Ok(Next::Stopped);
             }
         }
         if self.effects.hint != IoHint::Wait
-            || !self.answers.is_empty()
+            || !self.metrics_responses.is_empty()
             || !self.unforwarded.is_empty()
             || self.connections.has_urgent_inputs()
             || self.dialer.has_inputs()

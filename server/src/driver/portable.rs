@@ -10,9 +10,9 @@ use crate::error::Fault;
 /// With a `cpu` the thread is pinned to it.
 pub fn run<P: Program>(program: P, parts: CoreParts, cpu: Option<usize>) -> Result<(), Fault> {
     if let Some(cpu) = cpu {
-        crate::machine::pin_thread(cpu).map_err(Fault::Wait)?;
+        crate::machine::pin_thread(cpu).map_err(Fault::EventLoop)?;
     }
     let waker = parts.mesh.waker(parts.core).clone();
-    let wal = ThreadWalWriter::start(waker).map_err(Fault::Wait)?;
+    let wal = ThreadWalWriter::start(waker).map_err(Fault::EventLoop)?;
     run_until_stopped(program, wal, parts)
 }

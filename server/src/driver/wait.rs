@@ -46,19 +46,19 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.events.clear();
         let capacity = rustix::buffer::spare_capacity(&mut self.events);
         let waited = epoll::wait(&self.epoll, capacity, timespec.as_ref());
-        self.waker.awake();
+        self.waker.mark_awake();
         match waited {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!self.events.is_empty()),
-            Err(error) => Err(Fault::Wait(error.into())),
+            Err(error) => Err(Fault::EventLoop(error.into())),
         }
     }
 
     /// Announces that the core is about to sleep. Returns false if there is work instead.
     fn prepare_sleep(&mut self) -> bool {
         self.waker.prepare_sleep();
-        let is_quiet = !self.waker.has_word() && self.wal.is_quiet();
+        let is_quiet = !self.waker.has_work() && self.wal.is_quiet();
         if !is_quiet {
-            self.waker.awake();
+            self.waker.mark_awake();
         }
         is_quiet
     }

@@ -23,7 +23,7 @@ struct Shared {
     event: OwnedFd,
     is_asleep: AtomicBool,
     /// Something was put into a queue since the core looked.
-    has_word: AtomicBool,
+    has_work: AtomicBool,
 }
 
 impl Waker {
@@ -31,13 +31,13 @@ impl Waker {
     pub fn new() -> io::Result<Waker> {
         let event = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let shared =
-            Shared { event, is_asleep: AtomicBool::new(false), has_word: AtomicBool::new(false) };
+            Shared { event, is_asleep: AtomicBool::new(false), has_work: AtomicBool::new(false) };
         Ok(Waker { shared: Arc::new(shared) })
     }
 
     /// Wakes the core if it sleeps or is about to. To be called after the item is in its queue.
     pub fn wake(&self) {
-        self.leave_word();
+        self.mark_work();
         if self.shared.is_asleep.swap(false, Ordering::SeqCst) {
             #[expect(clippy::host_endian_bytes, reason = "an eventfd counts in the host's order")]
             let one = 1_u64.to_ne_bytes();
@@ -47,18 +47,18 @@ impl Waker {
     }
 
     /// Says that there is something in a queue, for a core that runs.
-    pub fn leave_word(&self) {
-        self.shared.has_word.store(true, Ordering::SeqCst);
+    pub fn mark_work(&self) {
+        self.shared.has_work.store(true, Ordering::SeqCst);
     }
 
     /// Whether a queue has to be looked into. To be called before that.
-    pub fn take_word(&self) -> bool {
-        self.has_word() && self.shared.has_word.swap(false, Ordering::SeqCst)
+    pub fn take_work(&self) -> bool {
+        self.has_work() && self.shared.has_work.swap(false, Ordering::SeqCst)
     }
 
     /// Whether `take_word` would say so.
-    pub fn has_word(&self) -> bool {
-        self.shared.has_word.load(Ordering::SeqCst)
+    pub fn has_work(&self) -> bool {
+        self.shared.has_work.load(Ordering::SeqCst)
     }
 
     /// Says that the core is about to sleep; its queues are to be looked into after this.
@@ -68,7 +68,7 @@ impl Waker {
 
     /// Says that the core runs. Who does not know yet wakes it for nothing, and that is all: nothing has to
     /// be seen in order with this.
-    pub fn awake(&self) {
+    pub fn mark_awake(&self) {
         self.shared.is_asleep.store(false, Ordering::Relaxed);
     }
 
@@ -113,20 +113,20 @@ mod tests {
         });
         let mut expected = 0;
         while expected < COUNT {
-            while waker.take_word()
+            while waker.take_work()
                 && let Some(n) = queue.pop()
             {
                 assert_eq!(n, expected);
                 expected += 1;
             }
             waker.prepare_sleep();
-            if expected < COUNT && !waker.has_word() {
+            if expected < COUNT && !waker.has_work() {
                 let mut ready = [PollFd::new(&waker, PollFlags::IN)];
                 let limit = rustix::event::Timespec { tv_sec: 10, tv_nsec: 0 };
                 assert_eq!(poll(&mut ready, Some(&limit)), Ok(1), "lost at {expected}");
                 waker.drain();
             }
-            waker.awake();
+            waker.mark_awake();
         }
         sender.join().unwrap();
     }

@@ -12,34 +12,34 @@ use engine::wal::recovered::{RecoverError, RecoveredEntry, RecoveredGroup};
 use net::etcd::json::write_command;
 
 use super::page_reader::PageReader;
-use super::place::Place;
-use super::segments::{Segments, is_damaged};
+use super::place::KeyspacePaths;
+use super::segments::{Segments, is_corrupt};
 use super::{InspectError, Verdict};
 
 pub(super) fn inspect(
-    place: &Place,
+    place: &KeyspacePaths,
     out: &mut impl Write,
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
     // Before the WAL: of a running member, the log then reaches at least as far as the pages.
     let newest = PageReader::open(place.page_file())?.and_then(|reader| reader.newest());
     let applied_index = newest.map_or(0, |meta| meta.applied_index);
-    let mut verdict = Verdict::Whole;
+    let mut verdict = Verdict::Intact;
     let mut group = RecoveredGroup::default();
     if let Some((name, path)) = place.wal() {
         let segments = Segments::new(path);
         match segments.recover() {
             Ok(mut recovered) => {
-                if is_damaged(&recovered) {
+                if is_corrupt(&recovered) {
                     writeln!(notes, "{name} is damaged: see inspect wal")?;
-                    verdict = Verdict::Damaged;
+                    verdict = Verdict::Corrupt;
                 }
                 group = recovered.groups.remove(&place.group()).unwrap_or_default();
             }
             Err(RecoverError::NoFrames) if segments.is_empty() => {}
             Err(error) => {
                 writeln!(notes, "{name}: {error}")?;
-                verdict = Verdict::Damaged;
+                verdict = Verdict::Corrupt;
             }
         }
     }
@@ -51,7 +51,7 @@ pub(super) fn inspect(
         line.clear();
         if let Err(malformed) = write_entry(&mut line, entry) {
             writeln!(notes, "entry {} cannot be understood: {malformed}", entry.index)?;
-            verdict = Verdict::Damaged;
+            verdict = Verdict::Corrupt;
         }
         out.write_all(&line)?;
     }

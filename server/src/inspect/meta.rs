@@ -6,20 +6,23 @@ use engine::page::limits::TREES;
 use engine::page::meta::Meta;
 
 use super::page_reader::{PageReader, Slot};
-use super::place::Place;
+use super::place::KeyspacePaths;
 use super::{InspectError, Verdict};
 
-pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, InspectError> {
+pub(super) fn inspect(
+    place: &KeyspacePaths,
+    out: &mut impl Write,
+) -> Result<Verdict, InspectError> {
     let Some(reader) = PageReader::open(place.page_file())? else {
         writeln!(out, "no page file yet")?;
-        return Ok(Verdict::Whole);
+        return Ok(Verdict::Intact);
     };
     let slots = reader.slots();
     for (number, slot) in slots.iter().enumerate() {
         match slot {
             Slot::NeverWritten => writeln!(out, "slot {number}: never written")?,
             Slot::Unreadable => writeln!(out, "slot {number}: DAMAGED: it cannot be read")?,
-            Slot::Broken => writeln!(
+            Slot::Corrupt => writeln!(
                 out,
                 "slot {number}: DAMAGED: torn, altered or of another format; a power cut in the \
                  middle of a checkpoint leaves this too"
@@ -35,8 +38,8 @@ pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, In
         Some(meta) => writeln!(out, "newest: slot {}", meta.slot())?,
         None => writeln!(out, "newest: none")?,
     }
-    let is_damaged = |slot: &Slot| matches!(slot, Slot::Broken | Slot::Unreadable);
-    Ok(Verdict::damaged_if(slots.iter().any(is_damaged)))
+    let is_damaged = |slot: &Slot| matches!(slot, Slot::Corrupt | Slot::Unreadable);
+    Ok(Verdict::corrupt_if(slots.iter().any(is_damaged)))
 }
 
 fn show(number: usize, meta: &Meta, out: &mut impl Write) -> io::Result<()> {

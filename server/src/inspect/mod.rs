@@ -25,8 +25,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
-pub(crate) use place::Place;
-pub(crate) use segments::is_cut;
+pub(crate) use place::KeyspacePaths;
+pub(crate) use segments::is_truncated;
 
 use crate::data_directory::DEFAULT_KEYSPACE;
 
@@ -35,23 +35,23 @@ use crate::data_directory::DEFAULT_KEYSPACE;
 #[command(name = "corestone inspect", subcommand_required = true, arg_required_else_help = true)]
 struct InspectArguments {
     #[command(subcommand)]
-    question: Question,
+    question: InspectCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Question {
+enum InspectCommand {
     /// Both meta pages: which checkpoints the page file holds
-    Meta(Where),
+    Meta(Target),
     /// The write-ahead log: segments, groups, holes, torn tail
-    Wal(Where),
+    Wal(Target),
     /// Every page of the newest checkpoint: counts, and broken pages by number
-    Pages(Where),
+    Pages(Target),
     /// The replicated log as lines of JSON, then the commit index
-    Log(Where),
+    Log(Target),
 }
 
 #[derive(Debug, Args)]
-struct Where {
+struct Target {
     /// The member's data directory
     data_dir: PathBuf,
     /// Where the WAL lies, if the member was started with --wal-dir
@@ -62,22 +62,22 @@ struct Where {
     keyspace: String,
 }
 
-impl Where {
-    fn open(&self) -> Result<Place, InspectError> {
-        Place::open(&self.data_dir, self.wal_dir.as_deref(), &self.keyspace)
+impl Target {
+    fn open(&self) -> Result<KeyspacePaths, InspectError> {
+        KeyspacePaths::open(&self.data_dir, self.wal_dir.as_deref(), &self.keyspace)
     }
 }
 
 /// What a look at the files came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Whole,
-    Damaged,
+    Intact,
+    Corrupt,
 }
 
 impl Verdict {
-    fn damaged_if(condition: bool) -> Verdict {
-        if condition { Verdict::Damaged } else { Verdict::Whole }
+    fn corrupt_if(condition: bool) -> Verdict {
+        if condition { Verdict::Corrupt } else { Verdict::Intact }
     }
 }
 
@@ -123,38 +123,38 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             // When nobody reads the explanation, the exit code still tells.
             let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { EXIT_NO_ANSWER } else { 0 });
+            return ExitCode::from(if error.use_stderr() { EXIT_FAILED } else { 0 });
         }
     };
     let mut out = BufWriter::new(io::stdout().lock());
-    let answered = answer(&arguments.question, &mut out, &mut io::stderr());
+    let answered = run(&arguments.question, &mut out, &mut io::stderr());
     match answered.and_then(|verdict| Ok(out.flush().map(|()| verdict)?)) {
-        Ok(Verdict::Whole) => ExitCode::SUCCESS,
-        Ok(Verdict::Damaged) => ExitCode::from(EXIT_DAMAGED),
+        Ok(Verdict::Intact) => ExitCode::SUCCESS,
+        Ok(Verdict::Corrupt) => ExitCode::from(EXIT_CORRUPT),
         Err(error) => {
             // As above.
             let _ = writeln!(io::stderr(), "Error: {error}");
-            ExitCode::from(EXIT_NO_ANSWER)
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
 /// The report goes to `out`; `log` keeps that to lines of JSON and tells of damage in `notes`.
-fn answer(
-    question: &Question,
+fn run(
+    question: &InspectCommand,
     out: &mut impl Write,
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
     match question {
-        Question::Meta(at) => meta::inspect(&at.open()?, out),
-        Question::Wal(at) => wal::inspect(&at.open()?, out),
-        Question::Pages(at) => pages::inspect(&at.open()?, out),
-        Question::Log(at) => log::inspect(&at.open()?, out, notes),
+        InspectCommand::Meta(at) => meta::inspect(&at.open()?, out),
+        InspectCommand::Wal(at) => wal::inspect(&at.open()?, out),
+        InspectCommand::Pages(at) => pages::inspect(&at.open()?, out),
+        InspectCommand::Log(at) => log::inspect(&at.open()?, out, notes),
     }
 }
 
-const EXIT_DAMAGED: u8 = 1;
-const EXIT_NO_ANSWER: u8 = 2;
+const EXIT_CORRUPT: u8 = 1;
+const EXIT_FAILED: u8 = 2;
 
 /// How often something is read that does not verify, before it counts as damaged.
 const READ_ATTEMPTS_MAX: usize = 5;

@@ -21,7 +21,7 @@ pub(crate) enum Slot {
     NeverWritten,
     Valid(Box<Meta>),
     /// Torn, altered, or of another format.
-    Broken,
+    Corrupt,
     Unreadable,
 }
 
@@ -30,7 +30,7 @@ pub(crate) enum Slot {
 pub(crate) struct PageReader {
     file: File,
     /// Holds pages of a snapshot from the leader that may not be in `file` yet.
-    side: Option<File>,
+    staging: Option<File>,
 }
 
 impl PageReader {
@@ -40,15 +40,15 @@ impl PageReader {
     /// If it is there and cannot be opened.
     pub(crate) fn open(path: &Path) -> Result<Option<PageReader>, InspectError> {
         match File::open(path) {
-            Ok(file) => Ok(Some(PageReader { file, side: None })),
+            Ok(file) => Ok(Some(PageReader { file, staging: None })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(InspectError::Unreadable(path.to_path_buf(), error)),
         }
     }
 
     /// Also looks for pages in the side file of an unfinished installation.
-    pub(crate) fn add_side_file(&mut self, side: File) {
-        self.side = Some(side);
+    pub(crate) fn add_staging_file(&mut self, side: File) {
+        self.staging = Some(side);
     }
 
     /// Both meta pages. One that a running member writes at the moment is read again.
@@ -56,7 +56,7 @@ impl PageReader {
         [0, 1].map(|number| {
             let mut slot = self.slot(number);
             for _ in 1..READ_ATTEMPTS_MAX {
-                if slot != Slot::Broken {
+                if slot != Slot::Corrupt {
                     break;
                 }
                 slot = self.slot(number);
@@ -74,7 +74,7 @@ impl PageReader {
             Ok(()) if bytes.iter().all(|byte| *byte == 0) => Slot::NeverWritten,
             Ok(()) => match check_meta(&bytes, number) {
                 Some(meta) => Slot::Valid(Box::new(meta)),
-                None => Slot::Broken,
+                None => Slot::Corrupt,
             },
         }
     }
@@ -101,7 +101,7 @@ impl PageReader {
         let offset = first.0.checked_mul(PAGE_SIZE_BYTES as u64);
         let mut bytes = vec![0; count as usize * PAGE_SIZE_BYTES].into_boxed_slice();
         let mut found = None;
-        for file in self.side.iter().chain([&self.file]) {
+        for file in self.staging.iter().chain([&self.file]) {
             let read = offset.map(|offset| file.read_exact_at(&mut bytes, offset));
             found = read.and_then(Result::ok).map(|()| checksum(&bytes));
             if found == Some(expected) {
@@ -161,7 +161,7 @@ impl PageMap for CopiedPages<'_> {
         Ok(bytes)
     }
 
-    fn copy_for_other(
+    fn read_copy(
         &self,
         first: PageNumber,
         count: u32,

@@ -52,7 +52,7 @@ pub(super) struct TreeCount {
 
 /// What was found.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct WalkResult {
     /// Keys, history, system, and all buried trees together.
     pub(super) trees: [TreeCount; TREES + 1],
     pub(super) freelist_pages: u64,
@@ -62,10 +62,10 @@ pub(super) struct Found {
 }
 
 /// Walks over all of a checkpoint.
-pub(super) fn walk(reader: &PageReader, meta: &Meta) -> Found {
-    let mut walk = Walk { reader, found: Found::default(), tree: 0 };
+pub(super) fn walk(reader: &PageReader, meta: &Meta) -> WalkResult {
+    let mut walk = Walk { reader, found: WalkResult::default(), tree: 0 };
     for (slot, tree) in meta.roots().enumerate() {
-        walk.tree = slot.min(BURIED);
+        walk.tree = slot.min(RANGE_TOMBSTONES);
         if let Some(level) = tree.height.checked_sub(1) {
             let sum = Summary { entries: tree.entries, weight: tree.weight, visit: tree.visit };
             walk.subtree(tree.root, tree.checksum, level, sum);
@@ -78,7 +78,7 @@ pub(super) fn walk(reader: &PageReader, meta: &Meta) -> Found {
 
 struct Walk<'a> {
     reader: &'a PageReader,
-    found: Found,
+    found: WalkResult,
     tree: usize,
 }
 
@@ -134,7 +134,7 @@ impl Walk<'_> {
                 self.run(&run);
             }
             let is_whole = match self.tree {
-                KEYS | BURIED => check_version(cell.value),
+                KEYS | RANGE_TOMBSTONES => check_version(cell.value),
                 HISTORY => check_record(cell.value),
                 _ => true,
             };
@@ -142,7 +142,7 @@ impl Walk<'_> {
                 return self.fault(Fault::Malformed(page));
             }
             let owned = match self.tree {
-                KEYS | BURIED => Version::decode(cell.value).run(),
+                KEYS | RANGE_TOMBSTONES => Version::decode(cell.value).run(),
                 HISTORY => Record::decode(cell.value).undo.and_then(|version| version.run()),
                 _ => None,
             };
@@ -209,7 +209,7 @@ fn reference(bytes: &[u8]) -> PageRef {
 
 const KEYS: usize = 0;
 const HISTORY: usize = 1;
-const BURIED: usize = TREES;
+const RANGE_TOMBSTONES: usize = TREES;
 
 /// A page's number and its checksum.
 const REFERENCE_SIZE_BYTES: usize = 16;

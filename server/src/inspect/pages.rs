@@ -13,14 +13,14 @@ use engine::page::meta::Meta;
 
 use super::meta::TREE_NAMES;
 use super::page_reader::{CopiedPages, PageReader, Slot};
-use super::page_walk::{Fault, Found, walk};
-use super::place::Place;
+use super::page_walk::{Fault, WalkResult, walk};
+use super::place::KeyspacePaths;
 use super::{InspectError, READ_ATTEMPTS_MAX, Verdict};
 
 /// What came of the engine's check.
 enum Check {
-    Whole(Summary),
-    Broken(OpenError),
+    Intact(Summary),
+    Corrupt(OpenError),
     /// The store has more bytes in use than [`COPY_SIZE_BYTES_MAX`].
     TooLarge(Summary),
 }
@@ -34,10 +34,13 @@ struct Summary {
     in_use_size_bytes: u64,
 }
 
-pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, InspectError> {
+pub(super) fn inspect(
+    place: &KeyspacePaths,
+    out: &mut impl Write,
+) -> Result<Verdict, InspectError> {
     let Some(reader) = PageReader::open(place.page_file())? else {
         writeln!(out, "no page file yet")?;
-        return Ok(Verdict::Whole);
+        return Ok(Verdict::Intact);
     };
     for _ in 0..READ_ATTEMPTS_MAX {
         let Some(meta) = reader.newest() else {
@@ -45,14 +48,14 @@ pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, In
             let words =
                 if is_fresh { "no checkpoint yet" } else { "DAMAGED: no meta page is whole" };
             writeln!(out, "{words}")?;
-            return Ok(Verdict::damaged_if(!is_fresh));
+            return Ok(Verdict::corrupt_if(!is_fresh));
         };
         let found = walk(&reader, &meta);
         let check = (found.faults_count == 0).then(|| check(&reader, &meta));
-        let is_whole = matches!(check, Some(Check::Whole(_) | Check::TooLarge(_)));
+        let is_whole = matches!(check, Some(Check::Intact(_) | Check::TooLarge(_)));
         if is_whole || reader.newest().is_some_and(|newest| newest.interval == meta.interval) {
             show(&meta, &found, check.as_ref(), out)?;
-            return Ok(Verdict::damaged_if(!is_whole));
+            return Ok(Verdict::corrupt_if(!is_whole));
         }
     }
     writeln!(
@@ -60,7 +63,7 @@ pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, In
         "the member replaced each of {READ_ATTEMPTS_MAX} checkpoints while it was read: look at a \
          calmer or stopped member"
     )?;
-    Ok(Verdict::Whole)
+    Ok(Verdict::Intact)
 }
 
 fn check(reader: &PageReader, meta: &Meta) -> Check {
@@ -70,7 +73,7 @@ fn check(reader: &PageReader, meta: &Meta) -> Check {
         Ok((engine, leases))
     }) {
         Ok(opened) => opened,
-        Err(error) => return Check::Broken(error),
+        Err(error) => return Check::Corrupt(error),
     };
     let summary = Summary {
         revision: engine.revision(),
@@ -83,12 +86,17 @@ fn check(reader: &PageReader, meta: &Meta) -> Check {
         return Check::TooLarge(summary);
     }
     match engine.verify() {
-        Ok(()) => Check::Whole(summary),
-        Err(corruption) => Check::Broken(OpenError::Corruption(corruption)),
+        Ok(()) => Check::Intact(summary),
+        Err(corruption) => Check::Corrupt(OpenError::Corruption(corruption)),
     }
 }
 
-fn show(meta: &Meta, found: &Found, check: Option<&Check>, out: &mut impl Write) -> io::Result<()> {
+fn show(
+    meta: &Meta,
+    found: &WalkResult,
+    check: Option<&Check>,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let (interval, applied_index, pages) = (meta.interval, meta.applied_index, meta.page_count);
     writeln!(out, "checkpoint: interval {interval}, applied index {applied_index}, {pages} pages")?;
     for (name, count) in TREE_NAMES.iter().zip(&found.trees) {
@@ -111,14 +119,14 @@ fn show(meta: &Meta, found: &Found, check: Option<&Check>, out: &mut impl Write)
             let hidden = "what lies below a broken page is not seen";
             writeln!(out, "{} broken pages; {hidden}", found.faults_count)
         }
-        Some(Check::Broken(error)) => {
+        Some(Check::Corrupt(error)) => {
             let fault = match error {
                 OpenError::Corruption(corruption) => Fault::Corrupt(*corruption).to_string(),
                 OpenError::State => error.to_string(),
             };
             writeln!(out, "DAMAGED: {fault}")
         }
-        Some(Check::Whole(summary)) => {
+        Some(Check::Intact(summary)) => {
             show_summary(summary, out)?;
             writeln!(out, "every page is whole, reached once and in order")
         }

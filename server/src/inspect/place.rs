@@ -3,21 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use engine::wal::position::GroupId;
-use shard::keyspace::{Keyspace, is_name};
+use shard::keyspace::{Keyspace, is_valid_name};
 
 use super::InspectError;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, page_file_name, wal_name};
 
 /// Where the files are.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct KeyspacePaths {
     group: GroupId,
     page_file: PathBuf,
     wal_name: String,
     wal: PathBuf,
 }
 
-impl Place {
+impl KeyspacePaths {
     /// Looks for a keyspace in a data directory.
     ///
     /// # Errors
@@ -26,14 +26,14 @@ impl Place {
         data_dir: &Path,
         wal_dir: Option<&Path>,
         keyspace: &str,
-    ) -> Result<Place, InspectError> {
+    ) -> Result<KeyspacePaths, InspectError> {
         if !data_dir.join(IDENTITY_NAME).is_file() {
             return Err(InspectError::NoMember(data_dir.to_path_buf()));
         }
         // The group of a keyspace follows from its name, whatever cluster it belongs to.
         let group = match keyspace {
-            DEFAULT_KEYSPACE => Keyspace::of_cluster(0).group,
-            name if is_name(name) => Keyspace::named(name, 0).group,
+            DEFAULT_KEYSPACE => Keyspace::default_of(0).group,
+            name if is_valid_name(name) => Keyspace::named(name, 0).group,
             name => return Err(InspectError::NoKeyspace(name.to_owned())),
         };
         let wal_name = wal_name(keyspace);
@@ -42,7 +42,7 @@ impl Place {
         if keyspace != DEFAULT_KEYSPACE && !wal.is_dir() && !page_file.is_file() {
             return Err(InspectError::NoKeyspace(keyspace.to_owned()));
         }
-        Ok(Place { group: GroupId(group), page_file, wal_name, wal })
+        Ok(KeyspacePaths { group: GroupId(group), page_file, wal_name, wal })
     }
 
     /// Its Raft group.

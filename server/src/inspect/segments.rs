@@ -41,8 +41,8 @@ impl Segments {
         loop {
             attempts += 1;
             let recovered = recover_history(&self.files);
-            let damage = Damage::of(&recovered);
-            let is_settled = damage == Damage::default() || before.as_ref() == Some(&damage);
+            let damage = WalCorruption::of(&recovered);
+            let is_settled = damage == WalCorruption::default() || before.as_ref() == Some(&damage);
             if is_settled || attempts == READ_ATTEMPTS_MAX {
                 return recovered;
             }
@@ -53,58 +53,58 @@ impl Segments {
 
 /// What is wrong with a group's part of a WAL.
 #[derive(Debug, PartialEq, Eq)]
-struct GroupDamage {
+struct GroupCorruption {
     group: GroupId,
     missing: Vec<(u64, u64)>,
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
 /// What is wrong with a WAL, to be compared with another look at it.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Damage {
+struct WalCorruption {
     error: Option<RecoverError>,
     gaps: Vec<WalPosition>,
-    cut: Vec<SegmentFile>,
-    groups: Vec<GroupDamage>,
+    truncated: Vec<SegmentFile>,
+    groups: Vec<GroupCorruption>,
 }
 
-impl Damage {
-    fn of(recovered: &Result<Recovered, RecoverError>) -> Damage {
+impl WalCorruption {
+    fn of(recovered: &Result<Recovered, RecoverError>) -> WalCorruption {
         let recovered = match recovered {
             Ok(recovered) => recovered,
-            Err(error) => return Damage { error: Some(*error), ..Damage::default() },
+            Err(error) => return WalCorruption { error: Some(*error), ..WalCorruption::default() },
         };
         let groups = recovered.groups.iter().filter_map(|(id, group)| {
-            let is_damaged = group.state.is_damaged;
+            let is_damaged = group.state.is_corrupt;
             let is_whole = !is_damaged && group.missing.is_empty();
-            (!is_whole).then(|| GroupDamage {
+            (!is_whole).then(|| GroupCorruption {
                 group: *id,
                 missing: group.missing.clone(),
-                is_damaged,
+                is_corrupt: is_damaged,
             })
         });
-        Damage {
+        WalCorruption {
             error: None,
-            gaps: damage_of(recovered).map(|gap| gap.from).collect(),
-            cut: recovered.segments.iter().copied().filter(is_cut).collect(),
+            gaps: corrupt_gaps(recovered).map(|gap| gap.from).collect(),
+            truncated: recovered.segments.iter().copied().filter(is_truncated).collect(),
             groups: groups.collect(),
         }
     }
 }
 
 /// Whether something that was synced is not there any more.
-pub(super) fn is_damaged(recovered: &Recovered) -> bool {
+pub(super) fn is_corrupt(recovered: &Recovered) -> bool {
     let is_group_damaged =
-        recovered.groups.values().any(|group| group.state.is_damaged || !group.missing.is_empty());
+        recovered.groups.values().any(|group| group.state.is_corrupt || !group.missing.is_empty());
     is_group_damaged
-        || damage_of(recovered).next().is_some()
-        || recovered.segments.iter().any(is_cut)
+        || corrupt_gaps(recovered).next().is_some()
+        || recovered.segments.iter().any(is_truncated)
 }
 
 /// The gaps that lie where the log is still needed: behind the last segment that was released. The
 /// first ones to be released wait as files to be used again, and the chain between them and the
 /// rest is broken on purpose.
-pub(super) fn damage_of(recovered: &Recovered) -> impl Iterator<Item = &Gap> {
+pub(super) fn corrupt_gaps(recovered: &Recovered) -> impl Iterator<Item = &Gap> {
     let end = recovered.end.segment();
     let mut needed = end;
     for file in recovered.segments.iter().rev().filter(|file| file.id < end) {
@@ -117,6 +117,6 @@ pub(super) fn damage_of(recovered: &Recovered) -> impl Iterator<Item = &Gap> {
 }
 
 /// Whether a file has another size than those that segments are made of: no crash does that.
-pub(crate) fn is_cut(file: &SegmentFile) -> bool {
+pub(crate) fn is_truncated(file: &SegmentFile) -> bool {
     ![SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES].contains(&file.size_bytes)
 }

@@ -5,25 +5,28 @@ use std::io::{self, Write};
 use engine::wal::position::GroupId;
 use engine::wal::recovered::{RecoverError, Recovered, RecoveredGroup};
 
-use super::place::Place;
-use super::segments::{Segments, damage_of, is_cut, is_damaged};
+use super::place::KeyspacePaths;
+use super::segments::{Segments, corrupt_gaps, is_corrupt, is_truncated};
 use super::{InspectError, Verdict};
 
-pub(super) fn inspect(place: &Place, out: &mut impl Write) -> Result<Verdict, InspectError> {
-    let Some((name, path)) = place.wal() else { return Ok(Verdict::Whole) };
+pub(super) fn inspect(
+    place: &KeyspacePaths,
+    out: &mut impl Write,
+) -> Result<Verdict, InspectError> {
+    let Some((name, path)) = place.wal() else { return Ok(Verdict::Intact) };
     let segments = Segments::new(path);
     match segments.recover() {
         Ok(recovered) => {
             show(name, &recovered, out)?;
-            Ok(Verdict::damaged_if(is_damaged(&recovered)))
+            Ok(Verdict::corrupt_if(is_corrupt(&recovered)))
         }
         Err(RecoverError::NoFrames) if segments.is_empty() => {
             writeln!(out, "{name}: no segments yet")?;
-            Ok(Verdict::Whole)
+            Ok(Verdict::Intact)
         }
         Err(error) => {
             writeln!(out, "{name}: DAMAGED: {error}")?;
-            Ok(Verdict::Damaged)
+            Ok(Verdict::Corrupt)
         }
     }
 }
@@ -33,16 +36,17 @@ fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<(
     writeln!(out, "{name}: log {:016x}, run {}, ends at {end}", log_id.0, run.0)?;
     writeln!(out, "  {frames} whole frames with {records} records")?;
     for file in &recovered.segments {
-        let cut = if is_cut(file) { "; DAMAGED: no segment is made of this size" } else { "" };
+        let cut =
+            if is_truncated(file) { "; DAMAGED: no segment is made of this size" } else { "" };
         writeln!(out, "  segment {}: {} bytes{cut}", file.id.0, file.size_bytes)?;
     }
     for (id, group) in &recovered.groups {
         show_group(*id, group, out)?;
     }
-    for (key, value) in &recovered.notes {
+    for (key, value) in &recovered.metadata {
         writeln!(out, "  note {key}: {} bytes", value.len())?;
     }
-    for gap in damage_of(recovered) {
+    for gap in corrupt_gaps(recovered) {
         let what = if gap.has_directory {
             "its directory says what it held"
         } else {
@@ -81,7 +85,7 @@ fn show_group(id: GroupId, group: &RecoveredGroup, out: &mut impl Write) -> io::
     for (first, last) in &group.missing {
         writeln!(out, "    DAMAGED: entries {first} to {last} are lost")?;
     }
-    if state.is_damaged {
+    if state.is_corrupt {
         writeln!(
             out,
             "    DAMAGED: hard state and end of the log may be older than what was synced"

@@ -45,13 +45,13 @@ fn read(paths: &[PathBuf]) -> Result<CertifiedKey, ConfigError> {
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.newest())
+        Some(self.0.current_or_last())
     }
 }
 
 impl ResolvesClientCert for Certificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.newest())
+        Some(self.0.current_or_last())
     }
 
     fn has_certs(&self) -> bool {
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_common_name_is_the_bearers() {
+    fn the_last_common_name_is_used() {
         let named = |names: &[(DnType, &str)]| {
             let mut params = CertificateParams::default();
             params.distinguished_name = DistinguishedName::new();

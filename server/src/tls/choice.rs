@@ -13,14 +13,14 @@ use crate::config::ConfigError;
 
 /// As the flags say it, for clients and peers alike.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct Protocols {
     has_tls12: bool,
     has_tls13: bool,
     /// Of TLS 1.2, by name; all if there are none.
     suites: Vec<String>,
 }
 
-impl Choice {
+impl Protocols {
     /// Of the flags' texts: the lowest and the highest version, empty if they are not set, and ciphers.
     ///
     /// # Errors
@@ -29,7 +29,7 @@ impl Choice {
         [lowest, highest]: [&str; 2],
         suites: Vec<String>,
         warnings: &mut Vec<String>,
-    ) -> Result<Choice, ConfigError> {
+    ) -> Result<Protocols, ConfigError> {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         for version in [lowest, highest] {
             if !["", "TLS1.2", "TLS1.3"].contains(&version) {
@@ -39,7 +39,7 @@ impl Choice {
             }
         }
         let choice =
-            Choice { has_tls12: lowest != "TLS1.3", has_tls13: highest != "TLS1.2", suites };
+            Protocols { has_tls12: lowest != "TLS1.3", has_tls13: highest != "TLS1.2", suites };
         if !choice.has_tls12 && !choice.has_tls13 {
             return invalid(format!(
                 "min version ({lowest}) is greater than max version ({highest})"
@@ -51,8 +51,8 @@ impl Choice {
         }
         let spoken: Vec<_> = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(name_of).collect();
         let (known, other): (Vec<_>, Vec<_>) =
-            choice.suites.iter().cloned().partition(|name| spoken.contains(&full(name)));
-        if let Some(name) = other.iter().find(|name| !NOT_SPOKEN.contains(&name.as_str())) {
+            choice.suites.iter().cloned().partition(|name| spoken.contains(&canonical_name(name)));
+        if let Some(name) = other.iter().find(|name| !UNSUPPORTED_SUITES.contains(&name.as_str())) {
             return invalid(format!("unexpected TLS cipher suite {name:?}"));
         }
         if known.is_empty() && !other.is_empty() {
@@ -65,7 +65,7 @@ impl Choice {
         if !other.is_empty() {
             warnings.push(format!("cipher suites that are not spoken: {}", other.join(", ")));
         }
-        Ok(Choice { suites: known.iter().map(|name| full(name)).collect(), ..choice })
+        Ok(Protocols { suites: known.iter().map(|name| canonical_name(name)).collect(), ..choice })
     }
 
     pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
@@ -91,7 +91,7 @@ fn name_of(suite: &SupportedCipherSuite) -> String {
 }
 
 /// Go has short names for two of them as well.
-fn full(name: &str) -> String {
+fn canonical_name(name: &str) -> String {
     match name.ends_with("_CHACHA20_POLY1305") {
         true => format!("{name}_SHA256"),
         false => name.to_owned(),
@@ -99,7 +99,7 @@ fn full(name: &str) -> String {
 }
 
 /// Those of Go that are left out here, as too weak.
-const NOT_SPOKEN: [&str; 16] = [
+const UNSUPPORTED_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -125,13 +125,13 @@ mod tests {
     /// How many versions and ciphers are left, and how many warnings there were; or what is wrong.
     fn choice(versions: [&str; 2], suites: &[&str]) -> Result<[usize; 3], String> {
         let (suites, mut warnings) = (suites.iter().map(ToString::to_string), Vec::new());
-        let choice = Choice::check(versions, suites.collect(), &mut warnings);
+        let choice = Protocols::check(versions, suites.collect(), &mut warnings);
         let choice = choice.map_err(|error| error.to_string())?;
         Ok([choice.versions().len(), choice.provider().cipher_suites.len(), warnings.len()])
     }
 
     #[test]
-    fn versions_and_ciphers_are_as_they_were_asked_for() {
+    fn versions_and_cipher_suites_follow_the_flags() {
         const GOOD: &str = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         const SHORT: &str = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
         let all = aws_lc_rs::ALL_CIPHER_SUITES.len();
@@ -139,13 +139,13 @@ mod tests {
         assert_eq!(choice(["TLS1.3", ""], &[]), Ok([1, all, 0]));
         assert_eq!(choice(["", "TLS1.2"], &[GOOD]), Ok([1, 4, 0]));
         assert_eq!(choice(["", ""], &[GOOD, SHORT]), Ok([2, 5, 0]));
-        assert_eq!(choice(["", ""], &[GOOD, NOT_SPOKEN[0]]), Ok([2, 4, 1]));
+        assert_eq!(choice(["", ""], &[GOOD, UNSUPPORTED_SUITES[0]]), Ok([2, 4, 1]));
         for (versions, suites, part) in [
             (["TLS1.3", "TLS1.2"], &[][..], "is greater than max version"),
             (["TLS1.1", ""], &[], "unexpected TLS version \"TLS1.1\""),
             (["TLS1.3", ""], &[GOOD], "when only TLS1.3 is enabled"),
             (["", ""], &[GOOD, "TLS_ECDHE_RSA_WITH_AES_128_GMC_SHA256"], "unexpected TLS cipher"),
-            (["", ""], &[NOT_SPOKEN[0]], "speaks none of"),
+            (["", ""], &[UNSUPPORTED_SUITES[0]], "speaks none of"),
         ] {
             let error = choice(versions, suites).unwrap_err();
             assert!(error.contains(part), "{versions:?} {suites:?}: {error}");

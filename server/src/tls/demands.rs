@@ -24,7 +24,7 @@ use crate::config::ConfigError;
 
 /// As the flags say it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DemandFiles {
+pub struct RequirementFlags {
     /// Serial numbers that are good no more, in DER.
     pub revocations: Option<PathBuf>,
     /// One of these, if there are any.
@@ -35,20 +35,20 @@ pub struct DemandFiles {
 
 /// The same, read.
 #[derive(Debug, Default)]
-pub(super) struct Demands {
+pub(super) struct Requirements {
     revocations: Option<Watched<BTreeSet<Vec<u8>>>>,
     common_names: Vec<String>,
     hostnames: Vec<ServerName<'static>>,
 }
 
-impl DemandFiles {
+impl RequirementFlags {
     /// Reads the file of revocations.
     ///
     /// # Errors
     /// With the file and what is wrong with it.
-    pub(super) fn load(&self) -> Result<Demands, ConfigError> {
+    pub(super) fn load(&self) -> Result<Requirements, ConfigError> {
         let load = |path: &PathBuf| Watched::load(&[path], read_revocations);
-        Ok(Demands {
+        Ok(Requirements {
             revocations: self.revocations.as_ref().map(load).transpose()?,
             common_names: self.common_names.clone(),
             hostnames: self.hostnames.clone(),
@@ -68,7 +68,7 @@ fn read_revocations(paths: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, ConfigError>
     Ok(revoked.iter().map(|revoked| revoked.serial_number.as_bytes().to_vec()).collect())
 }
 
-impl Demands {
+impl Requirements {
     /// Looks at a certificate whose signatures were verified, and at those between it and its authority.
     ///
     /// # Errors
@@ -118,24 +118,25 @@ mod tests {
     }
 
     #[test]
-    fn a_name_or_a_host_that_is_listed_is_let_in() {
+    fn an_allowed_common_name_or_hostname_is_accepted() {
         let [ann, bob] = ["ann", "bob"].map(certificate);
         let refused = Err(CertificateError::NotValidForName.into());
-        let names = Demands { common_names: vec!["ann".to_owned()], ..Demands::default() };
+        let names =
+            Requirements { common_names: vec!["ann".to_owned()], ..Requirements::default() };
         let hostnames = vec![ServerName::try_from("ann.example").unwrap()];
-        for demands in [names, Demands { hostnames, ..Demands::default() }] {
+        for demands in [names, Requirements { hostnames, ..Requirements::default() }] {
             assert_eq!(demands.check(&ann, &[]), Ok(()));
             assert_eq!(demands.check(&bob, std::slice::from_ref(&ann)), refused);
         }
-        assert_eq!(Demands::default().check(&bob, &[]), Ok(()));
+        assert_eq!(Requirements::default().check(&bob, &[]), Ok(()));
     }
 
     #[test]
-    fn what_is_revoked_signs_for_nobody() {
+    fn a_revoked_certificate_anywhere_in_the_chain_is_refused() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |_: &[PathBuf]| Ok(BTreeSet::from([b"bob".to_vec()]));
         let revocations = Some(Watched::load(&[file.path()], read).unwrap());
-        let demands = Demands { revocations, ..Demands::default() };
+        let demands = Requirements { revocations, ..Requirements::default() };
         let [ann, bob] = ["ann", "bob"].map(certificate);
         assert_eq!(demands.check(&ann, &[]), Ok(()));
         assert_eq!(demands.check(&bob, &[]), Err(CertificateError::Revoked.into()));

@@ -19,9 +19,9 @@ use std::sync::Arc;
 use authorities::Authorities;
 use certificate::Certificate;
 pub use certificate::common_name_of;
-pub use choice::Choice;
-pub use demands::DemandFiles;
-use demands::Demands;
+pub use choice::Protocols;
+pub use demands::RequirementFlags;
+use demands::Requirements;
 pub use peer_address::{AddressClaim, AddressPolicy};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -29,8 +29,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
-use self_made::Anybody;
-pub use self_made::SelfMade;
+use self_made::AcceptAnyCertificate;
+pub use self_made::SelfSigned;
 use verifier::Verifier;
 
 use crate::config::ConfigError;
@@ -41,19 +41,19 @@ use crate::config::secrets::shown_path;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// Shown to the other end.
-    pub shown: KeyFiles,
+    pub own: KeyFiles,
     /// Shown where this end dials, if it is another one.
-    pub shown_dialing: Option<KeyFiles>,
+    pub own_for_dialing: Option<KeyFiles>,
     /// `shown` is made at the first start.
-    pub self_made: Option<SelfMade>,
+    pub self_signed: Option<SelfSigned>,
     /// The other end has to bring a certificate that one of these signed.
     pub authorities: Option<PathBuf>,
     /// What is asked of that certificate besides.
-    pub demands: DemandFiles,
+    pub requirements: RequirementFlags,
     /// Versions and ciphers.
-    pub choice: Choice,
+    pub protocols: Protocols,
     /// Who brings a certificate is the user that it names.
-    pub is_naming_users: bool,
+    pub authenticates_users: bool,
     /// Whether a peer's certificate must match the address it connects from; `None` leaves that to
     /// the member's identity.
     pub address_policy: Option<AddressPolicy>,
@@ -79,15 +79,15 @@ impl TlsFiles {
     /// # Errors
     /// With the file and what is wrong with it.
     pub fn check(&self) -> Result<(), ConfigError> {
-        if self.self_made.is_some() { Ok(()) } else { self.load().map(drop) }
+        if self.self_signed.is_some() { Ok(()) } else { self.load().map(drop) }
     }
 
     /// Makes what is to be made, once there is a data directory.
     ///
     /// # Errors
     /// With the file that cannot be written.
-    pub fn make(&self) -> Result<(), ConfigError> {
-        self.self_made.as_ref().map_or(Ok(()), |made| made.make(&self.shown))
+    pub fn generate_if_missing(&self) -> Result<(), ConfigError> {
+        self.self_signed.as_ref().map_or(Ok(()), |made| made.generate_if_missing(&self.own))
     }
 
     /// Reads the files, for connections that are accepted.
@@ -95,16 +95,16 @@ impl TlsFiles {
     /// # Errors
     /// With the file and what is wrong with it.
     pub fn load(&self) -> Result<Arc<ServerConfig>, ConfigError> {
-        let certificate = Certificate::load(&self.shown)?;
-        let provider = self.choice.provider();
+        let certificate = Certificate::load(&self.own)?;
+        let provider = self.protocols.provider();
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&self.choice.versions())
-            .map_err(|error| unusable(&self.shown.certificates, &error.to_string()))?;
+            .with_protocol_versions(&self.protocols.versions())
+            .map_err(|error| unusable(&self.own.certificates, &error.to_string()))?;
         let config = match &self.authorities {
             None => config.with_no_client_auth(),
             Some(path) => {
                 let verifier =
-                    Verifier::new(Authorities::load(path)?, self.demands.load()?, &provider);
+                    Verifier::new(Authorities::load(path)?, self.requirements.load()?, &provider);
                 config.with_client_cert_verifier(Arc::new(verifier))
             }
         };
@@ -120,18 +120,20 @@ impl TlsFiles {
     /// # Errors
     /// With the file and what is wrong with it.
     pub fn load_for_dialing(&self) -> Result<Arc<ClientConfig>, ConfigError> {
-        let provider = self.choice.provider();
+        let provider = self.protocols.provider();
         let verifier: Arc<dyn ServerCertVerifier> = match &self.authorities {
-            _ if self.self_made.is_some() => Arc::new(Anybody(Arc::clone(&provider))),
+            _ if self.self_signed.is_some() => {
+                Arc::new(AcceptAnyCertificate(Arc::clone(&provider)))
+            }
             authorities => {
                 let authorities = Authorities::load_or_system(authorities.as_deref())?;
-                Arc::new(Verifier::new(authorities, self.demands.load()?, &provider))
+                Arc::new(Verifier::new(authorities, self.requirements.load()?, &provider))
             }
         };
-        let shown = self.shown_dialing.as_ref().unwrap_or(&self.shown);
+        let shown = self.own_for_dialing.as_ref().unwrap_or(&self.own);
         // Who joins asks its peers before it has a data directory, and they ask it for nothing.
-        let has_none = self.self_made.is_some() && !shown.key.exists();
-        dialing((&self.choice, provider), verifier, (!has_none).then_some(shown))
+        let has_none = self.self_signed.is_some() && !shown.key.exists();
+        build_client_config((&self.protocols, provider), verifier, (!has_none).then_some(shown))
     }
 }
 
@@ -144,19 +146,19 @@ pub fn client_config(
     shown: Option<&KeyFiles>,
     trusts_anybody: bool,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
-    let choice = Choice::check(["", ""], Vec::new(), &mut Vec::new())?;
+    let choice = Protocols::check(["", ""], Vec::new(), &mut Vec::new())?;
     let provider = choice.provider();
     let verifier: Arc<dyn ServerCertVerifier> = if trusts_anybody {
-        Arc::new(Anybody(Arc::clone(&provider)))
+        Arc::new(AcceptAnyCertificate(Arc::clone(&provider)))
     } else {
         let authorities = Authorities::load_or_system(authorities)?;
-        Arc::new(Verifier::new(authorities, Demands::default(), &provider))
+        Arc::new(Verifier::new(authorities, Requirements::default(), &provider))
     };
-    dialing((&choice, provider), verifier, shown)
+    build_client_config((&choice, provider), verifier, shown)
 }
 
-fn dialing(
-    (choice, provider): (&Choice, Arc<CryptoProvider>),
+fn build_client_config(
+    (choice, provider): (&Protocols, Arc<CryptoProvider>),
     verifier: Arc<dyn ServerCertVerifier>,
     shown: Option<&KeyFiles>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {

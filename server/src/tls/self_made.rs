@@ -22,19 +22,19 @@ use crate::data_directory::replace_file;
 
 /// For whom, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SelfMade {
+pub struct SelfSigned {
     /// Where it listens.
     pub addresses: Vec<IpAddr>,
     /// 1 to 1,000.
     pub validity_years: u32,
 }
 
-impl SelfMade {
+impl SelfSigned {
     /// Writes a certificate and its key, unless they are there.
     ///
     /// # Errors
     /// With the file that cannot be written.
-    pub(super) fn make(&self, files: &KeyFiles) -> Result<(), ConfigError> {
+    pub(super) fn generate_if_missing(&self, files: &KeyFiles) -> Result<(), ConfigError> {
         if files.certificates.exists() && files.key.exists() {
             return Ok(());
         }
@@ -75,9 +75,9 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Takes whoever answers for who was dialed, as long as the certificate is the other end's own.
 #[derive(Debug)]
-pub(super) struct Anybody(pub Arc<CryptoProvider>);
+pub(super) struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end: &CertificateDer<'_>,

@@ -12,22 +12,31 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::authorities::{Authorities, Purpose};
-use super::demands::Demands;
+use super::demands::Requirements;
 
 /// What the other end's certificate has to pass.
 #[derive(Debug)]
 pub(super) struct Verifier {
     authorities: Authorities,
     subjects: Vec<DistinguishedName>,
-    demands: Demands,
+    requirements: Requirements,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
     /// Accepts certificates from these authorities that meet these demands.
-    pub fn new(authorities: Authorities, demands: Demands, provider: &CryptoProvider) -> Verifier {
+    pub fn new(
+        authorities: Authorities,
+        demands: Requirements,
+        provider: &CryptoProvider,
+    ) -> Verifier {
         let algorithms = provider.signature_verification_algorithms;
-        Verifier { subjects: authorities.subjects(), authorities, demands, algorithms }
+        Verifier {
+            subjects: authorities.subjects(),
+            authorities,
+            requirements: demands,
+            algorithms,
+        }
     }
 }
 
@@ -70,7 +79,7 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.authorities.verify((end, between), Purpose::Client, now, &self.algorithms)?;
-        self.demands.check(end, between)?;
+        self.requirements.check(end, between)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -88,7 +97,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         self.authorities.verify((end, between), Purpose::Server, now, &self.algorithms)?;
         verify_server_name(&ParsedCertificate::try_from(end)?, name)?;
-        self.demands.check(end, between)?;
+        self.requirements.check(end, between)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -14,11 +14,11 @@ use crate::config::ConfigError;
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
     read: fn(&[PathBuf]) -> Result<T, ConfigError>,
-    known: Mutex<Known<T>>,
+    cached: Mutex<Cached<T>>,
 }
 
 #[derive(Debug)]
-struct Known<T> {
+struct Cached<T> {
     /// Of the files when they were read last.
     stamps: Vec<Stamp>,
     value: Arc<T>,
@@ -40,8 +40,8 @@ impl<T> Watched<T> {
         let paths: Vec<_> = paths.iter().map(|path| path.to_path_buf()).collect();
         // Looked at first: what is written meanwhile is read again.
         let stamps = stamps_of(&paths);
-        let known = Mutex::new(Known { stamps, value: Arc::new(read(&paths)?) });
-        Ok(Watched { paths, read, known })
+        let known = Mutex::new(Cached { stamps, value: Arc::new(read(&paths)?) });
+        Ok(Watched { paths, read, cached: known })
     }
 
     /// What the files hold now.
@@ -49,18 +49,18 @@ impl<T> Watched<T> {
     /// # Errors
     /// With the file and what is wrong with it.
     pub fn current(&self) -> Result<Arc<T>, ConfigError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps_of(&self.paths);
         if stamps != known.stamps {
-            *known = Known { stamps, value: Arc::new((self.read)(&self.paths)?) };
+            *known = Cached { stamps, value: Arc::new((self.read)(&self.paths)?) };
         }
         Ok(Arc::clone(&known.value))
     }
 
     /// What the files hold now or, while they cannot be read, what they held last.
-    pub fn newest(&self) -> Arc<T> {
+    pub fn current_or_last(&self) -> Arc<T> {
         self.current().unwrap_or_else(|_| {
-            Arc::clone(&self.known.lock().unwrap_or_else(PoisonError::into_inner).value)
+            Arc::clone(&self.cached.lock().unwrap_or_else(PoisonError::into_inner).value)
         })
     }
 }

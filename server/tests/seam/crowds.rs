@@ -10,11 +10,11 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use server::driver::net::fair_polling::HANDSHAKES_PER_TURN_MAX;
-use server::driver::net::tls::Acceptance;
+use server::driver::net::tls::ServerTls;
 use shard::effect::Effects;
-use shard::input::{Door, Input};
+use shard::input::{Input, ListenerKind};
 
-use super::running::{Asked, Driver, PATIENCE, Running, echo, keep_house};
+use super::running::{Driver, Running, StartOptions, TIMEOUT, echo, serve_and_stop};
 
 on_both_drivers! {
     who_finds_no_seat_is_turned_away_and_no_peer_is
@@ -22,16 +22,20 @@ on_both_drivers! {
     few_handshakes_are_made_in_a_turn
 }
 
-fn start_as<F>(driver: Driver, asked: Asked, make: impl FnOnce() -> F + Send + 'static) -> Running
+fn start_with<F>(
+    driver: Driver,
+    asked: StartOptions,
+    make: impl FnOnce() -> F + Send + 'static,
+) -> Running
 where
     F: FnMut(u64, &mut Vec<Input>, &mut Effects),
 {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    Running::start_as(Arc::new(directory), driver, asked, |_| make())
+    Running::start_with(Arc::new(directory), driver, asked, |_| make())
 }
 
 /// Whether somebody is there who answers.
-fn is_answered(stream: &mut TcpStream) -> bool {
+fn is_echoed(stream: &mut TcpStream) -> bool {
     let mut bytes = [0];
     let read = stream.write_all(b"x").and_then(|()| stream.read(&mut bytes));
     match read {
@@ -45,22 +49,22 @@ fn is_answered(stream: &mut TcpStream) -> bool {
 }
 
 fn who_finds_no_seat_is_turned_away_and_no_peer_is(driver: Driver) {
-    let asked = Asked { seats: Some(3), ..Asked::default() };
-    let running = start_as(driver, asked, || echo(Arc::new(Mutex::default())));
+    let asked = StartOptions { client_slots: Some(3), ..StartOptions::default() };
+    let running = start_with(driver, asked, || echo(Arc::new(Mutex::default())));
     running.await_serving();
     let mut clients: Vec<_> = (0..3).map(|_| running.connect()).collect();
-    assert!(clients.iter_mut().all(is_answered));
-    assert!(!is_answered(&mut running.connect()));
+    assert!(clients.iter_mut().all(is_echoed));
+    assert!(!is_echoed(&mut running.connect()));
     for _ in 0..5 {
         let mut peer = TcpStream::connect(running.peer_address).unwrap();
-        peer.set_read_timeout(Some(PATIENCE)).unwrap();
-        assert!(is_answered(&mut peer));
+        peer.set_read_timeout(Some(TIMEOUT)).unwrap();
+        assert!(is_echoed(&mut peer));
     }
-    assert!(clients.iter_mut().all(is_answered));
+    assert!(clients.iter_mut().all(is_echoed));
     clients.pop();
     let began = Instant::now();
-    while !is_answered(&mut running.connect()) {
-        assert!(began.elapsed() < PATIENCE, "a seat that was left is free");
+    while !is_echoed(&mut running.connect()) {
+        assert!(began.elapsed() < TIMEOUT, "a seat that was left is free");
     }
     running.stop().unwrap();
 }
@@ -68,14 +72,16 @@ fn who_finds_no_seat_is_turned_away_and_no_peer_is(driver: Driver) {
 /// A crowded program hears of no client, and of a peer at once; it is stepped without being asked to.
 fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     let (seen, heard) = channel();
-    let running = start_as(driver, Asked::default(), move || {
+    let running = start_with(driver, StartOptions::default(), move || {
         let (mut is_first, mut is_crowded) = (true, false);
         let mut peers = Vec::new();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
-                    Input::Accepted { connection, door: Door::Peer } => peers.push(connection),
+                    Input::Accepted { connection, listener: ListenerKind::Peer } => {
+                        peers.push(connection)
+                    }
                     Input::Received { connection, bytes } => {
                         // The first word of a client crowds the program, that of a peer ends it.
                         is_crowded = !peers.contains(&connection) && bytes == b"one";
@@ -93,16 +99,16 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     let mut client = running.connect();
     let mut peer = TcpStream::connect(running.peer_address).unwrap();
     client.write_all(b"one").unwrap();
-    assert_eq!(heard.recv_timeout(PATIENCE).unwrap(), "one");
+    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "one");
     client.write_all(b"two").unwrap();
     peer.write_all(b"peer").unwrap();
-    assert_eq!(heard.recv_timeout(PATIENCE).unwrap(), "peer");
-    assert_eq!(heard.recv_timeout(PATIENCE).unwrap(), "two");
+    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "peer");
+    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "two");
     running.stop().unwrap();
 }
 
 /// How clients are accepted, and what they come with.
-fn certified() -> (Acceptance, Arc<ClientConfig>) {
+fn tls_configs() -> (ServerTls, Arc<ClientConfig>) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into();
@@ -121,9 +127,9 @@ fn certified() -> (Acceptance, Arc<ClientConfig>) {
         .with_root_certificates(trusted)
         .with_no_client_auth();
     (
-        Acceptance {
+        ServerTls {
             config: Arc::new(config),
-            is_naming_users: false,
+            authenticates_users: false,
             address_policy: server::tls::AddressPolicy::Skip,
         },
         Arc::new(client),
@@ -131,7 +137,7 @@ fn certified() -> (Acceptance, Arc<ClientConfig>) {
 }
 
 /// The last words of a client's handshake, and its first byte behind them, ready to be sent.
-fn last_words(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> Vec<u8> {
+fn final_handshake_bytes(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> Vec<u8> {
     let name = "localhost".try_into().unwrap();
     let mut client = ClientConnection::new(Arc::clone(config), name).unwrap();
     while client.is_handshaking() {
@@ -152,16 +158,16 @@ fn last_words(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> Vec<u8> {
 /// Clients whose last words have all come while the program was busy are let in by and by.
 fn few_handshakes_are_made_in_a_turn(driver: Driver) {
     const CLIENTS: usize = 3 * HANDSHAKES_PER_TURN_MAX + 1;
-    let (acceptance, config) = certified();
+    let (acceptance, config) = tls_configs();
     let (hold, is_held) = channel();
     let (release, released) = channel::<()>();
     let (finish, finished) = channel();
-    let asked = Asked { tls: Some(acceptance), ..Asked::default() };
-    let running = start_as(driver, asked, move || {
+    let asked = StartOptions { tls: Some(acceptance), ..StartOptions::default() };
+    let running = start_with(driver, asked, move || {
         let mut is_first = true;
         let mut by_step = Vec::new();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             let received = inputs.drain(..).filter_map(|input| match input {
                 Input::Received { bytes, .. } => Some(bytes),
                 _ => None,
@@ -180,15 +186,16 @@ fn few_handshakes_are_made_in_a_turn(driver: Driver) {
     });
     running.await_serving();
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| running.connect()).collect();
-    let words: Vec<_> = clients.iter_mut().map(|stream| last_words(&config, stream)).collect();
+    let words: Vec<_> =
+        clients.iter_mut().map(|stream| final_handshake_bytes(&config, stream)).collect();
     let mut peer = TcpStream::connect(running.peer_address).unwrap();
     peer.write_all(b"hold").unwrap();
-    is_held.recv_timeout(PATIENCE).unwrap();
+    is_held.recv_timeout(TIMEOUT).unwrap();
     for (stream, words) in clients.iter_mut().zip(&words) {
         stream.write_all(words).unwrap();
     }
     release.send(()).unwrap();
-    let by_step = finished.recv_timeout(PATIENCE).unwrap();
+    let by_step = finished.recv_timeout(TIMEOUT).unwrap();
     assert!(by_step.iter().all(|count| *count <= HANDSHAKES_PER_TURN_MAX), "{by_step:?}");
     running.stop().unwrap();
 }

@@ -9,7 +9,7 @@ use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, DialFailure, DialId, Input};
 use shard::limits::DIAL_TIMEOUT_US;
 
-use super::running::{Driver, PATIENCE, Running, keep_house};
+use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
 /// How a dial ended, and when.
 type Dialed = (DialId, Result<ConnectionId, DialFailure>, Duration);
@@ -21,7 +21,7 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
         let mut is_first = true;
         let mut asked = None;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             let asked = *asked.get_or_insert_with(|| {
                 for (n, url) in urls.iter().enumerate() {
                     effects.push(Effect::Dial { dial: DialId(n as u64), url: url.clone() });
@@ -84,7 +84,7 @@ fn dialed_connections_carry_bytes(driver: Driver) {
     check(unix.accept().unwrap().0);
     six.iter().for_each(|listener| check(listener.accept().unwrap().0));
     let mut connections: Vec<_> = (0..count)
-        .map(|_| outcomes.recv_timeout(PATIENCE).unwrap().1.expect("somebody listens there"))
+        .map(|_| outcomes.recv_timeout(TIMEOUT).unwrap().1.expect("somebody listens there"))
         .collect();
     connections.sort();
     connections.dedup();
@@ -105,7 +105,7 @@ fn dials_to_nobody_are_told_apart(driver: Driver) {
     let (running, outcomes) = dial(driver, urls);
     let mut failures: Vec<_> = (0..4)
         .map(|_| {
-            let (dial, outcome, took) = outcomes.recv_timeout(PATIENCE).unwrap();
+            let (dial, outcome, took) = outcomes.recv_timeout(TIMEOUT).unwrap();
             assert!(took < Duration::from_micros(DIAL_TIMEOUT_US), "{dial:?} took {took:?}");
             (dial.0, outcome.expect_err("nobody listens there"))
         })
@@ -137,7 +137,7 @@ fn a_dial_without_an_answer_is_given_up(driver: Driver) {
     let url = format!("http://{}", address.as_socket().unwrap());
     let (running, outcomes) = dial(driver, vec![url, "http://nobody.invalid:1".to_owned()]);
     for _ in 0..2 {
-        let (dial, outcome, took) = outcomes.recv_timeout(PATIENCE).unwrap();
+        let (dial, outcome, took) = outcomes.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(outcome, Err(DialFailure::Unreachable));
         if dial == DialId(0) {
             assert!(Duration::from_micros(DIAL_TIMEOUT_US) <= took, "{took:?}");

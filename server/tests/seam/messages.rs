@@ -2,11 +2,11 @@
 
 use std::sync::mpsc::channel;
 
-use shard::call::{LeaderNews, Message};
+use shard::call::{LeaderState, Message};
 use shard::effect::Effect;
 use shard::input::{CoreId, Input};
 
-use crate::running::{Driver, PATIENCE, Running, keep_house};
+use crate::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
 on_both_drivers! {
     more_messages_than_a_queue_takes_arrive_in_order
@@ -20,12 +20,12 @@ fn more_messages_than_a_queue_takes_arrive_in_order(driver: Driver) {
         move |_, inputs, effects| {
             if is_first {
                 for revision in 0..MESSAGES {
-                    let news = LeaderNews { revision, ..LeaderNews::default() };
+                    let news = LeaderState { revision, ..LeaderState::default() };
                     let message = Box::new(Message::Leader(news));
                     effects.push(Effect::Forward { to: CoreId(0), message });
                 }
             }
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 let Input::Forwarded { message, .. } = input else { continue };
                 let Message::Leader(news) = *message else { panic!("nothing else was sent") };
@@ -37,7 +37,7 @@ fn more_messages_than_a_queue_takes_arrive_in_order(driver: Driver) {
             }
         }
     });
-    all_came.recv_timeout(PATIENCE).unwrap();
+    all_came.recv_timeout(TIMEOUT).unwrap();
     running.stop().unwrap();
 }
 

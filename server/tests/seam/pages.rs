@@ -11,7 +11,7 @@ use server::error::Fault;
 use shard::effect::{Effect, Effects};
 use shard::input::Input;
 
-use super::running::{Driver, PATIENCE, Running, keep_house};
+use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
 /// Pages, their sync and the meta page are told in order, and are read back through the map.
 fn pages_are_written_and_read_back(driver: Driver) {
@@ -21,7 +21,7 @@ fn pages_are_written_and_read_back(driver: Driver) {
         let mut started = false;
         let bytes: PageBytes = vec![0xab; 3 * PAGE_SIZE_BYTES].into();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             if !std::mem::replace(&mut started, true) {
                 effects.push(Effect::PageWrite { first: 5, bytes: bytes.clone() });
                 effects.push(Effect::PageSync { interval: 1 });
@@ -41,7 +41,7 @@ fn pages_are_written_and_read_back(driver: Driver) {
             }
         }
     });
-    finished.recv_timeout(PATIENCE).unwrap();
+    finished.recv_timeout(TIMEOUT).unwrap();
     let directory = Arc::clone(&running.directory);
     running.stop().unwrap();
     let (_, _, meta) = page_file::open(&directory.path().join("default.pages"), None).unwrap();
@@ -49,7 +49,7 @@ fn pages_are_written_and_read_back(driver: Driver) {
 }
 
 /// Puts the effects of one step to a core in a directory, and waits for the answer it names.
-fn ask(
+fn run_until(
     driver: Driver,
     directory: &Arc<tempfile::TempDir>,
     asked: Vec<Effect>,
@@ -61,7 +61,7 @@ fn ask(
         let mut is_first = true;
         let mut asked = Some(asked);
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             asked.take().into_iter().flatten().for_each(|effect| effects.push(effect));
             if inputs.drain(..).any(|input| is_answer(&input)) {
                 then(&map);
@@ -69,7 +69,7 @@ fn ask(
             }
         }
     });
-    finished.recv_timeout(PATIENCE).unwrap();
+    finished.recv_timeout(TIMEOUT).unwrap();
     running.stop().unwrap();
 }
 
@@ -83,22 +83,23 @@ fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
     let written = vec![
         Effect::PageWrite { first: 2, bytes: old.clone() },
         Effect::PageSync { interval: 1 },
-        Effect::SideWrite { first: 4, bytes: new.clone(), is_urgent: false },
-        Effect::SideWrite { first: 30, bytes: new.clone(), is_urgent: false },
-        Effect::SideSync { number: 6 },
+        Effect::StagingWrite { first: 4, bytes: new.clone(), is_urgent: false },
+        Effect::StagingWrite { first: 30, bytes: new.clone(), is_urgent: false },
+        Effect::StagingSync { number: 6 },
     ];
     let shown = old.clone();
-    let is_synced = |input: &Input| matches!(input, Input::SideSynced { number: 6 });
-    ask(driver, &directory, written, is_synced, move |map| {
+    let is_synced = |input: &Input| matches!(input, Input::StagingSynced { number: 6 });
+    run_until(driver, &directory, written, is_synced, move |map| {
         assert_eq!(map.pages(PageNumber(2), 8, checksum(&shown)).unwrap(), &shown[..]);
     });
     let side = directory.path().join("default.pages.side");
     assert!(side.exists());
     for _ in 0..2 {
-        let install = vec![Effect::PagesInstall { runs: vec![(4, 4), (30, 2)], whole_pages: None }];
+        let install =
+            vec![Effect::PagesInstall { runs: vec![(4, 4), (30, 2)], checkpoint_pages: None }];
         let (old, new) = (pages(1, 2), pages(2, 4));
         let is_installed = |input: &Input| matches!(input, Input::PagesInstalled);
-        ask(driver, &directory, install, is_installed, move |map| {
+        run_until(driver, &directory, install, is_installed, move |map| {
             assert_eq!(map.pages(PageNumber(4), 4, checksum(&new)).unwrap(), &new[..]);
             for (first, of) in [(2, &old), (8, &old)] {
                 assert_eq!(map.pages(PageNumber(first), 2, checksum(of)).unwrap(), &of[..]);
@@ -110,23 +111,23 @@ fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
         });
     }
     // Done in order with other orders of pages: the sync behind it is told when it is gone.
-    let discard = vec![Effect::SideDiscard, Effect::PageSync { interval: 2 }];
+    let discard = vec![Effect::StagingDiscard, Effect::PageSync { interval: 2 }];
     let gone = side.clone();
     let is_synced = |input: &Input| matches!(input, Input::PagesSynced { interval: 2 });
-    ask(driver, &directory, discard, is_synced, move |_| assert!(!gone.exists()));
+    run_until(driver, &directory, discard, is_synced, move |_| assert!(!gone.exists()));
 }
 
 /// Asked to install what no transfer left, a core ends instead of making it up.
 fn an_install_without_its_side_file_is_a_fault(driver: Driver) {
     let running = Running::start(driver, |_| {
-        let mut asked = Some(Effect::PagesInstall { runs: vec![(2, 1)], whole_pages: None });
+        let mut asked = Some(Effect::PagesInstall { runs: vec![(2, 1)], checkpoint_pages: None });
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             asked.take().into_iter().for_each(|effect| effects.push(effect));
             assert!(!inputs.drain(..).any(|input| matches!(input, Input::PagesInstalled)));
         }
     });
     let fault = running.thread.join().unwrap().unwrap_err();
-    assert!(matches!(fault, Fault::SideFile { first: 2, .. }), "{fault:?}");
+    assert!(matches!(fault, Fault::StagingFile { first: 2, .. }), "{fault:?}");
 }
 
 on_both_drivers! {

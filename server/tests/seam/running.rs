@@ -10,9 +10,9 @@ use std::time::Duration;
 use server::config::url::ListenAddress;
 use server::driver::clock::Clock;
 use server::driver::mesh::Mesh;
-use server::driver::net::listener::{Acceptor, ListenOptions, Listener};
-use server::driver::net::slots::Seats;
-use server::driver::net::tls::Acceptance;
+use server::driver::net::listener::{Acceptor, ListenOptions, ListenSocket};
+use server::driver::net::slots::ClientSlots;
+use server::driver::net::tls::ServerTls;
 use server::driver::pages::page_file;
 use server::driver::pages::page_file::PageFileMap;
 use server::driver::uring::probe::probe;
@@ -23,8 +23,8 @@ use server::driver::{CoreParts, Program, portable, uring};
 use server::error::Fault;
 use server::log::Logger;
 use shard::effect::{Effect, Effects};
-use shard::input::{ConnectionId, CoreId, Door, Input};
-use shard::metrics::counters::Cells;
+use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
+use shard::metrics::counters::Counters;
 
 /// Which driver turns the loop.
 #[derive(Clone, Copy, Debug)]
@@ -46,15 +46,15 @@ pub(super) fn is_uring_refused() -> bool {
 /// A program made of a closure.
 pub(super) struct Script<F> {
     step: F,
-    cells: Cells,
+    counters: Counters,
 }
 
 impl<F> Script<F> {
     /// With one figure, which is 7.
     pub(super) fn new(step: F) -> Script<F> {
-        let cells = Cells::new(1);
+        let cells = Counters::new(1);
         cells.set(0, 7);
-        Script { step, cells }
+        Script { step, counters: cells }
     }
 }
 
@@ -62,20 +62,20 @@ impl<F: FnMut(u64, &mut Vec<Input>, &mut Effects)> Program for Script<F> {
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects) {
         (self.step)(now_us, inputs, effects);
     }
-    fn cells(&self) -> &Cells {
-        &self.cells
+    fn counters(&self) -> &Counters {
+        &self.counters
     }
 }
 
 /// What a core is started with besides its program.
 #[derive(Default)]
-pub(super) struct Asked {
+pub(super) struct StartOptions {
     /// Of the disk.
     pub(super) wal_faults: Option<WalFaults>,
     /// Clients are accepted with it; peers are not.
-    pub(super) tls: Option<Acceptance>,
+    pub(super) tls: Option<ServerTls>,
     /// Room for so many clients.
-    pub(super) seats: Option<u64>,
+    pub(super) client_slots: Option<u64>,
 }
 
 /// One core, running.
@@ -110,32 +110,33 @@ impl Running {
     where
         F: FnMut(u64, &mut Vec<Input>, &mut Effects),
     {
-        let asked = Asked { wal_faults, ..Asked::default() };
-        Running::start_as(directory, driver, asked, make)
+        let asked = StartOptions { wal_faults, ..StartOptions::default() };
+        Running::start_with(directory, driver, asked, make)
     }
 
     /// With all that can be asked for.
-    pub(super) fn start_as<F>(
+    pub(super) fn start_with<F>(
         directory: Arc<tempfile::TempDir>,
         driver: Driver,
-        asked: Asked,
+        asked: StartOptions,
         make: impl FnOnce(PageFileMap) -> F + Send + 'static,
     ) -> Running
     where
         F: FnMut(u64, &mut Vec<Input>, &mut Effects),
     {
-        let Asked { wal_faults, tls, seats } = asked;
+        let StartOptions { wal_faults, tls, client_slots: seats } = asked;
         let any = ListenAddress::Tcp((Ipv4Addr::LOCALHOST, 0).into());
         let sealed = ListenAddress::Tls((Ipv4Addr::LOCALHOST, 0).into());
         let address = if tls.is_some() { &sealed } else { &any };
         let options = ListenOptions { tls, ..ListenOptions::default() };
-        let listener = Listener::bind(address, Door::Client, &options).unwrap();
+        let listener = ListenSocket::bind(address, ListenerKind::Client, &options).unwrap();
         let address = listener.local_address().unwrap().unwrap();
-        let peers = Listener::bind(&any, Door::Peer, &ListenOptions::default()).unwrap();
+        let peers =
+            ListenSocket::bind(&any, ListenerKind::Peer, &ListenOptions::default()).unwrap();
         let peer_address = peers.local_address().unwrap().unwrap();
         let wakers = vec![Waker::new().unwrap()];
         let mesh = match seats {
-            Some(count) => Mesh::with_seats(wakers, Seats::new(count)),
+            Some(count) => Mesh::with_client_slots(wakers, ClientSlots::new(count)),
             None => Mesh::new(wakers),
         };
         let (serve, serving) = channel();
@@ -146,7 +147,7 @@ impl Running {
             let (map, worker, _) = page_file::open(&pages_path, None).unwrap();
             let parts = CoreParts {
                 core: CoreId(0),
-                companions: vec![CoreId(0)],
+                keyspace_cores: vec![CoreId(0)],
                 clock: Clock::start(),
                 mesh: here,
                 acceptor: Some(Acceptor::new(vec![listener, peers], vec![CoreId(0)])),
@@ -169,12 +170,12 @@ impl Running {
     pub(super) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
     pub(super) fn await_serving(&self) {
-        self.serving.recv_timeout(PATIENCE).unwrap();
+        self.serving.recv_timeout(TIMEOUT).unwrap();
     }
 
     pub(super) fn stop(self) -> Result<(), Fault> {
@@ -194,10 +195,10 @@ where
 }
 
 pub(super) const FILES_WANTED: u64 = 50_000;
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves at the first step and stops when asked to.
-pub(super) fn keep_house(is_first: &mut bool, inputs: &[Input], effects: &mut Effects) {
+pub(super) fn serve_and_stop(is_first: &mut bool, inputs: &[Input], effects: &mut Effects) {
     if std::mem::take(is_first) {
         effects.push(Effect::Serve);
     }
@@ -212,7 +213,7 @@ pub(super) fn echo(
 ) -> impl FnMut(u64, &mut Vec<Input>, &mut Effects) {
     let mut is_first = true;
     move |_, inputs, effects| {
-        keep_house(&mut is_first, inputs, effects);
+        serve_and_stop(&mut is_first, inputs, effects);
         let mut told = told.lock().unwrap();
         for input in inputs.drain(..) {
             match input {

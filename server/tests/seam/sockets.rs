@@ -12,14 +12,14 @@ use server::config::url::ListenAddress;
 use server::driver::CoreParts;
 use server::driver::clock::Clock;
 use server::driver::mesh::Mesh;
-use server::driver::net::listener::{Acceptor, ListenOptions, Listener};
+use server::driver::net::listener::{Acceptor, ListenOptions, ListenSocket};
 use server::driver::waker::Waker;
 use server::driver::wal::files::WalDirectory;
 use server::log::Logger;
 use shard::effect::{Effect, Effects};
-use shard::input::{ConnectionId, CoreId, Door, Input};
+use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 
-use super::running::{Driver, FILES_WANTED, PATIENCE, Running, Script, echo, keep_house, run};
+use super::running::{Driver, FILES_WANTED, Running, Script, TIMEOUT, echo, run, serve_and_stop};
 
 fn many_connections_echo(driver: Driver) {
     let told = Arc::new(Mutex::new(BTreeMap::new()));
@@ -53,7 +53,7 @@ fn partial_writes_arrive_whole(driver: Driver) {
         let mut is_first = true;
         let mut transmitted = 0;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Accepted { connection, .. } => {
@@ -81,7 +81,7 @@ fn partial_writes_arrive_whole(driver: Driver) {
         assert!(bytes.iter().all(|byte| *byte == piece as u8), "piece {piece}");
     }
     // Told without any other input.
-    assert_eq!(total.recv_timeout(PATIENCE), Ok(PIECES * PIECE));
+    assert_eq!(total.recv_timeout(TIMEOUT), Ok(PIECES * PIECE));
     running.stop().unwrap();
 }
 
@@ -93,12 +93,12 @@ fn pause_resume_and_close(driver: Driver) {
         let mut resume: Option<(u64, ConnectionId)> = None;
         let mut received = 0;
         move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Received { connection, bytes } if received == 0 => {
                         received = bytes.len();
-                        effects.push(Effect::PauseReceive { connection, is_awaited: false });
+                        effects.push(Effect::PauseReceive { connection, allows_half_close: false });
                         effects.push(Effect::Transmit { connection, bytes: b"paused ".to_vec() });
                         resume = Some((now_us + 50_000, connection));
                     }
@@ -134,7 +134,7 @@ fn pause_resume_and_close(driver: Driver) {
     stream.read_to_end(&mut rest).unwrap();
     assert_eq!(rest, b"bye");
     drop(stream);
-    assert_eq!(sizes.recv_timeout(PATIENCE), Ok(6));
+    assert_eq!(sizes.recv_timeout(TIMEOUT), Ok(6));
     running.stop().unwrap();
 }
 
@@ -145,7 +145,7 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
         let mut is_first = true;
         let mut began = None;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Accepted { connection, .. } => {
@@ -163,7 +163,7 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
     });
     running.await_serving();
     let stream = running.connect();
-    let took = took.recv_timeout(PATIENCE).unwrap();
+    let took = took.recv_timeout(TIMEOUT).unwrap();
     assert!(Duration::from_millis(900) <= took, "{took:?}");
     drop(stream);
     running.stop().unwrap();
@@ -176,11 +176,11 @@ fn an_awaited_client_may_close_its_half(driver: Driver) {
         let mut is_first = true;
         let mut answer: Option<(u64, ConnectionId)> = None;
         move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Received { connection, .. } => {
-                        effects.push(Effect::PauseReceive { connection, is_awaited: true });
+                        effects.push(Effect::PauseReceive { connection, allows_half_close: true });
                         answer = Some((now_us + 50_000, connection));
                     }
                     Input::Closed { .. } => closed.send(answer.is_none()).unwrap(),
@@ -205,7 +205,7 @@ fn an_awaited_client_may_close_its_half(driver: Driver) {
     let mut told = Vec::new();
     stream.read_to_end(&mut told).unwrap();
     assert_eq!(told, b"answer");
-    assert_eq!(end.recv_timeout(PATIENCE), Ok(true), "it ends once it was answered");
+    assert_eq!(end.recv_timeout(TIMEOUT), Ok(true), "it ends once it was answered");
     running.stop().unwrap();
 }
 
@@ -216,11 +216,11 @@ fn a_paused_client_that_leaves_is_missed(driver: Driver) {
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Received { connection, .. } => {
-                        effects.push(Effect::PauseReceive { connection, is_awaited: false });
+                        effects.push(Effect::PauseReceive { connection, allows_half_close: false });
                         paused.send(()).unwrap();
                     }
                     Input::Closed { .. } => closed.send(()).unwrap(),
@@ -232,10 +232,10 @@ fn a_paused_client_that_leaves_is_missed(driver: Driver) {
     running.await_serving();
     let mut stream = running.connect();
     stream.write_all(b"first").unwrap();
-    is_paused.recv_timeout(PATIENCE).unwrap();
+    is_paused.recv_timeout(TIMEOUT).unwrap();
     stream.write_all(b"never read").unwrap();
     drop(stream);
-    end.recv_timeout(PATIENCE).unwrap();
+    end.recv_timeout(TIMEOUT).unwrap();
     running.stop().unwrap();
 }
 
@@ -248,7 +248,7 @@ fn timers_fire(driver: Driver) {
         let mut again = 0;
         let mut count = 0;
         move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             inputs.clear();
             if again < 100 {
                 again += 1;
@@ -267,7 +267,7 @@ fn timers_fire(driver: Driver) {
         }
     });
     for _ in 0..20 {
-        times.recv_timeout(PATIENCE).unwrap();
+        times.recv_timeout(TIMEOUT).unwrap();
     }
     running.stop().unwrap();
 }
@@ -310,7 +310,7 @@ fn metrics_are_rendered_from_what_was_published(driver: Driver) {
         let mut is_first = true;
         let mut steps = 0;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             steps += 1;
             match steps {
                 1 => effects.step_again(),
@@ -324,7 +324,7 @@ fn metrics_are_rendered_from_what_was_published(driver: Driver) {
             }
         }
     });
-    assert_eq!(texts.recv_timeout(PATIENCE), Ok((5, b"[[7]]".to_vec())));
+    assert_eq!(texts.recv_timeout(TIMEOUT), Ok((5, b"[[7]]".to_vec())));
     running.stop().unwrap();
 }
 
@@ -332,7 +332,8 @@ fn metrics_are_rendered_from_what_was_published(driver: Driver) {
 fn connections_are_spread(driver: Driver) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let any = ListenAddress::Tcp((Ipv4Addr::LOCALHOST, 0).into());
-    let listener = Listener::bind(&any, Door::Client, &ListenOptions::default()).unwrap();
+    let listener =
+        ListenSocket::bind(&any, ListenerKind::Client, &ListenOptions::default()).unwrap();
     let address = listener.local_address().unwrap().unwrap();
     let mesh = Mesh::new(vec![Waker::new().unwrap(), Waker::new().unwrap()]);
     let (serve, serving): (Sender<()>, _) = channel();
@@ -349,7 +350,7 @@ fn connections_are_spread(driver: Driver) {
         threads.push(std::thread::spawn(move || {
             let parts = CoreParts {
                 core: CoreId(core),
-                companions: vec![CoreId(0), CoreId(1)],
+                keyspace_cores: vec![CoreId(0), CoreId(1)],
                 clock: Clock::start(),
                 mesh,
                 acceptor,
@@ -368,12 +369,12 @@ fn connections_are_spread(driver: Driver) {
         }));
     }
     for _ in 0..2 {
-        serving.recv_timeout(PATIENCE).unwrap();
+        serving.recv_timeout(TIMEOUT).unwrap();
     }
     let mut streams: Vec<_> = (0..40)
         .map(|_| {
             let stream = TcpStream::connect(address).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             stream
         })
         .collect();
@@ -399,9 +400,9 @@ fn the_peer_door_is_open_before_the_others(driver: Driver) {
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             for input in inputs.iter() {
                 match input {
-                    Input::Accepted { door, .. } => came_in.send(*door).unwrap(),
+                    Input::Accepted { listener: door, .. } => came_in.send(*door).unwrap(),
                     // Told to by a peer.
-                    Input::Received { .. } => keep_house(&mut is_first, &[], effects),
+                    Input::Received { .. } => serve_and_stop(&mut is_first, &[], effects),
                     Input::ShutdownRequested => effects.push(Effect::Stop),
                     _ => {}
                 }
@@ -414,16 +415,16 @@ fn the_peer_door_is_open_before_the_others(driver: Driver) {
         match TcpStream::connect(running.peer_address) {
             Ok(stream) => break stream,
             // Bound, and the core is about to start.
-            Err(error) => assert!(began.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
         }
     };
-    assert_eq!(doors.recv_timeout(PATIENCE), Ok(Door::Peer));
+    assert_eq!(doors.recv_timeout(TIMEOUT), Ok(ListenerKind::Peer));
     let refused = TcpStream::connect(running.address).unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     peer.write_all(b"serve").unwrap();
     running.await_serving();
     let _client = running.connect();
-    assert_eq!(doors.recv_timeout(PATIENCE), Ok(Door::Client));
+    assert_eq!(doors.recv_timeout(TIMEOUT), Ok(ListenerKind::Client));
     drop(peer);
     running.stop().unwrap();
 }

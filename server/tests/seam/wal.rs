@@ -21,7 +21,7 @@ use server::error::Fault;
 use shard::effect::{Effect, Effects, SegmentOrigin};
 use shard::input::Input;
 
-use super::running::{Driver, PATIENCE, Running, keep_house};
+use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
 fn block(fill: u8, blocks: usize) -> WalBuffer {
     let mut buffer = WalBuffer::new();
@@ -44,7 +44,7 @@ fn wal_writes_complete_in_order(driver: Driver) {
         let mut started = false;
         let mut synced = Vec::new();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             if !std::mem::replace(&mut started, true) {
                 effects.push(Effect::WalSegmentPrepare {
                     segment: SegmentId(1),
@@ -84,7 +84,7 @@ fn wal_writes_complete_in_order(driver: Driver) {
             }
         }
     });
-    finished.recv_timeout(PATIENCE).unwrap();
+    finished.recv_timeout(TIMEOUT).unwrap();
     let directory = Arc::clone(&running.directory);
     running.stop().unwrap();
     let wal = WalDirectory::open(directory.path(), None).unwrap();
@@ -114,7 +114,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                     origin: SegmentOrigin::Fresh,
                 });
             }
-            keep_house(&mut is_first, inputs, effects);
+            serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::WalSegmentReady { .. } => ready.send(()).unwrap(),
@@ -139,7 +139,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
         }
     });
     running.await_serving();
-    segment.recv_timeout(PATIENCE).unwrap();
+    segment.recv_timeout(TIMEOUT).unwrap();
     let mut stream = running.connect();
     for _ in 0..WRITES {
         stream.write_all(b"w").unwrap();
@@ -174,7 +174,7 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
                 return fault;
             }
             assert!(inputs.is_empty(), "a failed write must never be told durable");
-            assert!(began.elapsed() < PATIENCE);
+            assert!(began.elapsed() < TIMEOUT);
             std::thread::yield_now();
         }
     };
@@ -263,7 +263,7 @@ fn writer(
                 origin: SegmentOrigin::Fresh,
             });
         }
-        keep_house(&mut is_first, inputs, effects);
+        serve_and_stop(&mut is_first, inputs, effects);
         for input in inputs.drain(..) {
             match input {
                 Input::WalSegmentReady { .. } => ready.send(()).unwrap(),
@@ -292,7 +292,7 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     let faults = WalFaults { sync_delay: delay, hang_file: Some(hang_file.clone()) };
     let running = Running::start_in(directory, driver, Some(faults), |_| writer(synced, ready));
     running.await_serving();
-    segment.recv_timeout(PATIENCE).unwrap();
+    segment.recv_timeout(TIMEOUT).unwrap();
     let mut stream = running.connect();
     let mut say = |bytes: &[u8]| {
         let began = Instant::now();
@@ -302,9 +302,9 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
         began
     };
     let began = say(b"ww");
-    let (first, at) = completions.recv_timeout(PATIENCE).unwrap();
+    let (first, at) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(delay <= at - began, "told after {:?}", at - began);
-    let (second, _) = completions.recv_timeout(PATIENCE).unwrap();
+    let (second, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(first < second);
     File::create(&hang_file).unwrap();
     say(b"w");
@@ -315,7 +315,7 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     }
     assert!(completions.try_recv().is_err());
     std::fs::remove_file(&hang_file).unwrap();
-    let (third, _) = completions.recv_timeout(PATIENCE).unwrap();
+    let (third, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(second < third);
     // A stop waits for what is held back.
     say(b"w");

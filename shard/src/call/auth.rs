@@ -11,7 +11,7 @@ use engine::auth::KeyRange;
 #[derive(Clone, PartialEq, Eq)]
 pub enum Claim {
     /// It did not say.
-    Nobody,
+    Anonymous,
     /// The user of this token, which all calls of a stream share: it may be long.
     Token(Arc<[u8]>),
     /// The user that its certificate names.
@@ -26,7 +26,7 @@ impl std::fmt::Debug for Claim {
     /// Without the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Claim::Nobody => f.write_str("Nobody"),
+            Claim::Anonymous => f.write_str("Nobody"),
             Claim::Token(_) => f.write_str("Token"),
             Claim::Certified(user) => f.debug_tuple("Certified").field(user).finish(),
             Claim::LoggedIn(login) => login.fmt(f),
@@ -37,13 +37,13 @@ impl std::fmt::Debug for Claim {
 
 impl Claim {
     /// Of somebody who sent a token; it may be empty.
-    pub fn of_token(token: &[u8]) -> Claim {
-        if token.is_empty() { Claim::Nobody } else { Claim::Token(token.into()) }
+    pub fn from_token(token: &[u8]) -> Claim {
+        if token.is_empty() { Claim::Anonymous } else { Claim::Token(token.into()) }
     }
 
     /// Whether it is of somebody who did not say.
-    pub fn is_nobody(&self) -> bool {
-        matches!(self, Claim::Nobody)
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self, Claim::Anonymous)
     }
 }
 
@@ -133,7 +133,7 @@ impl std::fmt::Debug for AuthCall {
 /// What is asked about users and roles; each with the store's revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum AuthAnswer {
+pub enum AuthResponse {
     Status {
         revision: i64,
         is_enabled: bool,

@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use crate::metrics::counters::Cells;
+use crate::metrics::counters::Counters;
 
 /// Calls with one message each way, and all others.
 const KINDS: [&str; 2] = ["stream", "unary"];
@@ -14,10 +14,10 @@ const MINORS: usize = 16;
 /// A cell for each, and one for what is unknown.
 const PER_KIND: usize = MINORS + 1;
 /// Cells of the table.
-pub(crate) const CELLS: usize = KINDS.len() * PER_KIND;
+pub(crate) const COUNTERS: usize = KINDS.len() * PER_KIND;
 
 /// A call began, in the table that begins at `start`.
-pub(crate) fn count(cells: &Cells, start: usize, is_unary: bool, minor: Option<u8>) {
+pub(crate) fn count(cells: &Counters, start: usize, is_unary: bool, minor: Option<u8>) {
     let slot = minor.map_or(MINORS, |minor| usize::from(minor).min(MINORS));
     cells.add(start + usize::from(is_unary) * PER_KIND + slot, 1);
 }
@@ -27,7 +27,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]]) {
     let name = "etcd_server_client_requests_total";
     let _ =
         write!(text, "# HELP {name} Calls by their clients' versions.\n# TYPE {name} counter\n");
-    for at in 0..CELLS {
+    for at in 0..COUNTERS {
         let value = tables.iter().map(|cells| cells[at]).sum::<u64>();
         // Most versions are never seen.
         if value == 0 {
@@ -48,12 +48,12 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_kind_and_version() {
-        let cells = Cells::new(3 + CELLS);
+        let cells = Counters::new(3 + COUNTERS);
         for minor in [Some(7), Some(7), Some(15), Some(16), Some(99), None] {
             count(&cells, 3, true, minor);
         }
         count(&cells, 3, false, Some(0));
-        let (mut text, copied) = (String::new(), cells.copy());
+        let (mut text, copied) = (String::new(), cells.snapshot());
         // Two cores count alike.
         render(&mut text, &[&copied[3..], &copied[3..]]);
         let name = "etcd_server_client_requests_total";

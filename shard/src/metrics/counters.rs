@@ -9,34 +9,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// See the file's head. Clones are the same figures.
 #[derive(Clone, Debug)]
-pub struct Cells {
-    cells: Arc<[AtomicU64]>,
+pub struct Counters {
+    values: Arc<[AtomicU64]>,
 }
 
-impl Cells {
+impl Counters {
     /// All zero.
-    pub fn new(count: usize) -> Cells {
-        Cells { cells: (0..count).map(|_| AtomicU64::new(0)).collect() }
+    pub fn new(count: usize) -> Counters {
+        Counters { values: (0..count).map(|_| AtomicU64::new(0)).collect() }
     }
 
     /// How many there are.
     pub fn count(&self) -> usize {
-        self.cells.len()
+        self.values.len()
     }
 
     /// One of them.
     pub fn get(&self, at: usize) -> u64 {
-        self.cells[at].load(Ordering::Relaxed)
+        self.values[at].load(Ordering::Relaxed)
     }
 
     /// All of them.
-    pub fn copy(&self) -> Vec<u64> {
-        self.cells.iter().map(|cell| cell.load(Ordering::Relaxed)).collect()
+    pub fn snapshot(&self) -> Vec<u64> {
+        self.values.iter().map(|cell| cell.load(Ordering::Relaxed)).collect()
     }
 
     /// For the core that they are of.
     pub fn set(&self, at: usize, value: u64) {
-        self.cells[at].store(value, Ordering::Relaxed);
+        self.values[at].store(value, Ordering::Relaxed);
     }
 
     /// For the core that they are of.

@@ -5,16 +5,19 @@
 
 use std::fmt::Write;
 
-use crate::metrics::counters::Cells;
+use crate::metrics::counters::Counters;
 
 /// Bounds of which each is twice the one before, as most of etcd's are.
-pub(crate) fn doubled(start_us: u64, count: usize) -> impl ExactSizeIterator<Item = u64> {
+pub(crate) fn exponential_bounds(
+    start_us: u64,
+    count: usize,
+) -> impl ExactSizeIterator<Item = u64> {
     (0..count).map(move |slot| start_us << slot)
 }
 
 /// Counts something that took so long, in the histogram that begins `at` a cell.
 pub(crate) fn observe(
-    cells: &Cells,
+    cells: &Counters,
     at: usize,
     mut bounds_us: impl ExactSizeIterator<Item = u64>,
     us: u64,

@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use crate::metrics::counters::Cells;
+use crate::metrics::counters::Counters;
 use crate::metrics::histogram;
 
 /// gRPC status codes, 0 to 16.
@@ -51,8 +51,8 @@ const REQUEST_US: [u64; 14] = {
 /// buckets, the one without a bound, and the sum in microseconds.
 const CODES_AT: usize = 3;
 const HANDLING_AT: usize = CODES_AT + CODES;
-const DONE_AT: usize = HANDLING_AT + HANDLING_US.len() + 2;
-const FAILED_AT: usize = DONE_AT + REQUEST_US.len() + 2;
+const SUCCEEDED_AT: usize = HANDLING_AT + HANDLING_US.len() + 2;
+const FAILED_AT: usize = SUCCEEDED_AT + REQUEST_US.len() + 2;
 /// Cells of one method.
 pub(crate) const PER_METHOD: usize = FAILED_AT + REQUEST_US.len() + 2;
 
@@ -86,36 +86,36 @@ impl MethodLabels {
 }
 
 /// The cells of one method.
-pub(crate) struct MethodCells<'a> {
-    cells: &'a Cells,
+pub(crate) struct MethodCounters<'a> {
+    counters: &'a Counters,
     start: usize,
 }
 
-impl<'a> MethodCells<'a> {
+impl<'a> MethodCounters<'a> {
     /// Those of the method `slot` of a table that begins at `start`.
-    pub fn new(cells: &'a Cells, start: usize, slot: usize) -> MethodCells<'a> {
+    pub fn new(cells: &'a Counters, start: usize, slot: usize) -> MethodCounters<'a> {
         let start = start + slot * PER_METHOD;
         assert!(start + PER_METHOD <= cells.count());
-        MethodCells { cells, start }
+        MethodCounters { counters: cells, start }
     }
 
     /// Enters what was counted of the method's calls.
-    pub fn enter(&self, tally: &Tally) {
-        self.cells.add(self.start, tally.started);
-        self.cells.add(self.start + 1, tally.received);
-        self.cells.add(self.start + 2, tally.sent);
+    pub fn add_tally(&self, tally: &Tally) {
+        self.counters.add(self.start, tally.started);
+        self.counters.add(self.start + 1, tally.received);
+        self.counters.add(self.start + 2, tally.sent);
     }
 
     /// A call ended with a code after so long.
     pub fn handled(&self, code: u32, spent_us: u64) {
         let code = (code as usize).min(CODES - 1);
-        self.cells.add(self.start + CODES_AT + code, 1);
+        self.counters.add(self.start + CODES_AT + code, 1);
         self.observe(HANDLING_AT, &HANDLING_US, spent_us);
-        self.observe(if code == 0 { DONE_AT } else { FAILED_AT }, &REQUEST_US, spent_us);
+        self.observe(if code == 0 { SUCCEEDED_AT } else { FAILED_AT }, &REQUEST_US, spent_us);
     }
 
     fn observe(&self, at: usize, bounds_us: &[u64], us: u64) {
-        histogram::observe(self.cells, self.start + at, bounds_us.iter().copied(), us);
+        histogram::observe(self.counters, self.start + at, bounds_us.iter().copied(), us);
     }
 }
 
@@ -177,7 +177,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     let _ = write!(text, "# HELP {name} How long requests took.\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
         let Some(request_type) = method.request_type() else { continue };
-        for (at, is_done) in [(DONE_AT, true), (FAILED_AT, false)] {
+        for (at, is_done) in [(SUCCEEDED_AT, true), (FAILED_AT, false)] {
             let labels = format!("success=\"{is_done}\",type=\"{request_type}\"");
             render_observed(text, name, &labels, &REQUEST_US, |offset| cell(slot, at + offset));
         }
@@ -206,18 +206,18 @@ mod tests {
         MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Put" },
     ];
 
-    fn rendered(count: impl Fn(&Cells)) -> String {
-        let cells = Cells::new(3 + METHODS.len() * PER_METHOD);
+    fn rendered(count: impl Fn(&Counters)) -> String {
+        let cells = Counters::new(3 + METHODS.len() * PER_METHOD);
         count(&cells);
-        let (mut text, copied) = (String::new(), cells.copy());
+        let (mut text, copied) = (String::new(), cells.snapshot());
         // Two cores count alike.
         render(&mut text, &[&copied[3..], &copied[3..]], &METHODS);
         text
     }
 
     #[test]
-    fn calls_are_counted_by_code_and_codes_that_never_came_are_shown() {
-        let text = rendered(|cells| MethodCells::new(cells, 3, 1).handled(5, 10));
+    fn calls_are_counted_by_code_and_unused_codes_show_zero() {
+        let text = rendered(|cells| MethodCounters::new(cells, 3, 1).handled(5, 10));
         let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
         let name = "grpc_server_handled_total";
         assert!(text.contains(&format!("{name}{{grpc_code=\"NotFound\",{put}}} 2\n")), "{text}");
@@ -225,10 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_entered_together() {
+    fn a_tally_is_added_to_the_counters() {
         let text = rendered(|cells| {
             let tally = Tally { slot: 1, started: 3, received: 4, sent: 5 };
-            MethodCells::new(cells, 3, 1).enter(&tally);
+            MethodCounters::new(cells, 3, 1).add_tally(&tally);
         });
         for (name, count) in [("started", 6), ("msg_received", 8), ("msg_sent", 10)] {
             let line = format!("grpc_server_{name}_total{{{}}} {count}\n", METHODS[1].text());
@@ -237,9 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn times_fall_into_the_buckets_that_dashboards_ask_for() {
+    fn latencies_use_the_buckets_that_dashboards_expect() {
         let text = rendered(|cells| {
-            let compact = MethodCells::new(cells, 3, 0);
+            let compact = MethodCounters::new(cells, 3, 0);
             compact.handled(0, 4_000);
             compact.handled(0, 30_000);
             compact.handled(14, 60_000_000);

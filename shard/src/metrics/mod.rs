@@ -12,8 +12,8 @@ pub mod peer;
 
 use std::fmt::Write;
 
-use crate::metrics::counters::Cells;
-use crate::metrics::method::{MethodCells, MethodLabels, PER_METHOD, Tally};
+use crate::metrics::counters::Counters;
+use crate::metrics::method::{MethodCounters, MethodLabels, PER_METHOD, Tally};
 use crate::metrics::peer::{PeerHistogram, PeerScalar, PeerTable};
 
 /// How the figures of several cores become one.
@@ -116,7 +116,7 @@ scalars! {
     WalWrites, Counter, "corestone_wal_writes_total", "WAL writes, each with its sync.";
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints made durable.";
     ApplyWaits, Counter, "corestone_apply_waits_total", "Steps that waited for a checkpoint.";
-    PagesBroken, Counter, "corestone_pages_broken_total", "Broken pages found.";
+    PagesCorrupt, Counter, "corestone_pages_broken_total", "Broken pages found.";
     PagesRepaired, Counter, "corestone_pages_repaired_total", "Pages repaired from other members.";
     StoreCorrupt, Gauge, "corestone_store_corrupt", "Keyspaces whose store on this member is corrupt.";
     Reseeds, Counter, "corestone_store_reseeds_total", "Times the store was given up and fetched again.";
@@ -164,7 +164,7 @@ const HISTOGRAMS: &[Buckets] = &[
 /// The figures of one core.
 #[derive(Debug)]
 pub struct Metrics {
-    cells: Cells,
+    counters: Counters,
     /// The last calls.
     tally: Tally,
 }
@@ -178,28 +178,28 @@ fn peers_start() -> usize {
 }
 
 fn clients_start() -> usize {
-    peers_start() + peer::CELLS
+    peers_start() + peer::COUNTERS
 }
 
 fn methods_start() -> usize {
-    clients_start() + client::CELLS
+    clients_start() + client::COUNTERS
 }
 
 impl Metrics {
     /// All zero, for this many gRPC methods.
     pub fn new(methods: usize) -> Metrics {
-        let cells = Cells::new(methods_start() + methods * PER_METHOD);
-        Metrics { cells, tally: Tally::default() }
+        let cells = Counters::new(methods_start() + methods * PER_METHOD);
+        Metrics { counters: cells, tally: Tally::default() }
     }
 
     /// The raw figures, to be read by others.
-    pub fn cells(&self) -> &Cells {
-        &self.cells
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     /// One more.
     pub fn add(&mut self, scalar: Scalar, n: u64) {
-        self.cells.add(scalar as usize, n);
+        self.counters.add(scalar as usize, n);
     }
 
     /// One less, of a gauge.
@@ -207,42 +207,42 @@ impl Metrics {
         assert!(SCALARS[scalar as usize].0 != Kind::Counter);
         let value = self.value(scalar);
         assert!(n <= value);
-        self.cells.set(scalar as usize, value - n);
+        self.counters.set(scalar as usize, value - n);
     }
 
     /// Sets a gauge.
     pub fn set(&mut self, scalar: Scalar, value: u64) {
         assert!(SCALARS[scalar as usize].0 != Kind::Counter);
-        self.cells.set(scalar as usize, value);
+        self.counters.set(scalar as usize, value);
     }
 
     /// The value now.
     pub fn value(&self, scalar: Scalar) -> u64 {
-        self.cells.get(scalar as usize)
+        self.counters.get(scalar as usize)
     }
 
     /// Counts these other members, ascending by id, and no others.
-    pub fn keep_peers(&mut self, members: &[u64]) {
-        self.peers().keep(members);
+    pub fn set_peers(&mut self, members: &[u64]) {
+        self.peers().set_members(members);
     }
 
     /// More of a figure about another member.
-    pub fn add_of_peer(&mut self, member: u64, scalar: PeerScalar, n: u64) {
+    pub fn add_for_peer(&mut self, member: u64, scalar: PeerScalar, n: u64) {
         self.peers().add(member, scalar, n);
     }
 
     /// Sets a gauge about another member.
-    pub fn set_of_peer(&mut self, member: u64, scalar: PeerScalar, value: u64) {
+    pub fn set_for_peer(&mut self, member: u64, scalar: PeerScalar, value: u64) {
         self.peers().set(member, scalar, value);
     }
 
     /// Adds how long something with another member took.
-    pub fn observe_of_peer_us(&mut self, member: u64, histogram: PeerHistogram, us: u64) {
+    pub fn observe_for_peer_us(&mut self, member: u64, histogram: PeerHistogram, us: u64) {
         self.peers().observe_us(member, histogram, us);
     }
 
     fn peers(&mut self) -> PeerTable<'_> {
-        PeerTable::new(&self.cells, peers_start())
+        PeerTable::new(&self.counters, peers_start())
     }
 
     /// Adds an observation.
@@ -250,25 +250,25 @@ impl Metrics {
         let slot = histogram as usize;
         let buckets = &HISTOGRAMS[slot];
         let start = histogram_start(slot);
-        let bounds_us = histogram::doubled(buckets.start_us, buckets.count);
-        histogram::observe(&self.cells, start, bounds_us, us);
+        let bounds_us = histogram::exponential_bounds(buckets.start_us, buckets.count);
+        histogram::observe(&self.counters, start, bounds_us, us);
     }
 
     /// A gRPC client began a call; it may have said which minor version of etcd's it is made for.
     pub fn client_request(&mut self, is_unary: bool, minor: Option<u8>) {
-        client::count(&self.cells, clients_start(), is_unary, minor);
+        client::count(&self.counters, clients_start(), is_unary, minor);
     }
 
     /// What is counted about the gRPC method `slot`.
-    fn method(&self, slot: usize) -> MethodCells<'_> {
-        MethodCells::new(&self.cells, methods_start(), slot)
+    fn method(&self, slot: usize) -> MethodCounters<'_> {
+        MethodCounters::new(&self.counters, methods_start(), slot)
     }
 
     /// Where calls of the method `slot` are counted at first.
     #[inline]
     fn tally(&mut self, slot: usize) -> &mut Tally {
         if self.tally.slot != slot {
-            self.settle();
+            self.flush_tally();
             self.tally.slot = slot;
         }
         &mut self.tally
@@ -276,10 +276,10 @@ impl Metrics {
 
     /// Shows all that was counted of gRPC methods: until then it may be missing in the raw figures. A step ends
     /// with it.
-    pub fn settle(&mut self) {
+    pub fn flush_tally(&mut self) {
         if !self.tally.is_empty() {
             let tally = std::mem::take(&mut self.tally);
-            self.method(tally.slot).enter(&tally);
+            self.method(tally.slot).add_tally(&tally);
         }
     }
 
@@ -383,7 +383,7 @@ fn render_histogram(text: &mut String, slot: usize, cores: &[Vec<u64>]) {
     let start = histogram_start(slot);
     let cell = |offset: usize| cores.iter().map(|cells| cells[start + offset]).sum::<u64>();
     let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
-    histogram::render(text, name, "", histogram::doubled(*start_us, *count), cell);
+    histogram::render(text, name, "", histogram::exponential_bounds(*start_us, *count), cell);
 }
 
 #[cfg(test)]
@@ -398,7 +398,7 @@ mod tests {
         metrics.observe_us(Histogram::WalSync, 60_000_000);
         let identity =
             Identity { member_id: 1, server_version: "3.7.0", methods: &[], process: "" };
-        let text = render(&[metrics.cells().copy()], &identity);
+        let text = render(&[metrics.counters().snapshot()], &identity);
         let name = "etcd_disk_wal_fsync_duration_seconds";
         assert!(text.contains(&format!("{name}_bucket{{le=\"0.001\"}} 1\n")));
         assert!(text.contains(&format!("{name}_bucket{{le=\"0.002\"}} 2\n")));
@@ -407,12 +407,12 @@ mod tests {
     }
 
     #[test]
-    fn a_family_has_one_head_and_all_its_labels() {
+    fn a_family_has_one_header_and_all_its_labels() {
         let mut metrics = Metrics::new(0);
         metrics.add(Scalar::PromotionsNotReady, 3);
         let identity =
             Identity { member_id: 1, server_version: "3.7.0", methods: &[], process: "" };
-        let text = render(&[metrics.cells().copy()], &identity);
+        let text = render(&[metrics.counters().snapshot()], &identity);
         let name = "etcd_server_learner_promote_failures";
         assert_eq!(text.matches(&format!("# TYPE {name} counter\n")).count(), 1);
         assert_eq!(text.matches(&format!("\n{name}{{Reason=\"")).count(), 5);
@@ -433,13 +433,13 @@ mod tests {
             metrics.set(Scalar::Revision, 7);
             metrics.grpc_started(0);
             metrics.grpc_handled(0, 5, 10);
-            metrics.settle();
+            metrics.flush_tally();
             metrics.set(Scalar::QuotaBytes, u64::MAX);
         }
         let methods = [MethodLabels { grpc_type: "unary", service: "s", method: "m" }];
         let identity =
             Identity { member_id: 1, server_version: "3.7.1", methods: &methods, process: "" };
-        let cells: Vec<_> = cores.iter().map(|m| m.cells().copy()).collect();
+        let cells: Vec<_> = cores.iter().map(|m| m.counters().snapshot()).collect();
         let text = render(&cells, &identity);
         assert!(text.contains("\netcd_mvcc_put_total 4\n"));
         assert!(text.contains("\netcd_server_quota_backend_bytes -1\n"));

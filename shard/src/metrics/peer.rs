@@ -7,7 +7,7 @@
 
 use std::fmt::Write;
 
-use crate::metrics::counters::Cells;
+use crate::metrics::counters::Counters;
 use crate::metrics::histogram;
 
 /// Members that are counted; a cluster of more is shown without the rest.
@@ -16,7 +16,7 @@ const SLOTS: usize = 16;
 /// has its buckets, the one without a bound, and the sum in microseconds.
 const PER_SLOT: usize = histogram_start(HISTOGRAMS.len());
 /// Cells of the whole table.
-pub(crate) const CELLS: usize = SLOTS * PER_SLOT;
+pub(crate) const COUNTERS: usize = SLOTS * PER_SLOT;
 
 /// A figure about another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,7 @@ enum Label {
 
 impl Label {
     /// The labels of another member's figure, braces included.
-    fn of(&self, own_id: u64, member: u64) -> String {
+    fn render(&self, own_id: u64, member: u64) -> String {
         match self {
             Label::LocalAndRemote => format!("{{Local=\"{own_id:x}\",Remote=\"{member:x}\"}}"),
             Label::To => format!("{{To=\"{member:x}\"}}"),
@@ -139,30 +139,30 @@ const FAMILIES: &[(&str, Label, &str, &str)] = &[
 
 /// The table within the cells.
 pub(crate) struct PeerTable<'a> {
-    cells: &'a Cells,
+    counters: &'a Counters,
     /// Where it begins.
     start: usize,
 }
 
 impl<'a> PeerTable<'a> {
-    pub fn new(cells: &'a Cells, start: usize) -> PeerTable<'a> {
-        assert!(start + CELLS <= cells.count());
-        PeerTable { cells, start }
+    pub fn new(cells: &'a Counters, start: usize) -> PeerTable<'a> {
+        assert!(start + COUNTERS <= cells.count());
+        PeerTable { counters: cells, start }
     }
 
     /// Counts these members, ascending by id, and no others.
-    pub fn keep(&mut self, members: &[u64]) {
+    pub fn set_members(&mut self, members: &[u64]) {
         assert!(members.is_sorted());
         for slot in self.slots() {
-            if members.binary_search(&self.cells.get(slot)).is_err() {
-                (slot..slot + PER_SLOT).for_each(|at| self.cells.set(at, 0));
+            if members.binary_search(&self.counters.get(slot)).is_err() {
+                (slot..slot + PER_SLOT).for_each(|at| self.counters.set(at, 0));
             }
         }
         for member in members.iter().filter(|member| **member != 0) {
             if self.slot_of(*member).is_none()
                 && let Some(free) = self.slot_of(0)
             {
-                self.cells.set(free, *member);
+                self.counters.set(free, *member);
             }
         }
     }
@@ -171,7 +171,7 @@ impl<'a> PeerTable<'a> {
     pub fn add(&mut self, member: u64, scalar: PeerScalar, n: u64) {
         assert!(member != 0);
         if let Some(slot) = self.slot_of(member) {
-            self.cells.add(slot + 1 + scalar as usize, n);
+            self.counters.add(slot + 1 + scalar as usize, n);
         }
     }
 
@@ -179,7 +179,7 @@ impl<'a> PeerTable<'a> {
     pub fn set(&mut self, member: u64, scalar: PeerScalar, value: u64) {
         assert!(member != 0);
         if let Some(slot) = self.slot_of(member) {
-            self.cells.set(slot + 1 + scalar as usize, value);
+            self.counters.set(slot + 1 + scalar as usize, value);
         }
     }
 
@@ -189,23 +189,28 @@ impl<'a> PeerTable<'a> {
         let Some(slot) = self.slot_of(member) else { return };
         let start = slot + histogram_start(histogram as usize);
         let Buckets { start_us, count, .. } = HISTOGRAMS[histogram as usize];
-        histogram::observe(self.cells, start, histogram::doubled(start_us, count), us);
+        histogram::observe(
+            self.counters,
+            start,
+            histogram::exponential_bounds(start_us, count),
+            us,
+        );
     }
 
     /// Where each slot begins.
     fn slots(&self) -> impl Iterator<Item = usize> + use<> {
-        (self.start..self.start + CELLS).step_by(PER_SLOT)
+        (self.start..self.start + COUNTERS).step_by(PER_SLOT)
     }
 
     /// The slot of a member, or with 0 a free one.
     fn slot_of(&self, member: u64) -> Option<usize> {
-        self.slots().find(|slot| self.cells.get(*slot) == member)
+        self.slots().find(|slot| self.counters.get(*slot) == member)
     }
 }
 
 /// Adds the families to the text, from the cells of the core that has the peers.
 pub(crate) fn render(text: &mut String, cells: &[u64], own_id: u64) {
-    assert!(cells.len() == CELLS);
+    assert!(cells.len() == COUNTERS);
     let slots: Vec<_> = cells.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
     let name = "etcd_network_known_peers";
     let _ = write!(text, "# HELP {name} Other members.\n# TYPE {name} gauge\n");
@@ -217,7 +222,7 @@ pub(crate) fn render(text: &mut String, cells: &[u64], own_id: u64) {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         for slot in &slots {
             let (member, value) = (slot[0], slot[1 + n]);
-            let _ = writeln!(text, "{name}{} {value}", label.of(own_id, member));
+            let _ = writeln!(text, "{name}{} {value}", label.render(own_id, member));
         }
     }
     for n in 0..HISTOGRAMS.len() {
@@ -231,9 +236,9 @@ fn render_histogram(text: &mut String, histogram: usize, slots: &[&[u64]], own_i
     let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
     for slot in slots {
         let cells = &slot[histogram_start(histogram)..];
-        let labels = label.of(own_id, slot[0]);
+        let labels = label.render(own_id, slot[0]);
         let labels = labels.trim_matches(['{', '}']);
-        let bounds_us = histogram::doubled(*start_us, *count);
+        let bounds_us = histogram::exponential_bounds(*start_us, *count);
         histogram::render(text, &name, labels, bounds_us, |offset| cells[offset]);
     }
 }
@@ -243,17 +248,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_keeps_its_figures_until_it_leaves() {
-        let cells = Cells::new(7 + CELLS);
+    fn a_member_keeps_its_metrics_until_it_leaves() {
+        let cells = Counters::new(7 + COUNTERS);
         let mut table = PeerTable::new(&cells, 7);
-        table.keep(&[5, 9]);
+        table.set_members(&[5, 9]);
         table.add(9, PeerScalar::SentBytes, 70);
         table.set(5, PeerScalar::Active, 1);
         // A slot starts from zero, and who is not counted changes nothing.
-        table.keep(&[3, 9]);
+        table.set_members(&[3, 9]);
         table.add(5, PeerScalar::SentBytes, 1);
         let mut text = String::new();
-        render(&mut text, &cells.copy()[7..], 0xabc);
+        render(&mut text, &cells.snapshot()[7..], 0xabc);
         assert!(text.contains("\netcd_network_peer_sent_bytes_total{To=\"9\"} 70\n"), "{text}");
         assert!(text.contains("\netcd_network_peer_received_bytes_total{From=\"3\"} 0\n"));
         assert!(text.contains("\netcd_network_active_peers{Local=\"abc\",Remote=\"3\"} 0\n"));
@@ -263,15 +268,15 @@ mod tests {
 
     #[test]
     fn round_trips_fall_into_etcds_buckets() {
-        let cells = Cells::new(CELLS);
+        let cells = Counters::new(COUNTERS);
         let mut table = PeerTable::new(&cells, 0);
-        table.keep(&[10]);
+        table.set_members(&[10]);
         for us in [90, 150, 60_000_000] {
             table.observe_us(10, PeerHistogram::RoundTrip, us);
             table.observe_us(11, PeerHistogram::RoundTrip, us);
         }
         let mut text = String::new();
-        render(&mut text, &cells.copy(), 1);
+        render(&mut text, &cells.snapshot(), 1);
         let name = "etcd_network_peer_round_trip_time_seconds";
         for (le, count) in [("0.0001", 1), ("0.0002", 2), ("3.2768", 2), ("+Inf", 3)] {
             let line = format!("{name}_bucket{{To=\"a\",le=\"{le}\"}} {count}\n");
@@ -283,13 +288,13 @@ mod tests {
 
     #[test]
     fn members_beyond_the_table_are_not_counted() {
-        let cells = Cells::new(CELLS);
+        let cells = Counters::new(COUNTERS);
         let mut table = PeerTable::new(&cells, 0);
         let members: Vec<u64> = (1..=SLOTS as u64 + 3).collect();
-        table.keep(&members);
+        table.set_members(&members);
         let counted = members.iter().filter(|member| table.slot_of(**member).is_some());
         assert_eq!(counted.count(), SLOTS);
-        table.keep(&[]);
-        assert!(cells.copy().iter().all(|cell| *cell == 0));
+        table.set_members(&[]);
+        assert!(cells.snapshot().iter().all(|cell| *cell == 0));
     }
 }

@@ -32,8 +32,8 @@ impl Peers {
     /// not be told from the one it was.
     #[cold]
     #[inline(never)]
-    fn tell_lost_notes(&mut self, fx: &mut Effects) {
-        self.are_notes_lost = false;
+    fn warn_of_lost_metadata(&mut self, fx: &mut Effects) {
+        self.is_metadata_lost = false;
         let message = "the WAL is damaged: what was noted of other members' births and starts may \
                        be older than it was";
         let fields = vec![("members-known", json!(self.peers.len()))];
@@ -41,7 +41,7 @@ impl Peers {
         fx.log(LogLevel::Warn, message, fields);
         for peer in self.peers.values_mut() {
             // Written down again with its next hello, whether it is news or not.
-            peer.is_note_stale = true;
+            peer.is_record_stale = true;
         }
     }
 
@@ -49,8 +49,8 @@ impl Peers {
     pub fn tick(&mut self, now_us: u64, fx: &mut Effects) {
         assert!(self.now_us <= now_us);
         self.now_us = now_us;
-        if self.are_notes_lost {
-            self.tell_lost_notes(fx);
+        if self.is_metadata_lost {
+            self.warn_of_lost_metadata(fx);
         }
         if !self.unopened.is_empty() {
             self.end_late_handshakes(fx);
@@ -68,7 +68,7 @@ impl Peers {
         self.unopened.retain(|connection| links.get(connection).is_some_and(|it| !it.is_open()));
         let mut overdue = Vec::new();
         for (connection, link) in &self.links {
-            if link.is_open() || matches!(link.phase, Phase::Noting { .. }) {
+            if link.is_open() || matches!(link.phase, Phase::Recording { .. }) {
                 continue;
             }
             let until_us = link.opened_us + HANDSHAKE_US_MAX;
@@ -102,8 +102,8 @@ impl Peers {
     }
 
     /// Dials a member for a state transfer. The answer is `TransferOpened` or `TransferClosed`.
-    pub fn dial_transfer(&mut self, member: u64, fx: &mut Effects) -> bool {
-        self.dial(member, Purpose::Transfer, fx).is_some()
+    pub fn dial_for_snapshot(&mut self, member: u64, fx: &mut Effects) -> bool {
+        self.dial(member, Purpose::Snapshot, fx).is_some()
     }
 
     fn dial(&mut self, member: u64, purpose: Purpose, fx: &mut Effects) -> Option<DialId> {
@@ -138,17 +138,17 @@ impl Peers {
     /// A dial failed.
     pub fn on_dial_failed(&mut self, dial: DialId, failure: DialFailure) {
         let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
-        if purpose == Purpose::Transfer {
+        if purpose == Purpose::Snapshot {
             if let Some(peer) = self.peers.get_mut(&member) {
                 peer.url_next = (peer.url_next + 1) % peer.urls.len().max(1);
             }
-            return self.events.push(PeerEvent::TransferClosed { member, connection: None });
+            return self.events.push(PeerEvent::SnapshotLinkClosed { member, connection: None });
         }
         let peer = self.peers.get_mut(&member).expect("a dialed member is known");
         assert!(peer.dialing == Some(Dialing::Dial(dial)));
         peer.dialing = None;
         match failure {
-            DialFailure::Refused => self.on_dial_over(member),
+            DialFailure::Refused => self.on_dial_rejected(member),
             // Silence says nothing about the process: the election timeout decides.
             DialFailure::Unreachable => peer.back_off(self.now_us, &mut self.random),
         }

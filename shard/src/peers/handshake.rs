@@ -6,12 +6,12 @@
 //! and recovers (`replica/rollback.rs`); one of release 0.1 cannot, and is refused.
 
 use api::ClusterVersion;
-use engine::wal::limits::NOTES_MAX;
+use engine::wal::limits::METADATA_RECORDS_MAX;
 use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
 use serde_json::json;
 
 use super::link::{Link, Phase};
-use super::{Acquaintance, Dialing, Peer, PeerEvent, Peers, Roll, STRANGERS_MAX};
+use super::{Dialing, HandshakeContext, NON_MEMBERS_MAX, Peer, PeerEvent, PeerIdentity, Peers};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::ConnectionId;
 use crate::wal::ShardWal;
@@ -19,14 +19,14 @@ use crate::wal::ShardWal;
 /// A connection on which nothing came for so long may be replaced by another of the same member.
 const SILENCE_US: u64 = 1_000_000;
 /// Members whose birth is noted. Some notes are left for the log's own.
-const ACQUAINTANCES_MAX: usize = NOTES_MAX - 8;
+const RECORDED_PEERS_MAX: usize = METADATA_RECORDS_MAX - 8;
 
 impl Peers {
     pub(super) fn on_event(
         &mut self,
         connection: ConnectionId,
         event: Event,
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -35,16 +35,16 @@ impl Peers {
             Event::Hello(hello) => self.on_hello(connection, hello, roll, wal, fx),
             Event::Refused(refusal) => self.on_refused(connection, refusal, fx),
             Event::Message { group, message } if group != self.group || !link.expects(&message) => {
-                self.complain_of_message(connection, group, &message, fx);
+                self.warn_of_unexpected_message(connection, group, &message, fx);
                 self.close(connection, fx);
             }
             Event::Message { group, message } => match &mut link.phase {
-                Phase::Noting { held, .. } => held.push(Event::Message { group, message }),
+                Phase::Recording { held, .. } => held.push(Event::Message { group, message }),
                 Phase::Open => {
                     let member = link.member.expect("an open link has its member");
                     self.events.push(PeerEvent::Message { member, connection, message });
                 }
-                Phase::Sniffing(_) | Phase::Leaving { .. } | Phase::Handshake => {
+                Phase::Sniffing(_) | Phase::HandingOver { .. } | Phase::Handshake => {
                     unreachable!("the protocol lets nothing through before its handshake")
                 }
             },
@@ -57,7 +57,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         hello: Hello,
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -65,12 +65,14 @@ impl Peers {
         let is_other = link.member != Some(hello.from_member) || link.purpose != hello.purpose;
         if link.is_dialed && is_other {
             // Somebody else answers at that address, or for something else.
-            let refusal = Refusal::NotMe { member_id: hello.from_member };
-            self.complain("a peer's answer is another's", hello.from_member, refusal, fx);
+            let refusal = Refusal::WrongMember { member_id: hello.from_member };
+            self.log_refusal_once("a peer's answer is another's", hello.from_member, refusal, fx);
             return self.close(connection, fx);
         }
         let checked = self.check_hello(&hello, roll);
-        if let Err(refusal) = checked.and_then(|()| self.make_room(hello.from_member, roll, wal)) {
+        if let Err(refusal) =
+            checked.and_then(|()| self.reserve_metadata_record(hello.from_member, roll, wal))
+        {
             return self.refuse(connection, &hello, refusal, fx);
         }
         let link = self.links.get_mut(&connection).expect("its hello just came");
@@ -83,37 +85,39 @@ impl Peers {
         }
         // What is known of earlier starts outlives the note of this one.
         peer.watermark = peer.witnessed();
-        let met = Acquaintance { birth_id: hello.birth_id, incarnation: hello.incarnation };
-        let is_noted = peer.met == Some(met) && !std::mem::take(&mut peer.is_note_stale);
-        if is_noted && wal.is_note_durable(peer.note) {
+        let met = PeerIdentity { birth_id: hello.birth_id, incarnation: hello.incarnation };
+        let is_noted = peer.identity == Some(met) && !std::mem::take(&mut peer.is_record_stale);
+        if is_noted && wal.is_record_durable(peer.record) {
             return self.admit(connection, &hello, fx);
         }
         let note = match is_noted {
-            true => peer.note,
-            false => wal.append_note(hello.from_member, &encode_note(met, peer.watermark)),
+            true => peer.record,
+            false => {
+                wal.append_metadata(hello.from_member, &encode_peer_record(met, peer.watermark))
+            }
         };
-        self.close_earlier(connection, hello.from_member, met, fx);
+        self.close_previous_incarnation(connection, hello.from_member, met, fx);
         let peer = self.peers.get_mut(&hello.from_member).expect("just made");
-        if peer.met != Some(met) && (peer.is_missed || peer.link.is_some()) {
+        if peer.identity != Some(met) && (peer.is_link_lost || peer.link.is_some()) {
             // Answered by a later life of it.
-            peer.is_missed = false;
+            peer.is_link_lost = false;
             self.events.push(PeerEvent::Gone { member: hello.from_member });
         }
-        (peer.met, peer.note) = (Some(met), note);
-        fx.push(Effect::PauseReceive { connection, is_awaited: false });
+        (peer.identity, peer.record) = (Some(met), note);
+        fx.push(Effect::PauseReceive { connection, allows_half_close: false });
         let link = self.links.get_mut(&connection).expect("its hello just came");
-        link.phase = Phase::Noting { note, hello: Box::new(hello), held: Vec::new() };
+        link.phase = Phase::Recording { record: note, hello: Box::new(hello), held: Vec::new() };
     }
 
     /// What belongs to an earlier start of a member ends before the new one is heard.
-    fn close_earlier(
+    fn close_previous_incarnation(
         &mut self,
         connection: ConnectionId,
         member: u64,
-        met: Acquaintance,
+        met: PeerIdentity,
         fx: &mut Effects,
     ) {
-        if self.peers.get(&member).is_none_or(|peer| peer.met == Some(met)) {
+        if self.peers.get(&member).is_none_or(|peer| peer.identity == Some(met)) {
             return;
         }
         let is_earlier = |(id, link): &(&ConnectionId, &Link)| {
@@ -127,7 +131,7 @@ impl Peers {
 
     #[cold]
     #[inline(never)]
-    fn complain_of_message(
+    fn warn_of_unexpected_message(
         &mut self,
         connection: ConnectionId,
         group: u64,
@@ -144,8 +148,8 @@ impl Peers {
         self.warn("closing a peer's connection: it is not for such a message", fields, fx);
     }
 
-    fn check_hello(&self, hello: &Hello, roll: &Roll<'_>) -> Result<(), Refusal> {
-        self.own.check(hello)?;
+    fn check_hello(&self, hello: &Hello, roll: &HandshakeContext<'_>) -> Result<(), Refusal> {
+        self.own_hello.check(hello)?;
         if roll.removed_ids.binary_search(&hello.from_member).is_ok() {
             return Err(Refusal::Removed);
         }
@@ -158,11 +162,11 @@ impl Peers {
             let is_removed = |member: &u64| roll.removed_ids.binary_search(member).is_ok();
             let strangers = self.peers.iter().filter(|(id, it)| !it.is_member && !is_removed(id));
             let strangers = strangers.count();
-            return if strangers < STRANGERS_MAX { Ok(()) } else { Err(Refusal::Busy) };
+            return if strangers < NON_MEMBERS_MAX { Ok(()) } else { Err(Refusal::Busy) };
         };
-        let Some(met) = peer.met else { return Ok(()) };
+        let Some(met) = peer.identity else { return Ok(()) };
         if met.birth_id != hello.birth_id {
-            return Err(Refusal::Birth);
+            return Err(Refusal::DataDirectory);
         }
         if hello.incarnation < met.incarnation {
             if hello.cluster_version_max < ClusterVersion::V2.number() {
@@ -179,37 +183,37 @@ impl Peers {
 
     /// Whoever is met is noted in the WAL, which holds a bounded number of notes: that of a member that was
     /// removed is given up for another's. It is refused for that.
-    fn make_room(
+    fn reserve_metadata_record(
         &mut self,
         member: u64,
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
     ) -> Result<(), Refusal> {
-        let is_met = |peer: &Peer| peer.met.is_some();
+        let is_met = |peer: &Peer| peer.identity.is_some();
         let noted = self.peers.values().filter(|peer| is_met(peer)).count();
-        if noted < ACQUAINTANCES_MAX || self.peers.get(&member).is_some_and(is_met) {
+        if noted < RECORDED_PEERS_MAX || self.peers.get(&member).is_some_and(is_met) {
             return Ok(());
         }
         let is_removed = |id: &u64| roll.removed_ids.binary_search(id).is_ok();
         let removed = self.peers.iter_mut().find(|(id, peer)| is_met(peer) && is_removed(id));
         let (id, peer) = removed.ok_or(Refusal::Busy)?;
-        peer.met = None;
-        wal.append_note(*id, &[]);
+        peer.identity = None;
+        wal.append_metadata(*id, &[]);
         Ok(())
     }
 
     /// Notes that became durable let their connections in.
-    pub fn on_notes_durable(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    pub fn on_metadata_durable(&mut self, wal: &ShardWal, fx: &mut Effects) {
         if !self.unopened.is_empty() {
-            self.let_in(wal, fx);
+            self.admit_recorded(wal, fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn let_in(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    fn admit_recorded(&mut self, wal: &ShardWal, fx: &mut Effects) {
         let durable = |phase: &Phase| match phase {
-            Phase::Noting { note, .. } => wal.is_note_durable(*note),
+            Phase::Recording { record: note, .. } => wal.is_record_durable(*note),
             _ => false,
         };
         let ready: Vec<_> = self.links.iter().filter(|(_, link)| durable(&link.phase)).collect();
@@ -217,7 +221,7 @@ impl Peers {
         for connection in ready {
             let link = self.links.get_mut(&connection).expect("just listed");
             let phase = std::mem::replace(&mut link.phase, Phase::Handshake);
-            let Phase::Noting { hello, held, .. } = phase else { unreachable!("just checked") };
+            let Phase::Recording { hello, held, .. } = phase else { unreachable!("just checked") };
             fx.push(Effect::ResumeReceive { connection });
             self.admit(connection, &hello, fx);
             let is_open = self.links.get(&connection).is_some_and(|link| link.is_open());
@@ -235,16 +239,16 @@ impl Peers {
         let member = hello.from_member;
         let link = self.links.get_mut(&connection).expect("it is being admitted");
         let is_dialed = link.is_dialed;
-        if hello.purpose == Purpose::Transfer {
+        if hello.purpose == Purpose::Snapshot {
             self.open(connection, hello);
-            return self.events.push(PeerEvent::TransferOpened { member, connection });
+            return self.events.push(PeerEvent::SnapshotLinkOpened { member, connection });
         }
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         if peer.dialing == Some(Dialing::Handshake(connection)) {
             peer.dialing = None;
         }
         if let Some(other) = peer.link
-            && !self.gives_way(other, is_dialed, member)
+            && !self.is_replaced_by_new(other, is_dialed, member)
         {
             return self.refuse(connection, hello, Refusal::Busy, fx);
         }
@@ -259,9 +263,9 @@ impl Peers {
         self.open(connection, hello);
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         peer.link = Some(connection);
-        peer.is_missed = false;
+        peer.is_link_lost = false;
         peer.backoff_us = 0;
-        peer.last_complaint = None;
+        peer.last_logged_refusal = None;
         let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
         self.events.push(PeerEvent::Opened { member, cluster_version_max });
@@ -272,9 +276,9 @@ impl Peers {
 
     /// Whether the open connection with `member` is given up for a new one. Both sides decide
     /// alike: what the smaller id dialed is kept, unless it says nothing any more.
-    fn gives_way(&self, open: ConnectionId, is_new_dialed: bool, member: u64) -> bool {
+    fn is_replaced_by_new(&self, open: ConnectionId, is_new_dialed: bool, member: u64) -> bool {
         let link = &self.links[&open];
-        let is_own_smaller = self.own.from_member < member;
+        let is_own_smaller = self.own_hello.from_member < member;
         let is_new_preferred = is_new_dialed == is_own_smaller;
         let is_open_preferred = link.is_dialed == is_own_smaller;
         let is_silent = link.received_us + SILENCE_US <= self.now_us;
@@ -300,7 +304,7 @@ impl Peers {
         refusal: Refusal,
         fx: &mut Effects,
     ) {
-        self.complain("refused a peer's connection", hello.from_member, refusal, fx);
+        self.log_refusal_once("refused a peer's connection", hello.from_member, refusal, fx);
         let link = self.links.get_mut(&connection).expect("its hello just came");
         link.member = None;
         if !link.is_dialed {
@@ -322,9 +326,9 @@ impl Peers {
     fn on_refused(&mut self, connection: ConnectionId, refusal: Refusal, fx: &mut Effects) {
         let link = self.links.get_mut(&connection).expect("its refusal just came");
         let member = link.member.take().expect("a dialed link has its member");
-        if link.purpose == Purpose::Transfer {
+        if link.purpose == Purpose::Snapshot {
             let connection = Some(connection);
-            self.events.push(PeerEvent::TransferClosed { member, connection });
+            self.events.push(PeerEvent::SnapshotLinkClosed { member, connection });
         } else {
             let peer = self.peers.get_mut(&member).expect("a dialed member is known");
             peer.dialing = None;
@@ -332,25 +336,25 @@ impl Peers {
         }
         match refusal {
             Refusal::Removed => self.events.push(PeerEvent::Removed),
-            Refusal::Birth => self.events.push(PeerEvent::Disowned { member }),
+            Refusal::DataDirectory => self.events.push(PeerEvent::DataDirectoryMismatch { member }),
             Refusal::Incarnation { known: incarnation } => {
                 let watermark = Watermark { incarnation, ..Watermark::default() };
                 self.events.push(PeerEvent::Witnessed { member, watermark });
             }
             _ => {}
         }
-        self.complain("a peer refused the connection", member, refusal, fx);
+        self.log_refusal_once("a peer refused the connection", member, refusal, fx);
         self.close(connection, fx);
     }
 
     /// One line for each new reason.
-    fn complain(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
-        let last = self.peers.get(&member).and_then(|peer| peer.last_complaint);
+    fn log_refusal_once(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
+        let last = self.peers.get(&member).and_then(|peer| peer.last_logged_refusal);
         if last != Some(refusal)
             && self.log_refusal(what, member, refusal, fx)
             && let Some(peer) = self.peers.get_mut(&member)
         {
-            peer.last_complaint = Some(refusal);
+            peer.last_logged_refusal = Some(refusal);
         }
     }
 
@@ -361,7 +365,7 @@ impl Peers {
             ("reason", json!(format!("{refusal:?}"))),
         ];
         fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
-        if !matches!(refusal, Refusal::Busy | Refusal::Itself) {
+        if !matches!(refusal, Refusal::Busy | Refusal::SelfConnection) {
             return self.warn(what, fields, fx);
         }
         fx.log(LogLevel::Debug, what.to_string(), fields);
@@ -372,7 +376,7 @@ impl Peers {
 /// What an operator can do about a refusal.
 fn remedy(refusal: Refusal) -> Option<&'static str> {
     match refusal {
-        Refusal::Birth | Refusal::Incarnation { .. } => Some(
+        Refusal::DataDirectory | Refusal::Incarnation { .. } => Some(
             "the refused member's data directory was replaced: remove that member, add it again and \
              start it on an empty directory",
         ),
@@ -386,17 +390,17 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
 }
 
 /// The WAL's note on a member: the id of its data directory, its incarnation, its watermark.
-pub(super) fn encode_note(met: Acquaintance, watermark: Watermark) -> Vec<u8> {
+pub(super) fn encode_peer_record(met: PeerIdentity, watermark: Watermark) -> Vec<u8> {
     [&met.birth_id.to_le_bytes()[..], &met.incarnation.to_le_bytes(), &watermark.to_bytes()]
         .concat()
 }
 
 /// Reads such a note. Release 0.1 wrote it without a watermark.
-pub(super) fn decode_note(value: &[u8]) -> (Option<Acquaintance>, Watermark) {
+pub(super) fn decode_peer_record(value: &[u8]) -> (Option<PeerIdentity>, Watermark) {
     let ([birth_id, incarnation, rest @ ..], _) = value.as_chunks() else {
         return (None, Watermark::default());
     };
     let [birth_id, incarnation] = [birth_id, incarnation].map(|word| u64::from_le_bytes(*word));
     let watermark = rest.as_flattened().first_chunk().map(Watermark::from_bytes);
-    (Some(Acquaintance { birth_id, incarnation }), watermark.unwrap_or_default())
+    (Some(PeerIdentity { birth_id, incarnation }), watermark.unwrap_or_default())
 }

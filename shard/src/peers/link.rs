@@ -27,7 +27,7 @@ pub(super) enum Phase {
     /// Accepted, and too few bytes came to tell what it speaks.
     Sniffing(Vec<u8>),
     /// It is another core's: it leaves with the end of the step.
-    Leaving {
+    HandingOver {
         /// Which one.
         to: CoreId,
         /// What came so far.
@@ -36,9 +36,9 @@ pub(super) enum Phase {
     /// Nobody has decided yet.
     Handshake,
     /// What the other side is has to become durable first.
-    Noting {
+    Recording {
         /// Number of the note in the WAL.
-        note: u64,
+        record: u64,
         /// Its hello.
         hello: Box<Hello>,
         /// What it said since.
@@ -95,7 +95,7 @@ impl Link {
     pub fn flush(&mut self, connection: ConnectionId, fx: &mut Effects) -> u64 {
         let before = self.unsent_bytes;
         while self.unsent_bytes < UNSENT_BYTES_MAX && self.peer.has_output() {
-            let empty = fx.emptied.pop().unwrap_or_default();
+            let empty = fx.spare_outputs.pop().unwrap_or_default();
             let bytes = self.peer.take_frame(empty).expect("it has output");
             assert!(!bytes.is_empty());
             self.unsent_bytes += bytes.len();

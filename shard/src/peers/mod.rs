@@ -18,25 +18,25 @@ use api::ClusterVersion;
 use api::random::Random;
 use link::{Link, Phase};
 use net::peer::{
-    Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark,
-    cluster_meant, is_hello,
+    Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark, is_hello,
+    peek_cluster_id,
 };
 use serde_json::json;
-use traffic::{Timed, Traffic};
+use traffic::{TimedHeartbeat, Traffic};
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::limits::UNSENT_BYTES_MAX;
-use crate::line_budget::LineBudget;
+use crate::line_budget::LogLimiter;
 use crate::wal::ShardWal;
 
 /// Members known here that the configuration does not name; more are refused until it does.
-const STRANGERS_MAX: usize = 16;
+const NON_MEMBERS_MAX: usize = 16;
 /// Connections of peers in all, state transfers and handshakes too; more are closed.
 const LINKS_MAX: usize = 128;
 /// Those of them whose other end has not said who it is.
-const UNKNOWN_LINKS_MAX: usize = 32;
+const UNIDENTIFIED_LINKS_MAX: usize = 32;
 /// A handshake takes no longer than this.
 const HANDSHAKE_US_MAX: u64 = 2_000_000;
 
@@ -48,7 +48,7 @@ pub(crate) enum PeerEvent {
     /// A member has once seen this one at `watermark`. Comes before its `Opened`.
     Witnessed { member: u64, watermark: Watermark },
     /// A member knows this one with another data directory.
-    Disowned { member: u64 },
+    DataDirectoryMismatch { member: u64 },
     /// A member says that this one was removed from the cluster.
     Removed,
     /// The connection with a member ended: what was on its way is lost.
@@ -58,13 +58,13 @@ pub(crate) enum PeerEvent {
     /// A message. It came by the connection of the member, or by one for a state transfer.
     Message { member: u64, connection: ConnectionId, message: PeerMessage },
     /// A connection for a state transfer is open.
-    TransferOpened { member: u64, connection: ConnectionId },
+    SnapshotLinkOpened { member: u64, connection: ConnectionId },
     /// It ended, or came to nothing.
-    TransferClosed { member: u64, connection: Option<ConnectionId> },
+    SnapshotLinkClosed { member: u64, connection: Option<ConnectionId> },
 }
 
 /// What the handshake has to know of the group.
-pub(crate) struct Roll<'a> {
+pub(crate) struct HandshakeContext<'a> {
     /// Members that were removed.
     pub removed_ids: &'a [u64],
     /// A peer has to support it.
@@ -73,7 +73,7 @@ pub(crate) struct Roll<'a> {
 
 /// A member as it was last met; durable before it is heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Acquaintance {
+struct PeerIdentity {
     birth_id: u64,
     incarnation: u64,
 }
@@ -86,13 +86,13 @@ struct Peer {
     url_next: usize,
     /// The configuration names it.
     is_member: bool,
-    met: Option<Acquaintance>,
+    identity: Option<PeerIdentity>,
     /// The last watermark that it sent; stored in the same note.
     watermark: Watermark,
     /// The note that says so.
-    note: u64,
+    record: u64,
     /// What is noted of it may be lost: it is noted again.
-    is_note_stale: bool,
+    is_record_stale: bool,
     /// The open connection.
     link: Option<ConnectionId>,
     /// A dial, or a dialed connection before its handshake is over.
@@ -100,20 +100,20 @@ struct Peer {
     redial_at_us: u64,
     backoff_us: u64,
     /// The connection was lost and the member not met since.
-    is_missed: bool,
+    is_link_lost: bool,
     /// The last thing logged about it, so that it is not said again and again.
-    last_complaint: Option<Refusal>,
+    last_logged_refusal: Option<Refusal>,
     traffic: Traffic,
     /// Whether there is a connection, as the figures say; `None` if they do not.
-    told_active: Option<bool>,
-    timed: Option<Timed>,
+    published_active: Option<bool>,
+    timed_heartbeat: Option<TimedHeartbeat>,
 }
 
 impl Peer {
     /// The furthest that this member is known to have come.
     fn witnessed(&self) -> Watermark {
-        match self.met {
-            Some(Acquaintance { incarnation, .. }) if self.watermark.incarnation < incarnation => {
+        match self.identity {
+            Some(PeerIdentity { incarnation, .. }) if self.watermark.incarnation < incarnation => {
                 Watermark { incarnation, start_id: 0, ..self.watermark }
             }
             _ => self.watermark,
@@ -129,11 +129,11 @@ enum Dialing {
 
 /// All other members.
 pub(crate) struct Peers {
-    own: Hello,
+    own_hello: Hello,
     /// The group that is spoken of.
     group: u64,
     /// Other keyspaces whose connections come in here: cluster id and core.
-    others: Vec<(u64, CoreId)>,
+    other_keyspaces: Vec<(u64, CoreId)>,
     peers: BTreeMap<u64, Peer>,
     links: BTreeMap<ConnectionId, Link>,
     /// Links that were not open when they were last looked at. Each begins here, and none that is open
@@ -150,18 +150,18 @@ pub(crate) struct Peers {
     /// Reused.
     received: Vec<Event>,
     /// What is known of the members may be older than what was noted.
-    are_notes_lost: bool,
+    is_metadata_lost: bool,
     /// The figures name other members than before.
-    are_members_new: bool,
+    have_members_changed: bool,
     /// Lines of the log that anybody who reaches the door can bring about.
-    complaints: LineBudget,
+    log_limiter: LogLimiter,
     random: Random,
     now_us: u64,
 }
 
 /// A connection on the peers' port that does not speak their protocol.
 #[derive(Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct NonPeerConnection {
     /// What it said so far.
     pub bytes: Vec<u8>,
 }
@@ -185,14 +185,16 @@ impl Peers {
             witnessed: Watermark::default(),
         };
         let mut peers = BTreeMap::new();
-        for (member, value) in wal.notes().filter(|(member, _)| *member != config.member_id) {
-            let (met, watermark) = handshake::decode_note(value);
-            peers.insert(member, Peer { met, watermark, ..Peer::default() });
+        for (member, value) in
+            wal.metadata_records().filter(|(member, _)| *member != config.member_id)
+        {
+            let (met, watermark) = handshake::decode_peer_record(value);
+            peers.insert(member, Peer { identity: met, watermark, ..Peer::default() });
         }
         Peers {
-            own,
+            own_hello: own,
             group: config.group,
-            others: others_of(config),
+            other_keyspaces: other_keyspaces_of(config),
             peers,
             links: BTreeMap::new(),
             unopened: Vec::new(),
@@ -202,9 +204,9 @@ impl Peers {
             events: Vec::new(),
             unstored_watermarks: Vec::new(),
             received: Vec::new(),
-            are_notes_lost,
-            are_members_new: false,
-            complaints: LineBudget::default(),
+            is_metadata_lost: are_notes_lost,
+            have_members_changed: false,
+            log_limiter: LogLimiter::default(),
             random: Random::new(config.seed ^ 0x7065_6572),
             now_us: 0,
         }
@@ -212,11 +214,11 @@ impl Peers {
 
     /// Who belongs to the group and where each is reached.
     pub fn set_members<'a>(&mut self, members: impl Iterator<Item = (u64, &'a [String])>) {
-        self.are_members_new = true;
+        self.have_members_changed = true;
         for peer in self.peers.values_mut() {
             peer.is_member = false;
         }
-        for (member, urls) in members.filter(|(member, _)| *member != self.own.from_member) {
+        for (member, urls) in members.filter(|(member, _)| *member != self.own_hello.from_member) {
             let peer = self.peers.entry(member).or_default();
             peer.is_member = true;
             if peer.urls != urls {
@@ -229,7 +231,7 @@ impl Peers {
 
     /// Ends the connections of members that were removed. Nothing is sent to them any more, so one
     /// that lagged would wait for ever; when it dials again it is told.
-    pub fn part_from(&mut self, removed_ids: &[u64], fx: &mut Effects) {
+    pub fn disconnect_removed(&mut self, removed_ids: &[u64], fx: &mut Effects) {
         let is_removed =
             |link: &Link| link.member.is_some_and(|id| removed_ids.binary_search(&id).is_ok());
         let parted = self.links.iter().filter(|(_, link)| is_removed(link));
@@ -244,8 +246,8 @@ impl Peers {
     /// A connection came in by the peers' door.
     pub fn on_accepted(&mut self, connection: ConnectionId, fx: &mut Effects) {
         let unknown = self.links.values().filter(|link| link.member.is_none()).count();
-        let is_full = LINKS_MAX <= self.links.len() || UNKNOWN_LINKS_MAX <= unknown;
-        if is_full && !self.drop_stranger(fx) {
+        let is_full = LINKS_MAX <= self.links.len() || UNIDENTIFIED_LINKS_MAX <= unknown;
+        if is_full && !self.close_oldest_unidentified(fx) {
             return fx.push(Effect::Close { connection });
         }
         self.add_link(connection, Link::accepted(self.now_us));
@@ -254,7 +256,7 @@ impl Peers {
     /// Whoever has not said who it is makes room for who may; false if there is nobody like that.
     #[cold]
     #[inline(never)]
-    fn drop_stranger(&mut self, fx: &mut Effects) -> bool {
+    fn close_oldest_unidentified(&mut self, fx: &mut Effects) -> bool {
         let strangers = self.links.iter().filter(|(_, link)| link.member.is_none());
         let oldest = strangers.min_by_key(|(_, link)| link.opened_us).map(|(id, _)| *id);
         if let Some(oldest) = oldest {
@@ -286,13 +288,13 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
-    ) -> Option<Stranger> {
+    ) -> Option<NonPeerConnection> {
         let link = self.links.get_mut(&connection)?;
         link.received_us = self.now_us;
-        if let Phase::Leaving { .. } | Phase::Sniffing(_) = link.phase {
+        if let Phase::HandingOver { .. } | Phase::Sniffing(_) = link.phase {
             return self.sniff(connection, bytes, roll, wal, fx);
         }
         self.feed(connection, bytes, roll, wal, fx);
@@ -306,29 +308,29 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
-    ) -> Option<Stranger> {
+    ) -> Option<NonPeerConnection> {
         let link = self.links.get_mut(&connection)?;
-        if let Phase::Leaving { bytes: held, .. } = &mut link.phase {
+        if let Phase::HandingOver { bytes: held, .. } = &mut link.phase {
             held.extend_from_slice(bytes);
             return None;
         }
         if let Phase::Sniffing(sniffed) = &mut link.phase {
             sniffed.extend_from_slice(bytes);
-            let meant = cluster_meant(sniffed);
+            let meant = peek_cluster_id(sniffed);
             match is_hello(sniffed) {
                 Sniff::No => {
                     let bytes = std::mem::take(sniffed);
                     self.links.remove(&connection);
-                    return Some(Stranger { bytes });
+                    return Some(NonPeerConnection { bytes });
                 }
-                Sniff::Yes if self.others.is_empty() || meant.is_some() => {
+                Sniff::Yes if self.other_keyspaces.is_empty() || meant.is_some() => {
                     let bytes = std::mem::take(sniffed);
-                    let other = self.others.iter().find(|(id, _)| Some(*id) == meant);
+                    let other = self.other_keyspaces.iter().find(|(id, _)| Some(*id) == meant);
                     if let Some((_, to)) = other {
-                        link.phase = Phase::Leaving { to: *to, bytes };
+                        link.phase = Phase::HandingOver { to: *to, bytes };
                         self.touch(connection);
                         return None;
                     }
@@ -357,7 +359,7 @@ impl Peers {
     /// A connection is gone.
     pub fn on_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else { return };
-        self.forget(connection, &link);
+        self.on_link_removed(connection, &link);
     }
 
     /// Sends a message to a member by its connection.
@@ -368,7 +370,7 @@ impl Peers {
         let connection = self.peers.get(&member).and_then(|peer| peer.link);
         let sent = connection
             .ok_or(SendError::NotOpen)
-            .and_then(|connection| self.send_by(connection, message));
+            .and_then(|connection| self.send_on(connection, message));
         if let (Err(_), Some(traffic)) = (&sent, self.traffic(Some(member))) {
             traffic.sent_failures += 1;
         }
@@ -377,11 +379,11 @@ impl Peers {
 
     /// Sends a message that only newer releases know. Returns false if it should be sent again later; a
     /// member with an older release is skipped.
-    pub fn send_if_known(&mut self, member: u64, message: &PeerMessage) -> bool {
+    pub fn send_if_supported(&mut self, member: u64, message: &PeerMessage) -> bool {
         let Some(connection) = self.peers.get(&member).and_then(|peer| peer.link) else {
             return false;
         };
-        matches!(self.send_by(connection, message), Ok(()) | Err(SendError::Version))
+        matches!(self.send_on(connection, message), Ok(()) | Err(SendError::Version))
     }
 
     /// A member has sent its watermark.
@@ -395,8 +397,8 @@ impl Peers {
     /// Writes new watermarks to the WAL.
     pub fn store_watermarks(&mut self, wal: &mut ShardWal) {
         while let Some(member) = self.unstored_watermarks.pop() {
-            if let Some(Peer { met: Some(met), watermark, .. }) = self.peers.get(&member) {
-                wal.append_note(member, &handshake::encode_note(*met, *watermark));
+            if let Some(Peer { identity: Some(met), watermark, .. }) = self.peers.get(&member) {
+                wal.append_metadata(member, &handshake::encode_peer_record(*met, *watermark));
             }
         }
     }
@@ -405,7 +407,7 @@ impl Peers {
     ///
     /// # Errors
     /// As [`Peers::send`].
-    pub fn send_by(
+    pub fn send_on(
         &mut self,
         connection: ConnectionId,
         message: &PeerMessage,
@@ -431,8 +433,8 @@ impl Peers {
     }
 
     /// Whether a connection is there for a state transfer alone.
-    pub fn is_for_transfer(&self, connection: ConnectionId) -> bool {
-        self.links.get(&connection).is_some_and(|link| link.purpose == Purpose::Transfer)
+    pub fn is_snapshot_link(&self, connection: ConnectionId) -> bool {
+        self.links.get(&connection).is_some_and(|link| link.purpose == Purpose::Snapshot)
     }
 
     /// Whether a member can be talked to.
@@ -444,7 +446,7 @@ impl Peers {
     pub fn close(&mut self, connection: ConnectionId, fx: &mut Effects) {
         if let Some(link) = self.links.remove(&connection) {
             fx.push(Effect::Close { connection });
-            self.forget(connection, &link);
+            self.on_link_removed(connection, &link);
         }
     }
 
@@ -459,7 +461,7 @@ impl Peers {
     }
 
     /// Takes the list back, to be filled again.
-    pub fn give_back(&mut self, events: Vec<PeerEvent>) {
+    pub fn recycle_events(&mut self, events: Vec<PeerEvent>) {
         assert!(events.is_empty());
         if self.events.is_empty() {
             self.events = events;
@@ -470,7 +472,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &Roll<'_>,
+        roll: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -491,13 +493,13 @@ impl Peers {
         }
         self.received = received;
         if let Err(error) = result {
-            self.on_nonsense(connection, error, fx);
+            self.on_protocol_error(connection, error, fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn on_nonsense(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
+    fn on_protocol_error(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
         let fields = vec![("error", json!(error.to_string()))];
         self.warn("closing a peer's connection: what came is not the protocol", fields, fx);
         self.flush_link(connection, fx);
@@ -511,7 +513,7 @@ impl Peers {
         mut fields: Vec<(&'static str, serde_json::Value)>,
         fx: &mut Effects,
     ) -> bool {
-        let Some(left_out) = self.complaints.take(self.now_us) else { return false };
+        let Some(left_out) = self.log_limiter.take(self.now_us) else { return false };
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
         }
@@ -522,22 +524,22 @@ impl Peers {
     /// A link that is no longer in the table: what depended on it.
     #[cold]
     #[inline(never)]
-    fn forget(&mut self, connection: ConnectionId, link: &Link) {
+    fn on_link_removed(&mut self, connection: ConnectionId, link: &Link) {
         self.touched.retain(|touched| *touched != connection);
         let Some(member) = link.member else { return };
-        if link.purpose == Purpose::Transfer {
+        if link.purpose == Purpose::Snapshot {
             let connection = Some(connection);
-            return self.events.push(PeerEvent::TransferClosed { member, connection });
+            return self.events.push(PeerEvent::SnapshotLinkClosed { member, connection });
         }
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         if peer.dialing == Some(Dialing::Handshake(connection)) {
             peer.dialing = None;
-            self.on_dial_over(member);
+            self.on_dial_rejected(member);
         } else if peer.link == Some(connection) {
             peer.link = None;
             peer.traffic.disconnects += 1;
-            peer.timed = None;
-            peer.is_missed = true;
+            peer.timed_heartbeat = None;
+            peer.is_link_lost = true;
             peer.redial_at_us = self.now_us;
             peer.backoff_us = 0;
             self.events.push(PeerEvent::Closed { member });
@@ -545,11 +547,11 @@ impl Peers {
     }
 
     /// A dial of a member came to nothing.
-    fn on_dial_over(&mut self, member: u64) {
+    fn on_dial_rejected(&mut self, member: u64) {
         let peer = self.peers.get_mut(&member).expect("a dialed member is known");
         peer.back_off(self.now_us, &mut self.random);
-        if peer.is_missed && peer.link.is_none() {
-            peer.is_missed = false;
+        if peer.is_link_lost && peer.link.is_none() {
+            peer.is_link_lost = false;
             self.events.push(PeerEvent::Gone { member });
         }
     }
@@ -571,7 +573,7 @@ impl Peers {
 
     fn flush_link(&mut self, connection: ConnectionId, fx: &mut Effects) {
         let Some(link) = self.links.get_mut(&connection) else { return };
-        if let Phase::Leaving { to, bytes } = &mut link.phase {
+        if let Phase::HandingOver { to, bytes } = &mut link.phase {
             let (to, bytes) = (*to, std::mem::take(bytes));
             self.links.remove(&connection);
             return fx.push(Effect::HandOver { connection, to, bytes });
@@ -590,12 +592,12 @@ impl Peers {
     /// This member's hello for `member`.
     fn hello_for(&self, member: u64, purpose: Purpose) -> Hello {
         let witnessed = self.peers.get(&member).map(Peer::witnessed).unwrap_or_default();
-        Hello { to_member: member, purpose, witnessed, ..self.own.clone() }
+        Hello { to_member: member, purpose, witnessed, ..self.own_hello.clone() }
     }
 }
 
 /// The keyspaces whose peers are handed on: the peers' door is at the default one's core.
-fn others_of(config: &Config) -> Vec<(u64, CoreId)> {
+fn other_keyspaces_of(config: &Config) -> Vec<(u64, CoreId)> {
     if config.core != DEFAULT_OWNER {
         return Vec::new();
     }

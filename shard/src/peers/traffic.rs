@@ -21,7 +21,7 @@ pub(super) struct Traffic {
 
 /// A heartbeat that is timed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timed {
+pub(super) struct TimedHeartbeat {
     round: u64,
     sent_us: u64,
 }
@@ -29,17 +29,17 @@ pub(super) struct Timed {
 impl Peers {
     /// Tells the figures of the step.
     pub fn publish(&mut self, metrics: &mut Metrics) {
-        if std::mem::take(&mut self.are_members_new) {
+        if std::mem::take(&mut self.have_members_changed) {
             let members = self.peers.iter().filter(|(_, peer)| peer.is_member);
             let members: Vec<_> = members.map(|(member, _)| *member).collect();
-            metrics.keep_peers(&members);
-            self.peers.values_mut().for_each(|peer| peer.told_active = None);
+            metrics.set_peers(&members);
+            self.peers.values_mut().for_each(|peer| peer.published_active = None);
         }
         for (member, peer) in &mut self.peers {
             let is_active = peer.link.is_some();
-            if peer.told_active != Some(is_active) {
-                peer.told_active = Some(is_active);
-                metrics.set_of_peer(*member, PeerScalar::Active, u64::from(is_active));
+            if peer.published_active != Some(is_active) {
+                peer.published_active = Some(is_active);
+                metrics.set_for_peer(*member, PeerScalar::Active, u64::from(is_active));
             }
             if peer.traffic == Traffic::default() {
                 continue;
@@ -53,11 +53,11 @@ impl Peers {
                 (PeerScalar::Disconnects, traffic.disconnects),
             ] {
                 if 0 < n {
-                    metrics.add_of_peer(*member, scalar, n);
+                    metrics.add_for_peer(*member, scalar, n);
                 }
             }
             if let Some(us) = traffic.round_trip_us {
-                metrics.observe_of_peer_us(*member, PeerHistogram::RoundTrip, us);
+                metrics.observe_for_peer_us(*member, PeerHistogram::RoundTrip, us);
             }
         }
     }
@@ -67,16 +67,16 @@ impl Peers {
     pub fn on_heartbeat_sent(&mut self, member: u64, round: u64) {
         let now_us = self.now_us;
         let Some(peer) = self.peers.get_mut(&member) else { return };
-        if peer.timed.is_none_or(|timed| timed.sent_us + ANSWER_US_MAX <= now_us) {
-            peer.timed = Some(Timed { round, sent_us: now_us });
+        if peer.timed_heartbeat.is_none_or(|timed| timed.sent_us + ROUND_TRIP_US_MAX <= now_us) {
+            peer.timed_heartbeat = Some(TimedHeartbeat { round, sent_us: now_us });
         }
     }
 
     /// The answer to a heartbeat came.
     #[inline(never)]
-    pub fn on_heartbeat_answered(&mut self, member: u64, round: u64) {
+    pub fn on_heartbeat_response(&mut self, member: u64, round: u64) {
         let Some(peer) = self.peers.get_mut(&member) else { return };
-        if let Some(timed) = peer.timed.take_if(|timed| timed.round == round) {
+        if let Some(timed) = peer.timed_heartbeat.take_if(|timed| timed.round == round) {
             peer.traffic.round_trip_us = Some(self.now_us - timed.sent_us);
         }
     }
@@ -88,4 +88,4 @@ impl Peers {
 }
 
 /// An answer is waited for this long.
-const ANSWER_US_MAX: u64 = 5_000_000;
+const ROUND_TRIP_US_MAX: u64 = 5_000_000;

@@ -338,7 +338,7 @@ impl<M: PageMap> Replica<M> {
         if self.may_have_broken_pages() {
             let mut looked_at = Vec::new();
             command::encode(&step, ProposalId::default(), &mut looked_at);
-            if let Err(corruption) = self.engine.prefetch(&looked_at) {
+            if let Err(corruption) = self.engine.preflight(&looked_at) {
                 let is_mended = self.on_broken_page(&corruption, Need::Read);
                 let wait_us = if is_mended { REMOVAL_RETRY_US } else { REMOVAL_BROKEN_US };
                 self.background.next_removal_us = self.now_us + wait_us;

@@ -23,13 +23,13 @@ const ABANDONED_US: u64 = 15_000_000;
 
 /// Figures on their way into the metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct PendingCounters {
     scalars: Vec<(Scalar, u64)>,
-    of_peers: Vec<(u64, PeerFigure)>,
+    peer_updates: Vec<(u64, PeerUpdate)>,
     /// To others: whom, and what is known of it.
     sends: BTreeMap<u64, Send>,
     /// To this member: from whom, and since when.
-    receipt: Option<(u64, u64)>,
+    receiving: Option<(u64, u64)>,
     /// When each member was sent its last heartbeat in this term.
     heartbeats: BTreeMap<u64, u64>,
     /// Who led when this was looked at last.
@@ -37,7 +37,7 @@ pub(crate) struct Figures {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PeerFigure {
+enum PeerUpdate {
     Add(PeerScalar),
     Set(PeerScalar, u64),
     Took(PeerHistogram, u64),
@@ -46,15 +46,15 @@ enum PeerFigure {
 #[derive(Clone, Copy, Debug)]
 struct Send {
     started_us: u64,
-    heard_us: u64,
+    active_us: u64,
     /// Who has applied or logged this has the state.
     index: u64,
 }
 
-impl Figures {
+impl PendingCounters {
     /// Whether there is nothing to tell.
     fn is_empty(&self) -> bool {
-        self.scalars.is_empty() && self.of_peers.is_empty() && self.sends.is_empty()
+        self.scalars.is_empty() && self.peer_updates.is_empty() && self.sends.is_empty()
     }
 
     /// One more.
@@ -113,65 +113,65 @@ impl Figures {
     }
 
     /// Pages of the checkpoint at `index` are asked for by a member.
-    pub fn on_pages_wanted(&mut self, member: u64, index: u64, now_us: u64) {
-        let of_peers = &mut self.of_peers;
+    pub fn on_pages_requested(&mut self, member: u64, index: u64, now_us: u64) {
+        let of_peers = &mut self.peer_updates;
         let send = self.sends.entry(member).or_insert_with(|| {
-            of_peers.push((member, PeerFigure::Set(PeerScalar::SnapshotSendInflights, 1)));
-            Send { started_us: now_us, heard_us: now_us, index }
+            of_peers.push((member, PeerUpdate::Set(PeerScalar::SnapshotSendInflights, 1)));
+            Send { started_us: now_us, active_us: now_us, index }
         });
-        (send.heard_us, send.index) = (now_us, index);
+        (send.active_us, send.index) = (now_us, index);
     }
 
     /// Looks at what `matched` says that members have: their transfers are over, or abandoned.
     pub fn settle_sends(&mut self, now_us: u64, matched: impl Fn(u64) -> u64) {
-        let of_peers = &mut self.of_peers;
+        let of_peers = &mut self.peer_updates;
         self.sends.retain(|member, send| {
             let is_done = send.index <= matched(*member);
-            let is_over = is_done || send.heard_us + ABANDONED_US <= now_us;
+            let is_over = is_done || send.active_us + ABANDONED_US <= now_us;
             if is_done {
                 let took_us = now_us - send.started_us;
-                of_peers.push((*member, PeerFigure::Add(PeerScalar::SnapshotSendSuccess)));
-                of_peers.push((*member, PeerFigure::Took(PeerHistogram::SnapshotSend, took_us)));
+                of_peers.push((*member, PeerUpdate::Add(PeerScalar::SnapshotSendSuccess)));
+                of_peers.push((*member, PeerUpdate::Took(PeerHistogram::SnapshotSend, took_us)));
             } else if is_over {
-                of_peers.push((*member, PeerFigure::Add(PeerScalar::SnapshotSendFailures)));
+                of_peers.push((*member, PeerUpdate::Add(PeerScalar::SnapshotSendFailures)));
             }
             if is_over {
-                of_peers.push((*member, PeerFigure::Set(PeerScalar::SnapshotSendInflights, 0)));
+                of_peers.push((*member, PeerUpdate::Set(PeerScalar::SnapshotSendInflights, 0)));
             }
             !is_over
         });
     }
 
     /// This member begins to fetch the state from another one.
-    pub fn on_receipt_begun(&mut self, from: u64, now_us: u64) {
-        self.receipt = Some((from, now_us));
-        self.of_peers.push((from, PeerFigure::Set(PeerScalar::SnapshotReceiveInflights, 1)));
+    pub fn on_receive_begun(&mut self, from: u64, now_us: u64) {
+        self.receiving = Some((from, now_us));
+        self.peer_updates.push((from, PeerUpdate::Set(PeerScalar::SnapshotReceiveInflights, 1)));
     }
 
     /// It came to nothing.
-    pub fn on_receipt_failed(&mut self) {
-        if let Some(from) = self.end_receipt() {
-            self.of_peers.push((from, PeerFigure::Add(PeerScalar::SnapshotReceiveFailures)));
+    pub fn on_receive_failed(&mut self) {
+        if let Some(from) = self.end_receive() {
+            self.peer_updates.push((from, PeerUpdate::Add(PeerScalar::SnapshotReceiveFailures)));
         }
     }
 
     /// It is not needed any more.
-    pub fn on_receipt_dropped(&mut self) {
-        self.end_receipt();
+    pub fn on_receive_dropped(&mut self) {
+        self.end_receive();
     }
 
     /// It is in place.
-    pub fn on_receipt_installed(&mut self, now_us: u64) {
-        let Some((_, started_us)) = self.receipt else { return };
-        let from = self.end_receipt().expect("there is one");
-        let took = PeerFigure::Took(PeerHistogram::SnapshotReceive, now_us - started_us);
-        self.of_peers.push((from, PeerFigure::Add(PeerScalar::SnapshotReceiveSuccess)));
-        self.of_peers.push((from, took));
+    pub fn on_receive_installed(&mut self, now_us: u64) {
+        let Some((_, started_us)) = self.receiving else { return };
+        let from = self.end_receive().expect("there is one");
+        let took = PeerUpdate::Took(PeerHistogram::SnapshotReceive, now_us - started_us);
+        self.peer_updates.push((from, PeerUpdate::Add(PeerScalar::SnapshotReceiveSuccess)));
+        self.peer_updates.push((from, took));
     }
 
-    fn end_receipt(&mut self) -> Option<u64> {
-        let (from, _) = self.receipt.take()?;
-        self.of_peers.push((from, PeerFigure::Set(PeerScalar::SnapshotReceiveInflights, 0)));
+    fn end_receive(&mut self) -> Option<u64> {
+        let (from, _) = self.receiving.take()?;
+        self.peer_updates.push((from, PeerUpdate::Set(PeerScalar::SnapshotReceiveInflights, 0)));
         Some(from)
     }
 
@@ -180,12 +180,12 @@ impl Figures {
         for (scalar, n) in self.scalars.drain(..) {
             metrics.add(scalar, n);
         }
-        for (member, figure) in self.of_peers.drain(..) {
+        for (member, figure) in self.peer_updates.drain(..) {
             match figure {
-                PeerFigure::Add(scalar) => metrics.add_of_peer(member, scalar, 1),
-                PeerFigure::Set(scalar, value) => metrics.set_of_peer(member, scalar, value),
-                PeerFigure::Took(histogram, us) => {
-                    metrics.observe_of_peer_us(member, histogram, us)
+                PeerUpdate::Add(scalar) => metrics.add_for_peer(member, scalar, 1),
+                PeerUpdate::Set(scalar, value) => metrics.set_for_peer(member, scalar, value),
+                PeerUpdate::Took(histogram, us) => {
+                    metrics.observe_for_peer_us(member, histogram, us)
                 }
             }
         }
@@ -224,14 +224,14 @@ mod tests {
             methods: &[],
             process: "",
         };
-        let text = crate::metrics::render(&[metrics.cells().copy()], &identity);
+        let text = crate::metrics::render(&[metrics.counters().snapshot()], &identity);
         let found = text.lines().find_map(|found| found.strip_prefix(line));
         found.map(|rest| rest.trim().to_owned())
     }
 
     #[test]
     fn a_change_of_the_leader_is_counted_once_whatever_roles_are_between() {
-        let (mut metrics, mut figures) = (Metrics::new(0), Figures::default());
+        let (mut metrics, mut figures) = (Metrics::new(0), PendingCounters::default());
         let [first, second] = [1, 2].map(|id| Some(ReplicaId(id)));
         // An election, a new term under the same leader, a transfer.
         for leader in [None, None, first, first, None, None, second] {
@@ -243,12 +243,12 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_is_counted_once_however_often_it_is_asked_for() {
+    fn a_snapshot_is_counted_once_however_many_requests_it_takes() {
         let mut metrics = Metrics::new(0);
-        metrics.keep_peers(&[7]);
-        let mut figures = Figures::default();
+        metrics.set_peers(&[7]);
+        let mut figures = PendingCounters::default();
         for now_us in [1_000_000, 2_000_000, 9_000_000] {
-            figures.on_pages_wanted(7, 50, now_us);
+            figures.on_pages_requested(7, 50, now_us);
             figures.settle_sends(now_us, |_| 49);
         }
         figures.publish(&mut metrics);
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(send(&metrics, "failures").as_deref(), Some("0"));
         assert_eq!(send(&metrics, "total_duration_seconds_sum").as_deref(), Some("8.5"));
         // One that goes silent has failed.
-        figures.on_pages_wanted(7, 90, 10_000_000);
+        figures.on_pages_requested(7, 90, 10_000_000);
         figures.settle_sends(10_000_000 + ABANDONED_US - 1, |_| 51);
         figures.publish(&mut metrics);
         assert_eq!(send(&metrics, "failures").as_deref(), Some("0"));
@@ -275,18 +275,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_received_ends_in_one_of_three_ways() {
+    fn a_received_snapshot_is_counted_as_failed_dropped_or_installed() {
         let mut metrics = Metrics::new(0);
-        metrics.keep_peers(&[7]);
-        let mut figures = Figures::default();
-        figures.on_receipt_begun(7, 1_000_000);
-        figures.on_receipt_failed();
-        figures.on_receipt_failed();
-        figures.on_receipt_begun(7, 2_000_000);
-        figures.on_receipt_dropped();
-        figures.on_receipt_begun(7, 3_000_000);
-        figures.on_receipt_installed(5_000_000);
-        figures.on_receipt_installed(6_000_000);
+        metrics.set_peers(&[7]);
+        let mut figures = PendingCounters::default();
+        figures.on_receive_begun(7, 1_000_000);
+        figures.on_receive_failed();
+        figures.on_receive_failed();
+        figures.on_receive_begun(7, 2_000_000);
+        figures.on_receive_dropped();
+        figures.on_receive_begun(7, 3_000_000);
+        figures.on_receive_installed(5_000_000);
+        figures.on_receive_installed(6_000_000);
         figures.publish(&mut metrics);
         let receive = |name: &str| {
             value(&metrics, &format!("etcd_network_snapshot_receive_{name}{{From=\"7\"}}"))
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_is_late_after_two_intervals() {
-        let mut figures = Figures::default();
+        let mut figures = PendingCounters::default();
         for (member, now_us) in [(7, 0), (7, 200), (8, 900), (7, 401)] {
             figures.on_heartbeat(member, now_us, 100);
         }
@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn promotions_are_counted_by_their_reason() {
         let mut metrics = Metrics::new(0);
-        let mut figures = Figures::default();
+        let mut figures = PendingCounters::default();
         figures.on_promotion_refused(Unavailable::LearnerNotReady);
         figures.on_promotion_refused(Unavailable::LearnerNotReady);
         let rejected = |reject| Response::Rejected { revision: 1, reject };

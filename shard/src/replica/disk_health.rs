@@ -75,7 +75,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Logs a leader transfer that the last tick began because of this member's disk.
     pub(crate) fn log_hand_over(&mut self, wal: &ShardWal, fx: &mut Effects) {
-        let Some(target) = self.raft.take_disk_hand_over() else { return };
+        let Some(target) = self.raft.take_disk_transfer_target() else { return };
         let message = match self.health.disk.is_stuck {
             true => "the disk is stuck; transferring leadership. Check this member's disk",
             false => "the disk is slower than a follower's; transferring leadership",
@@ -91,8 +91,12 @@ impl<M: PageMap> Replica<M> {
     /// Tells Raft whether the tree is complete, with the disk as it was seen last.
     pub(crate) fn tell_health(&mut self, is_tree_incomplete: bool) {
         let Health { disk, is_disk_slow, .. } = self.health;
-        let health =
-            LocalHealth { disk, is_disk_slow, is_tree_incomplete, ..LocalHealth::default() };
+        let health = LocalHealth {
+            disk,
+            is_disk_slow,
+            is_state_incomplete: is_tree_incomplete,
+            ..LocalHealth::default()
+        };
         self.raft.set_health(health);
     }
 }

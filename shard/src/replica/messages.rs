@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use engine::page::map::PageMap;
 use net::peer::{PeerMessage, SendError};
-use raft::{Body, CommitNews, Message, ReadyNumber, ReplicaId, StepError};
+use raft::{Body, CommitNoticeMode, Message, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
 use super::Replica;
@@ -60,7 +60,7 @@ impl<M: PageMap> Replica<M> {
             PeerEvent::Witnessed { member, watermark } => {
                 self.rollback.on_witnessed(member, watermark, &mut self.raft, fx);
             }
-            PeerEvent::Disowned { member } => self.on_disowned(member, fx),
+            PeerEvent::DataDirectoryMismatch { member } => self.on_disowned(member, fx),
             PeerEvent::Opened { member, cluster_version_max } => {
                 self.versions.on_opened(member, cluster_version_max);
                 self.rollback.on_opened(member);
@@ -74,7 +74,7 @@ impl<M: PageMap> Replica<M> {
                 self.raft.report_closed(ReplicaId(member));
                 self.forwarding.on_closed(member);
                 self.thrifty.on_peer_closed(member);
-                self.raft.set_commit_news(ReplicaId(member), CommitNews::AtOnce);
+                self.raft.set_commit_notice_mode(ReplicaId(member), CommitNoticeMode::Immediate);
             }
             PeerEvent::Removed => {
                 self.is_removal_known_here_only = false;
@@ -94,7 +94,7 @@ impl<M: PageMap> Replica<M> {
                 PeerMessage::RecoveryRequest => {
                     let report = Box::new(self.raft.recovery_report(ReplicaId(member)));
                     // If it is lost, the member asks again.
-                    let _ = peers.send_by(connection, &PeerMessage::RecoveryReport(report));
+                    let _ = peers.send_on(connection, &PeerMessage::RecoveryReport(report));
                 }
                 PeerMessage::RecoveryReport(report) => {
                     self.raft.on_recovery_report(ReplicaId(member), *report);
@@ -107,8 +107,8 @@ impl<M: PageMap> Replica<M> {
                 // What is known here already needs no pages: Raft says so to who offers it, and did
                 // so before if that was lost.
                 PeerMessage::Raft(message) => {
-                    if let Body::HeartbeatAnswer { round, .. } = message.body {
-                        peers.on_heartbeat_answered(member, round);
+                    if let Body::HeartbeatResponse { round, .. } = message.body {
+                        peers.on_heartbeat_response(member, round);
                     }
                     self.on_raft_message(message, fx);
                 }
@@ -116,16 +116,18 @@ impl<M: PageMap> Replica<M> {
                     let proposer = PeerProposal { member, connection, sequence, term };
                     self.on_remote_proposal(proposer, command, peers);
                 }
-                PeerMessage::CommitNews { news } => {
-                    self.raft.set_commit_news(ReplicaId(member), news);
+                PeerMessage::CommitNoticeMode { mode: news } => {
+                    self.raft.set_commit_notice_mode(ReplicaId(member), news);
                 }
                 PeerMessage::NotAppended { sequence, reason } => {
                     self.on_not_appended(member, sequence, reason);
                 }
-                PeerMessage::Ask { sequence, question } => {
+                PeerMessage::LeaderRequest { sequence, request: question } => {
                     self.on_remote_question(connection, sequence, question);
                 }
-                PeerMessage::Reply { sequence, answer } => self.on_reply(sequence, answer),
+                PeerMessage::LeaderResponse { sequence, response: answer } => {
+                    self.on_reply(sequence, answer)
+                }
                 PeerMessage::MetaRequest => self.on_meta_request(member, connection, peers, fx),
                 PeerMessage::Meta { last, configuration, meta } => {
                     self.on_meta(connection, last, configuration, &meta, peers, fx);
@@ -149,10 +151,10 @@ impl<M: PageMap> Replica<M> {
                     self.on_checkpoint_told(member, last, checksum, fx);
                 }
             },
-            PeerEvent::TransferOpened { member, connection } => {
+            PeerEvent::SnapshotLinkOpened { member, connection } => {
                 self.on_receiving_opened(member, connection, peers, fx);
             }
-            PeerEvent::TransferClosed { member, connection } => {
+            PeerEvent::SnapshotLinkClosed { member, connection } => {
                 if self.receiving.is_own(member, connection) {
                     self.on_receiving_closed(peers, fx);
                 } else {
@@ -187,7 +189,7 @@ impl<M: PageMap> Replica<M> {
     /// promised, so it ends, unless it has data and a quorum that accepts it.
     #[cold]
     fn on_disowned(&mut self, member: u64, fx: &mut Effects) {
-        let lacks_quorum = self.rollback.on_disowned(member, &self.raft);
+        let lacks_quorum = self.rollback.on_directory_mismatch(member, &self.raft);
         let is_empty = self.members.is_empty() && !self.is_store_away();
         if lacks_quorum || is_empty {
             let own = self.config.member_id;

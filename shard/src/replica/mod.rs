@@ -27,11 +27,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use api::random::Random;
 use api::{ClusterVersion, EventList, Member};
-use auth::{Gate, Identity};
+use auth::{Authenticator, Identity};
 use background::Background;
 use checkpoint::CheckpointState;
 use checkpoint::comparison::Comparison;
-use counters::Figures;
+use counters::PendingCounters;
 use disk_health::Health;
 use engine::engine::Engine;
 use engine::page::map::PageMap;
@@ -41,10 +41,10 @@ use membership::cluster_version::Versions;
 use membership::mirror::Following;
 use messages::Messages;
 use raft::{Entry, RaftNode, Ready, ReadyNumber, ReplicaId, Role};
-use read::queue::Reads;
+use read::queue::ReadQueue;
 use repair::alarm::CorruptPages;
 use repair::entry_server::EntriesAnswered;
-use repair::log::Mending;
+use repair::log::LogRepair;
 use repair::opening::Opening;
 use repair::outage::Outage;
 use repair::pages::PageRepair;
@@ -66,7 +66,7 @@ use write::pending::{PendingProposals, Waiter};
 use write::preflight::LookAhead;
 
 use crate::call::{
-    AuthCall, Call, LeaderNews, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
+    AuthCall, Call, LeaderState, Message, Origin, Outcome, Unavailable, WatchNoticeKind,
 };
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
@@ -113,7 +113,7 @@ pub(crate) struct Replica<M> {
     events: EventList,
     /// The entry under way lists its events.
     are_events_listed: bool,
-    reads: Reads,
+    reads: ReadQueue,
     leases: LeaseClock,
     lease_log: LeaseLog,
     versions: Versions,
@@ -130,7 +130,7 @@ pub(crate) struct Replica<M> {
     look_ahead: LookAhead,
     /// The log has holes: what is done about them. Boxed as all that is seldom there: each step asks whether
     /// it is, and so the answers lie side by side.
-    mending: Option<Box<Mending>>,
+    mending: Option<Box<LogRepair>>,
     entries_answered: EntriesAnswered,
     messages: Messages,
     sending: Sending,
@@ -150,14 +150,14 @@ pub(crate) struct Replica<M> {
     /// The store cannot be opened yet.
     opening: Option<Box<Opening>>,
     forwarding: Forwarding,
-    figures: Figures,
+    figures: PendingCounters,
     health: Health,
     comparison: Comparison,
     /// This leader appended a command in the current step.
     has_appended: bool,
     overlap: Overlap,
     thrifty: Thrifty,
-    gate: Gate,
+    gate: Authenticator,
     random: Random,
     started_us: u64,
     /// The term whose first entry this leader has applied: since then it keeps the leases.
@@ -323,8 +323,8 @@ impl<M: PageMap> Replica<M> {
                 self.on_install_durable(*interval, wal, fx);
             }
             Input::MetaSynced { interval } => self.on_meta_synced(*interval, wal, metrics),
-            Input::SideSynced { number } => self.on_side_synced(*number),
-            Input::SideShort { number } => self.on_side_short(*number),
+            Input::StagingSynced { number } => self.on_side_synced(*number),
+            Input::StagingOutOfSpace { number } => self.on_side_short(*number),
             Input::PagesInstalled if self.is_installing() => self.on_pages_installed(fx),
             Input::PagesInstalled => self.on_pages_repaired(metrics, fx),
             _ => unreachable!("the shard hands over completions of pages only"),
@@ -339,7 +339,7 @@ impl<M: PageMap> Replica<M> {
             self.removed_since_us.is_none() && !self.gate.has_early() && self.outage.is_none();
         match call {
             Call::Propose { command, class } if is_way_free => {
-                self.on_propose(origin, command, class, &Identity::Nobody);
+                self.on_propose(origin, command, class, &Identity::Anonymous);
             }
             call => self.on_other_call(origin, call),
         }
@@ -347,10 +347,10 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn on_other_call(&mut self, origin: Origin, call: Call) {
-        let (claim, call) = call.parted();
+        let (claim, call) = call.split_claim();
         // Its peers may still need its vote; its clients have nothing to find here.
         if self.is_past_removal() {
-            if call.is_answered() {
+            if call.has_response() {
                 return self.fail_call(origin, &call, Unavailable::Stopped);
             }
             if let Call::WatchCreate(_) = call {
@@ -366,7 +366,7 @@ impl<M: PageMap> Replica<M> {
             Some(_) => self.answer_in_outage(origin, call, &identity),
         };
         let Some(call) = call else { return };
-        if call.need() == crate::call::Need::Answer {
+        if call.need() == crate::call::Need::Response {
             self.thrifty.on_read(self.now_us);
         }
         match call {
@@ -531,11 +531,17 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// What is known of the leader now.
-    pub fn leader_news(&self) -> LeaderNews {
+    pub fn leader_news(&self) -> LeaderState {
         let soft = self.raft.soft_state();
         let (has_leader, raft_term) = (soft.leader.is_some(), soft.term.0);
         let (cluster_version, is_learner) = (self.cluster_version(), self.is_learner());
-        LeaderNews { has_leader, raft_term, revision: self.revision(), cluster_version, is_learner }
+        LeaderState {
+            has_leader,
+            raft_term,
+            revision: self.revision(),
+            cluster_version,
+            is_learner,
+        }
     }
 
     /// The newest published revision, where the store itself may be behind it for a while.
@@ -550,7 +556,7 @@ impl<M: PageMap> Replica<M> {
     #[inline]
     fn answer(&mut self, origin: Origin, outcome: Outcome) {
         let raft_term = self.raft.soft_state().term.0;
-        let message = Message::of_answer(origin, raft_term, outcome);
+        let message = Message::response(origin, raft_term, outcome);
         self.outbox.messages.push((origin.core, message));
     }
 
@@ -571,7 +577,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn on_tick(&mut self, wal: &ShardWal, fx: &mut Effects) {
         if self.next_tick_us + PAUSE_TICKS * self.tick_us < self.now_us {
-            self.raft.paused();
+            self.raft.clock_jumped();
         }
         if !self.health.is_first_after_pause(self.next_tick_us, self.now_us) {
             self.observe_health(wal);
@@ -632,7 +638,7 @@ impl<M: PageMap> Replica<M> {
             if ready.must_persist() {
                 wal.append(&ready, install);
             } else {
-                wal.note_commit(ready.commit.0);
+                wal.set_commit(ready.commit.0);
             }
             for entry in ready.committed.drain(..) {
                 self.committed.push_back(entry);

@@ -58,7 +58,7 @@ fn proposal_of_put(
     let size_bytes = command::put_size_bytes(request);
     check_size(context, size_bytes)?;
     let encode = |out: &mut BytesMut| command::encode_put(request, ProposalId::default(), out);
-    let command = context.entries.lay_out(size_bytes, encode);
+    let command = context.entries.allocate(size_bytes, encode);
     Ok((command, ProposalClass::Write { cost_bytes: put_cost_bytes(request) }))
 }
 
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_is_let_in_if_its_entry_can_be_read() {
+    fn a_transaction_is_admitted_only_if_its_entry_can_be_decoded() {
         for levels in TXN_DEPTH_MAX - 1..TXN_DEPTH_MAX + 2 {
             let nest = |inner, _| TxnRequest {
                 success: vec![RequestOp::Txn(inner)],
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_leaves_room_for_the_lease_that_it_is_attached_to() {
+    fn the_longest_key_fits_together_with_its_lease() {
         let key = vec![b'k'; PUT_KEY_SIZE_BYTES_MAX + 1];
         let longest = PutRequest { key: &key[1..], lease: 7, ..PutRequest::default() };
         assert_eq!(check_storable(&longest), Ok(()));

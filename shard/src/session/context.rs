@@ -8,9 +8,9 @@ use api::random::Random;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
-use super::entries::Entries;
+use super::entries::EntryArena;
 use super::slow_calls::SlowCalls;
-use crate::call::{Call, Claim, LeaderNews, Origin};
+use crate::call::{Call, Claim, LeaderState, Origin};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
@@ -29,7 +29,7 @@ pub(crate) struct Context {
     /// Now, microseconds.
     pub now_us: u64,
     /// Where entries are laid out.
-    pub entries: Entries,
+    pub entries: EntryArena,
     /// Calls made in this step, to be routed.
     pub calls: Vec<(Origin, Call)>,
     /// Bytes that compressed messages became in this step.
@@ -68,7 +68,7 @@ impl Context {
             config,
             ids,
             now_us: 0,
-            entries: Entries::default(),
+            entries: EntryArena::default(),
             calls: Vec::new(),
             inflated_bytes: 0,
             metrics_reads: Vec::new(),
@@ -95,7 +95,7 @@ impl Context {
     /// The same for somebody who says who it is.
     pub fn call_as(&mut self, connection: ConnectionId, stream: u64, claim: &Claim, call: Call) {
         let call = match claim {
-            Claim::Nobody => call,
+            Claim::Anonymous => call,
             claim => Call::Claimed(claim.clone(), Box::new(call)),
         };
         self.call(connection, stream, call);
@@ -107,8 +107,8 @@ impl Context {
     }
 
     /// What the owner of the keyspace knows of the leader.
-    pub fn observe_leader(&mut self, news: LeaderNews) {
-        let LeaderNews { has_leader, raft_term, revision, cluster_version, is_learner } = news;
+    pub fn observe_leader(&mut self, news: LeaderState) {
+        let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner } = news;
         self.cluster_version = cluster_version;
         self.is_learner = is_learner;
         self.revision = revision;
@@ -161,9 +161,9 @@ impl Context {
     }
 
     /// What the step found for the log and for readers of metrics.
-    pub fn tell_rest(&mut self, fx: &mut Effects) {
+    pub fn flush_effects(&mut self, fx: &mut Effects) {
         if !self.slow_calls.is_empty() {
-            self.slow_calls.tell(fx);
+            self.slow_calls.flush(fx);
         }
         if !self.metrics_reads.is_empty() {
             for token in self.metrics_reads.drain(..) {

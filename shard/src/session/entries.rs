@@ -9,13 +9,13 @@ use bytes::BytesMut;
 
 /// The rest of the chunk that is being filled.
 #[derive(Debug, Default)]
-pub(crate) struct Entries {
+pub(crate) struct EntryArena {
     chunk: BytesMut,
 }
 
-impl Entries {
+impl EntryArena {
     /// The bytes of an entry, which `encode` appends where they are to stay, with an owner of their own.
-    pub fn lay_out(&mut self, size_bytes: usize, encode: impl FnOnce(&mut BytesMut)) -> BytesMut {
+    pub fn allocate(&mut self, size_bytes: usize, encode: impl FnOnce(&mut BytesMut)) -> BytesMut {
         if SHARED_SIZE_BYTES_MAX < size_bytes {
             let mut entry = BytesMut::with_capacity(size_bytes);
             encode(&mut entry);
@@ -45,13 +45,13 @@ mod tests {
 
     #[test]
     fn entries_keep_their_bytes_while_others_come_and_go() {
-        let mut entries = Entries::default();
+        let mut entries = EntryArena::default();
         let mut held: Vec<(Vec<u8>, BytesMut)> = Vec::new();
         for number in 0..3_000_usize {
             let size =
                 [40, 300, 26, 1, SHARED_SIZE_BYTES_MAX, SHARED_SIZE_BYTES_MAX + 1][number % 6];
             let want = vec![number as u8; size];
-            let mut laid_out = entries.lay_out(size, |out| out.extend_from_slice(&want));
+            let mut laid_out = entries.allocate(size, |out| out.extend_from_slice(&want));
             if let Some(first) = laid_out.first_mut() {
                 *first ^= 0xff;
             }
@@ -69,9 +69,9 @@ mod tests {
     }
 
     #[test]
-    fn entries_lie_one_after_the_other_in_a_chunk() {
-        let mut entries = Entries::default();
-        let mut lay_out = |size: usize| entries.lay_out(size, |out| out.resize(size, 7));
+    fn entries_are_contiguous_within_a_chunk() {
+        let mut entries = EntryArena::default();
+        let mut lay_out = |size: usize| entries.allocate(size, |out| out.resize(size, 7));
         let laid_out: Vec<BytesMut> = (0..40).map(|_| lay_out(300)).collect();
         for pair in laid_out.windows(2) {
             assert_eq!(pair[0].as_ptr_range().end, pair[1].as_ptr());

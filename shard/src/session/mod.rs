@@ -30,30 +30,30 @@ use output_meter::OutputMeter;
 use serde_json::json;
 
 use crate::call::{
-    Answer, Claim, Message, Origin, Outcome, PutAnswer, Unavailable, WatchBatch, WatchNotice,
+    CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
 };
 use crate::effect::{Effect, Effects, LogLevel};
-use crate::input::{ConnectionId, Door};
+use crate::input::{ConnectionId, ListenerKind};
 use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
 
 /// A connection that has not said by then what it speaks is closed. TLS shakes hands before.
 const SILENCE_US_MAX: u64 = 1_000 * net::http2::limits::PREFACE_MS_MAX;
 /// Connections at the peers' door that speak HTTP.
-const STRANGERS_MAX: usize = 32;
+const PEER_PORT_SESSIONS_MAX: usize = 32;
 /// The answer to bytes that are none of the protocols of the client port, a TLS hello above all.
-const NOT_SPOKEN_HERE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+const UNKNOWN_PROTOCOL_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 61\r\nConnection: close\r\n\r\n\
     this port speaks gRPC and HTTP without TLS; these are others\n";
 /// A connection that is to end is closed all the same when its client takes nothing for so long.
-const LAST_WORDS_US_MAX: u64 = 20_000_000;
+const LINGER_US_MAX: u64 = 20_000_000;
 /// The same while the member stops.
-const LAST_WORDS_STOP_US_MAX: u64 = 1_000_000;
+const SHUTDOWN_LINGER_US_MAX: u64 = 1_000_000;
 /// How often sessions are told the time.
 const SESSION_TICK_US: u64 = 250_000;
 
 /// All sessions of a core.
-pub(crate) struct Front {
+pub(crate) struct SessionLayer {
     /// Shared by the sessions.
     pub context: Context,
     sessions: ByConnection<Session>,
@@ -62,24 +62,24 @@ pub(crate) struct Front {
     /// Input beyond the step's budget.
     deferred: VecDeque<(ConnectionId, Vec<u8>)>,
     /// Who came by the peers' door and speaks HTTP, the oldest first; some may be gone.
-    at_peers_door: VecDeque<ConnectionId>,
+    peer_port_sessions: VecDeque<ConnectionId>,
     next_tick_us: u64,
     /// At the last tick, at least half of the memory for responses was in use.
     was_memory_short: bool,
 }
 
 struct Session {
-    door: Door,
+    listener: ListenerKind,
     /// The user that the other end's certificate names.
     caller: Claim,
     opened_us: u64,
-    dialect: Dialect,
+    codec: Codec,
     unsent_bytes: usize,
     output: OutputMeter,
     /// When the client last took some of them, or they began to wait.
     taken_us: u64,
     /// A step is to tell whether they are sent, for a connection that waits for nothing else.
-    is_step_asked: bool,
+    is_step_requested: bool,
     is_touched: bool,
     is_paused: bool,
     is_closing: bool,
@@ -87,7 +87,7 @@ struct Session {
 }
 
 /// What a connection speaks.
-enum Dialect {
+enum Codec {
     /// Too few bytes to tell.
     Unknown(Vec<u8>),
     /// Nothing that is spoken here: what is still to be said before the end.
@@ -97,35 +97,37 @@ enum Dialect {
     Binary(Box<BinarySession>),
 }
 
-impl Front {
+impl SessionLayer {
     /// No sessions yet.
-    pub fn new(context: Context) -> Front {
-        Front {
+    pub fn new(context: Context) -> SessionLayer {
+        SessionLayer {
             context,
             sessions: ByConnection::default(),
             touched: Vec::new(),
             deferred: VecDeque::new(),
-            at_peers_door: VecDeque::new(),
+            peer_port_sessions: VecDeque::new(),
             next_tick_us: 0,
             was_memory_short: false,
         }
     }
 
     /// One connection more; beyond the bound it is closed at once.
-    pub fn on_accepted(&mut self, connection: ConnectionId, door: Door) {
+    pub fn on_accepted(&mut self, connection: ConnectionId, door: ListenerKind) {
         let dialect = match door {
-            Door::Binary => Dialect::Binary(Box::new(BinarySession::new(&self.context))),
-            Door::Client | Door::Metrics | Door::Peer => Dialect::Unknown(Vec::new()),
+            ListenerKind::Binary => Codec::Binary(Box::new(BinarySession::new(&self.context))),
+            ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer => {
+                Codec::Unknown(Vec::new())
+            }
         };
         let session = Session {
-            door,
-            caller: Claim::Nobody,
+            listener: door,
+            caller: Claim::Anonymous,
             opened_us: self.context.now_us,
-            dialect,
+            codec: dialect,
             unsent_bytes: 0,
             output: OutputMeter::default(),
             taken_us: self.context.now_us,
-            is_step_asked: false,
+            is_step_requested: false,
             is_touched: false,
             is_paused: false,
             is_closing: SESSIONS_MAX <= self.sessions.len() || self.context.is_stopping,
@@ -139,11 +141,11 @@ impl Front {
 
     /// Somebody at the peers' door who is no peer. Connections there are not counted as clients' are, and take
     /// files all the same: beyond a few, the oldest makes room.
-    pub fn on_stranger(&mut self, connection: ConnectionId) {
-        self.on_accepted(connection, Door::Peer);
-        self.at_peers_door.push_back(connection);
-        if STRANGERS_MAX < self.at_peers_door.len()
-            && let Some(oldest) = self.at_peers_door.pop_front()
+    pub fn on_peer_port_accepted(&mut self, connection: ConnectionId) {
+        self.on_accepted(connection, ListenerKind::Peer);
+        self.peer_port_sessions.push_back(connection);
+        if PEER_PORT_SESSIONS_MAX < self.peer_port_sessions.len()
+            && let Some(oldest) = self.peer_port_sessions.pop_front()
             && let Some(session) = self.sessions.get_mut(&oldest)
         {
             session.is_closing = true;
@@ -155,9 +157,9 @@ impl Front {
     pub fn on_certified(&mut self, connection: ConnectionId, user: String) {
         if let Some(session) = self.sessions.get_mut(&connection) {
             let caller = Claim::Certified(user.into());
-            match &mut session.dialect {
-                Dialect::Unknown(sniffed) if sniffed.is_empty() => session.caller = caller,
-                Dialect::Binary(binary) => binary.on_certified(caller),
+            match &mut session.codec {
+                Codec::Unknown(sniffed) if sniffed.is_empty() => session.caller = caller,
+                Codec::Binary(binary) => binary.on_certified(caller),
                 _ => unreachable!("it has said something"),
             }
         }
@@ -174,7 +176,7 @@ impl Front {
     }
 
     /// Whether input waits for the next step.
-    pub fn is_crowded(&self) -> bool {
+    pub fn has_deferred_input(&self) -> bool {
         !self.deferred.is_empty()
     }
 
@@ -194,7 +196,7 @@ impl Front {
     fn feed(&mut self, connection: ConnectionId, mut bytes: Vec<u8>, fx: &mut Effects) {
         let left_bytes = self.feed_session(connection, &bytes);
         if left_bytes == 0 {
-            return fx.spent.push(bytes);
+            return fx.spent_inputs.push(bytes);
         }
         bytes.drain(..bytes.len() - left_bytes);
         self.deferred.push_front((connection, bytes));
@@ -207,8 +209,8 @@ impl Front {
         if session.is_closing {
             return 0;
         }
-        let received = match session.dialect {
-            Dialect::Binary(_) => Scalar::BinaryReceivedBytes,
+        let received = match session.codec {
+            Codec::Binary(_) => Scalar::BinaryReceivedBytes,
             _ => Scalar::GrpcReceivedBytes,
         };
         let left_bytes = session.feed(connection, bytes, &mut self.context);
@@ -225,7 +227,7 @@ impl Front {
         session.taken_us = self.context.now_us;
         session.output.on_transmitted(size_bytes);
         session.charge_output(&self.context);
-        if let Dialect::Grpc(grpc) = &mut session.dialect {
+        if let Codec::Grpc(grpc) = &mut session.codec {
             grpc.on_transmitted(&self.context);
         }
         session.touch(connection, &mut self.touched);
@@ -234,18 +236,18 @@ impl Front {
     pub fn on_closed(&mut self, connection: ConnectionId) {
         let Some(mut session) = self.sessions.remove(&connection) else { return };
         self.context.metrics.subtract(Scalar::Connections, 1);
-        match &mut session.dialect {
-            Dialect::Unknown(_) | Dialect::Refused(_) => {}
-            Dialect::Grpc(grpc) => grpc.on_closed(connection, &mut self.context),
-            Dialect::Http(http) => http.on_closed(&mut self.context),
-            Dialect::Binary(binary) => binary.on_closed(connection, &mut self.context),
+        match &mut session.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => {}
+            Codec::Grpc(grpc) => grpc.on_closed(connection, &mut self.context),
+            Codec::Http(http) => http.on_closed(&mut self.context),
+            Codec::Binary(binary) => binary.on_closed(connection, &mut self.context),
         }
     }
 
     /// An answer of a replica. It is read where it lies; only a big one is taken out of its message.
     pub fn on_message(&mut self, message: &mut Message) {
         match message {
-            Message::Answer(answer) => self.on_answer(answer),
+            Message::Response(answer) => self.on_response(answer),
             Message::Put(answer) => self.on_put(answer),
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
@@ -255,7 +257,7 @@ impl Front {
             | Message::MembersChanged { .. }
             | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)
-            | Message::Parted(_)
+            | Message::LeftGroup(_)
             | Message::Stopped => {
                 unreachable!("calls and news of members go to replicas")
             }
@@ -263,28 +265,28 @@ impl Front {
     }
 
     /// An answer that is small whatever was asked for, and needs no room to be looked for.
-    fn on_put(&mut self, answer: &PutAnswer) {
+    fn on_put(&mut self, answer: &PutAck) {
         let connection = answer.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = answer.raft_term;
-        match &mut session.dialect {
-            Dialect::Unknown(_) | Dialect::Refused(_) => {
+        match &mut session.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("it has not asked anything")
             }
-            Dialect::Grpc(grpc) => grpc.on_put(answer, &mut self.context),
-            Dialect::Http(http) => http.on_answer(&Answer::from(*answer), &mut self.context),
-            Dialect::Binary(binary) => binary.on_put(answer),
+            Codec::Grpc(grpc) => grpc.on_put(answer, &mut self.context),
+            Codec::Http(http) => http.on_response(&CallResponse::from(*answer), &mut self.context),
+            Codec::Binary(binary) => binary.on_put(answer),
         }
         session.touch(connection, &mut self.touched);
     }
 
-    fn on_answer(&mut self, answer: &mut Answer) {
+    fn on_response(&mut self, answer: &mut CallResponse) {
         if let Outcome::LeaseTimeToLive(_) = answer.outcome {
             // A list that the leader sent is not charged yet.
             match self.context.memory.admit(&mut answer.charge, answer.outcome.size()) {
                 Ok(()) => {}
                 Err(OverBudget::TooLarge) => {
-                    answer.outcome = Outcome::Failed(Unavailable::AnswerTooLarge)
+                    answer.outcome = Outcome::Failed(Unavailable::ResponseTooLarge)
                 }
                 Err(OverBudget::Busy) => {
                     answer.outcome = Outcome::Failed(Unavailable::TooManyRequests)
@@ -294,13 +296,13 @@ impl Front {
         let connection = answer.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = answer.raft_term;
-        match &mut session.dialect {
-            Dialect::Unknown(_) | Dialect::Refused(_) => {
+        match &mut session.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("it has not asked anything")
             }
-            Dialect::Grpc(grpc) => grpc.on_answer(answer, &mut self.context),
-            Dialect::Http(http) => http.on_answer(answer, &mut self.context),
-            Dialect::Binary(binary) => binary.on_answer(answer, &mut self.context),
+            Codec::Grpc(grpc) => grpc.on_response(answer, &mut self.context),
+            Codec::Http(http) => http.on_response(answer, &mut self.context),
+            Codec::Binary(binary) => binary.on_response(answer, &mut self.context),
         }
         session.charge_output(&self.context);
         session.touch(connection, &mut self.touched);
@@ -313,16 +315,16 @@ impl Front {
             let Origin { connection, stream, .. } = delivery.origin;
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
             self.context.metrics.add(Scalar::Events, u64::from(delivery.slots_count));
-            match &mut session.dialect {
-                Dialect::Grpc(grpc) => {
+            match &mut session.codec {
+                Codec::Grpc(grpc) => {
                     grpc.on_events(stream, batch, delivery, &mut shared, &mut self.context)
                 }
-                Dialect::Binary(binary) => {
+                Codec::Binary(binary) => {
                     let events = shared.packed(batch, delivery);
                     binary.on_events(batch, delivery, events, &mut self.context);
                 }
-                Dialect::Http(http) => http.on_events(batch, delivery, &mut self.context),
-                Dialect::Unknown(_) | Dialect::Refused(_) => {
+                Codec::Http(http) => http.on_events(batch, delivery, &mut self.context),
+                Codec::Unknown(_) | Codec::Refused(_) => {
                     unreachable!("they have no watches")
                 }
             }
@@ -336,11 +338,11 @@ impl Front {
     fn on_notice(&mut self, notice: &WatchNotice) {
         let connection = notice.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        match &mut session.dialect {
-            Dialect::Grpc(grpc) => grpc.on_notice(notice, &mut self.context),
-            Dialect::Binary(binary) => binary.on_notice(notice, &mut self.context),
-            Dialect::Http(http) => http.on_notice(notice, &mut self.context),
-            Dialect::Unknown(_) | Dialect::Refused(_) => {
+        match &mut session.codec {
+            Codec::Grpc(grpc) => grpc.on_notice(notice, &mut self.context),
+            Codec::Binary(binary) => binary.on_notice(notice, &mut self.context),
+            Codec::Http(http) => http.on_notice(notice, &mut self.context),
+            Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("they have no watches")
             }
         }
@@ -351,10 +353,10 @@ impl Front {
     pub fn on_metrics(&mut self, token: u64, text: Vec<u8>) {
         let connection = ConnectionId(token);
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        match &mut session.dialect {
-            Dialect::Http(http) => http.on_metrics(connection, text, &mut self.context),
-            Dialect::Grpc(grpc) => grpc.on_metrics(text),
-            Dialect::Unknown(_) | Dialect::Refused(_) | Dialect::Binary(_) => {
+        match &mut session.codec {
+            Codec::Http(http) => http.on_metrics(connection, text, &mut self.context),
+            Codec::Grpc(grpc) => grpc.on_metrics(text),
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {
                 unreachable!("they did not ask")
             }
         }
@@ -364,7 +366,7 @@ impl Front {
     /// Tells sessions the time, when it is due.
     pub fn tick(&mut self, fx: &mut Effects) {
         if self.next_tick_us <= self.context.now_us {
-            self.tell_time();
+            self.tick_sessions();
             self.close_stalled(fx);
         }
         if !self.sessions.is_empty() {
@@ -373,24 +375,24 @@ impl Front {
     }
 
     #[inline(never)]
-    fn tell_time(&mut self) {
+    fn tick_sessions(&mut self) {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
-            match &mut session.dialect {
-                Dialect::Grpc(grpc) => grpc.tick(connection, &mut self.context),
-                Dialect::Http(http) => http.tick(connection, &mut self.context),
-                Dialect::Binary(_) | Dialect::Unknown(_) | Dialect::Refused(_) => {}
+            match &mut session.codec {
+                Codec::Grpc(grpc) => grpc.tick(connection, &mut self.context),
+                Codec::Http(http) => http.tick(connection, &mut self.context),
+                Codec::Binary(_) | Codec::Unknown(_) | Codec::Refused(_) => {}
             }
-            let is_silent = match &session.dialect {
-                Dialect::Unknown(_) => true,
-                Dialect::Binary(binary) => !binary.is_open(),
-                Dialect::Grpc(_) | Dialect::Http(_) | Dialect::Refused(_) => false,
+            let is_silent = match &session.codec {
+                Codec::Unknown(_) => true,
+                Codec::Binary(binary) => !binary.is_open(),
+                Codec::Grpc(_) | Codec::Http(_) | Codec::Refused(_) => false,
             };
             if is_silent && session.opened_us + SILENCE_US_MAX <= now_us {
                 session.is_closing = true;
-            } else if let Dialect::Binary(_) | Dialect::Unknown(_) = session.dialect
+            } else if let Codec::Binary(_) | Codec::Unknown(_) = session.codec
                 && !session.is_closing
             {
                 continue;
@@ -430,11 +432,11 @@ impl Front {
         self.context.is_stopping = true;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
-            match &mut session.dialect {
-                Dialect::Grpc(grpc) => grpc.drain(),
-                Dialect::Binary(binary) => binary.drain(),
-                Dialect::Http(http) => http.drain(),
-                Dialect::Unknown(_) | Dialect::Refused(_) => session.is_closing = true,
+            match &mut session.codec {
+                Codec::Grpc(grpc) => grpc.drain(),
+                Codec::Binary(binary) => binary.drain(),
+                Codec::Http(http) => http.drain(),
+                Codec::Unknown(_) | Codec::Refused(_) => session.is_closing = true,
             }
             self.touch(connection);
         }
@@ -444,10 +446,10 @@ impl Front {
     pub fn end_streams(&mut self) {
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
-            match &mut session.dialect {
-                Dialect::Grpc(grpc) => grpc.end_streams(&mut self.context),
-                Dialect::Http(http) => http.end_call(connection, &mut self.context),
-                Dialect::Binary(_) | Dialect::Unknown(_) | Dialect::Refused(_) => {}
+            match &mut session.codec {
+                Codec::Grpc(grpc) => grpc.end_streams(&mut self.context),
+                Codec::Http(http) => http.end_call(connection, &mut self.context),
+                Codec::Binary(_) | Codec::Unknown(_) | Codec::Refused(_) => {}
             }
             session.is_closing = true;
             self.touch(connection);
@@ -477,11 +479,11 @@ impl Front {
 impl Session {
     /// Bytes that the client has yet to read, wherever they are held.
     fn waiting_bytes(&self) -> usize {
-        let held_bytes = match &self.dialect {
-            Dialect::Unknown(_) | Dialect::Refused(_) => 0,
-            Dialect::Grpc(grpc) => grpc.held_bytes(),
-            Dialect::Http(http) => http.held_bytes(),
-            Dialect::Binary(binary) => binary.held_bytes(),
+        let held_bytes = match &self.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => 0,
+            Codec::Grpc(grpc) => grpc.held_bytes(),
+            Codec::Http(http) => http.held_bytes(),
+            Codec::Binary(binary) => binary.held_bytes(),
         };
         self.unsent_bytes + held_bytes
     }
@@ -489,11 +491,11 @@ impl Session {
     /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
     #[inline]
     fn charge_output(&mut self, context: &Context) {
-        let buffered_bytes = match &self.dialect {
-            Dialect::Unknown(_) | Dialect::Refused(_) => 0,
-            Dialect::Grpc(grpc) => grpc.buffered_bytes(),
-            Dialect::Http(http) => http.held_bytes(),
-            Dialect::Binary(binary) => binary.buffered_bytes(),
+        let buffered_bytes = match &self.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => 0,
+            Codec::Grpc(grpc) => grpc.buffered_bytes(),
+            Codec::Http(http) => http.held_bytes(),
+            Codec::Binary(binary) => binary.buffered_bytes(),
         };
         self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
     }
@@ -508,38 +510,38 @@ impl Session {
 
     /// Returns how many bytes at the end are left.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
-        if let Dialect::Unknown(sniffed) = &mut self.dialect {
+        if let Codec::Unknown(sniffed) = &mut self.codec {
             sniffed.extend_from_slice(bytes);
             let sniffed = std::mem::take(sniffed);
-            self.dialect = match http1::sniff(&sniffed) {
+            self.codec = match http1::sniff(&sniffed) {
                 Protocol::NeedMore => {
-                    self.dialect = Dialect::Unknown(sniffed);
+                    self.codec = Codec::Unknown(sniffed);
                     return 0;
                 }
-                Protocol::Http2 if self.door == Door::Client => {
-                    Dialect::Grpc(Box::new(GrpcSession::new(self.caller.clone(), context)))
+                Protocol::Http2 if self.listener == ListenerKind::Client => {
+                    Codec::Grpc(Box::new(GrpcSession::new(self.caller.clone(), context)))
                 }
-                Protocol::Http1 => Dialect::Http(Box::new(HttpSession::new(self.door, context))),
+                Protocol::Http1 => Codec::Http(Box::new(HttpSession::new(self.listener, context))),
                 Protocol::Http2 | Protocol::Unknown => {
-                    self.dialect = Dialect::Refused(NOT_SPOKEN_HERE.to_vec());
+                    self.codec = Codec::Refused(UNKNOWN_PROTOCOL_RESPONSE.to_vec());
                     return 0;
                 }
             };
-            return self.dialect.feed(connection, &sniffed, context);
+            return self.codec.feed(connection, &sniffed, context);
         }
-        self.dialect.feed(connection, bytes, context)
+        self.codec.feed(connection, bytes, context)
     }
 
     fn flush(&mut self, connection: ConnectionId, context: &mut Context, fx: &mut Effects) {
         let unsent_bytes_max =
             if context.memory.is_low() { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
         while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
-            let bytes = self.dialect.take_output(connection, context);
+            let bytes = self.codec.take_output(connection, context);
             if bytes.is_empty() {
                 break;
             }
-            let sent = match self.dialect {
-                Dialect::Binary(_) => Scalar::BinarySentBytes,
+            let sent = match self.codec {
+                Codec::Binary(_) => Scalar::BinarySentBytes,
                 _ => Scalar::GrpcSentBytes,
             };
             context.metrics.add(sent, bytes.len() as u64);
@@ -548,27 +550,27 @@ impl Session {
             }
             self.unsent_bytes += bytes.len();
             self.output.on_handed_over(bytes.len());
-            self.is_step_asked = false;
+            self.is_step_requested = false;
             fx.push(Effect::Transmit { connection, bytes });
         }
         self.charge_output(context);
-        if self.dialect.is_finished() {
+        if self.codec.is_finished() {
             self.is_closing = true;
         }
         if self.is_closing {
             return self.close(connection, context, fx);
         }
         // On a connection of gRPC others wait for their keep-alives while a big answer is on its way.
-        let is_shared = matches!(self.dialect, Dialect::Grpc(_));
+        let is_shared = matches!(self.codec, Codec::Grpc(_));
         let has_room = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
-        let wants_input = has_room && self.dialect.wants_input();
+        let wants_input = has_room && self.codec.wants_input();
         if wants_input == self.is_paused {
             self.is_paused = !wants_input;
             fx.push(match wants_input {
                 true => Effect::ResumeReceive { connection },
                 false => {
-                    let is_awaited = self.dialect.is_probed();
-                    Effect::PauseReceive { connection, is_awaited }
+                    let is_awaited = self.codec.has_pending_probe();
+                    Effect::PauseReceive { connection, allows_half_close: is_awaited }
                 }
             });
         }
@@ -578,12 +580,12 @@ impl Session {
     /// and what is still in the dialect would be lost.
     fn close(&mut self, connection: ConnectionId, context: &Context, fx: &mut Effects) {
         let patience_us = match context.is_stopping {
-            true => LAST_WORDS_STOP_US_MAX,
-            false => LAST_WORDS_US_MAX,
+            true => SHUTDOWN_LINGER_US_MAX,
+            false => LINGER_US_MAX,
         };
         if 0 < self.unsent_bytes && context.now_us < self.taken_us + patience_us {
             // The driver makes no step of its own to tell that little was sent at once.
-            if !std::mem::replace(&mut self.is_step_asked, true) {
+            if !std::mem::replace(&mut self.is_step_requested, true) {
                 fx.step_again();
             }
         } else if !self.is_close_sent {
@@ -593,76 +595,76 @@ impl Session {
     }
 }
 
-impl Dialect {
+impl Codec {
     /// Returns how many bytes at the end are left: only of gRPC any.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         match self {
-            Dialect::Unknown(_) => unreachable!("the session has sniffed"),
-            Dialect::Refused(_) => {}
-            Dialect::Grpc(grpc) => return grpc.feed(connection, bytes, context),
-            Dialect::Http(http) => http.feed(connection, bytes, context),
-            Dialect::Binary(binary) => binary.feed(connection, bytes, context),
+            Codec::Unknown(_) => unreachable!("the session has sniffed"),
+            Codec::Refused(_) => {}
+            Codec::Grpc(grpc) => return grpc.feed(connection, bytes, context),
+            Codec::Http(http) => http.feed(connection, bytes, context),
+            Codec::Binary(binary) => binary.feed(connection, bytes, context),
         }
         0
     }
 
     fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         match self {
-            Dialect::Unknown(_) => Vec::new(),
-            Dialect::Refused(last_words) => std::mem::take(last_words),
-            Dialect::Grpc(grpc) => grpc.take_output(connection, context),
-            Dialect::Http(http) => http.take_output(connection, context),
-            Dialect::Binary(binary) => binary.take_output(connection, context),
+            Codec::Unknown(_) => Vec::new(),
+            Codec::Refused(last_words) => std::mem::take(last_words),
+            Codec::Grpc(grpc) => grpc.take_output(connection, context),
+            Codec::Http(http) => http.take_output(connection, context),
+            Codec::Binary(binary) => binary.take_output(connection, context),
         }
     }
 
     fn is_finished(&self) -> bool {
         match self {
-            Dialect::Unknown(_) => false,
-            Dialect::Refused(_) => true,
-            Dialect::Grpc(grpc) => grpc.is_finished(),
-            Dialect::Http(http) => http.is_finished(),
-            Dialect::Binary(binary) => binary.is_finished(),
+            Codec::Unknown(_) => false,
+            Codec::Refused(_) => true,
+            Codec::Grpc(grpc) => grpc.is_finished(),
+            Codec::Http(http) => http.is_finished(),
+            Codec::Binary(binary) => binary.is_finished(),
         }
     }
 
     /// Whether a probe waits for its answer: some ask, close their sending half and listen.
-    fn is_probed(&self) -> bool {
-        matches!(self, Dialect::Http(http) if http.is_probed())
+    fn has_pending_probe(&self) -> bool {
+        matches!(self, Codec::Http(http) if http.has_pending_probe())
     }
 
     fn wants_input(&self) -> bool {
         match self {
-            Dialect::Unknown(_) => true,
-            Dialect::Refused(_) => false,
-            Dialect::Grpc(grpc) => grpc.wants_input(),
-            Dialect::Http(http) => http.wants_input(),
-            Dialect::Binary(binary) => binary.wants_input(),
+            Codec::Unknown(_) => true,
+            Codec::Refused(_) => false,
+            Codec::Grpc(grpc) => grpc.wants_input(),
+            Codec::Http(http) => http.wants_input(),
+            Codec::Binary(binary) => binary.wants_input(),
         }
     }
 }
 
 /// Where the output after this one goes: mostly it is as long, and need not grow to that step by
 /// step.
-fn room_after(output: &[u8]) -> Vec<u8> {
-    Vec::with_capacity((output.len() + ROOM_SPARE_BYTES).min(ROOM_BYTES_MAX))
+fn next_output_buffer(output: &[u8]) -> Vec<u8> {
+    Vec::with_capacity((output.len() + OUTPUT_SPARE_BYTES).min(OUTPUT_CAPACITY_BYTES_MAX))
 }
 
 /// Whoever writes an answer asks for more room than it takes in the end: without that the last one of each
 /// output would have its buffer moved.
-const ROOM_SPARE_BYTES: usize = 128;
+const OUTPUT_SPARE_BYTES: usize = 128;
 
 /// A silent connection keeps no more.
-const ROOM_BYTES_MAX: usize = 4 << 10;
+const OUTPUT_CAPACITY_BYTES_MAX: usize = 4 << 10;
 
-const ANSWER_TOO_LARGE: Status = Status::fixed(
+const RESPONSE_TOO_LARGE: Status = Status::fixed(
     Code::ResourceExhausted,
     "corestone: the answer is larger than the memory for answers: ask for it with a limit, page by \
      page",
 );
 
 /// A write cannot be taken back for what it reads.
-const ANSWER_LOST: Status = Status::fixed(
+const RESPONSE_LOST: Status = Status::fixed(
     Code::Unavailable,
     "corestone: the transaction is done, but there is no memory for what it has read: read it with a \
      limit, page by page",
@@ -708,8 +710,8 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::Stopped => status::STOPPED,
         Unavailable::NoSpace => status::NO_SPACE,
         Unavailable::Corrupt => status::CORRUPT_CLUSTER,
-        Unavailable::AnswerTooLarge => ANSWER_TOO_LARGE,
-        Unavailable::AnswerLost => ANSWER_LOST,
+        Unavailable::ResponseTooLarge => RESPONSE_TOO_LARGE,
+        Unavailable::ResponseLost => RESPONSE_LOST,
         Unavailable::PrevKvLost => PREV_KV_LOST,
         Unavailable::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
         Unavailable::NotLeader => status::NOT_LEADER,
@@ -731,7 +733,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::UpgradeMemberTooOld { member_id } => {
             upgrade_refused(member_id, "runs an older release; upgrade it first")
         }
-        Unavailable::NoVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
+        Unavailable::BadDowngradeVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
         Unavailable::BadDowngradeTarget => status::INVALID_DOWNGRADE_TARGET_VERSION,
     }
 }

@@ -5,20 +5,20 @@ use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
 use crate::effect::{Effects, LogLevel};
-use crate::line_budget::LineBudget;
+use crate::line_budget::LogLimiter;
 
 /// Those of a core that the log does not have yet.
 #[derive(Debug, Default)]
 pub(crate) struct SlowCalls {
-    budget: LineBudget,
+    limiter: LogLimiter,
     /// Fields of lines.
-    untold: Vec<Vec<(&'static str, serde_json::Value)>>,
+    pending: Vec<Vec<(&'static str, serde_json::Value)>>,
 }
 
 impl SlowCalls {
     /// Whether the log has all.
     pub fn is_empty(&self) -> bool {
-        self.untold.is_empty()
+        self.pending.is_empty()
     }
 
     /// A call has taken too long.
@@ -30,7 +30,7 @@ impl SlowCalls {
         if is_patient || method.kind() != Kind::Unary {
             return;
         }
-        let Some(left_out) = self.budget.take(now_us) else { return };
+        let Some(left_out) = self.limiter.take(now_us) else { return };
         let spent = format!("{}.{:03}ms", spent_us / 1000, spent_us % 1000);
         let mut fields = vec![
             ("time spent", json!(spent)),
@@ -40,14 +40,14 @@ impl SlowCalls {
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
         }
-        self.untold.push(fields);
+        self.pending.push(fields);
     }
 
     /// Writes them down.
     #[cold]
     #[inline(never)]
-    pub fn tell(&mut self, fx: &mut Effects) {
-        for fields in self.untold.drain(..) {
+    pub fn flush(&mut self, fx: &mut Effects) {
+        for fields in self.pending.drain(..) {
             fx.log(LogLevel::Warn, "request stats".to_owned(), fields);
         }
     }
@@ -58,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_was_kept_waiting_is_told_of() {
+    fn only_unary_calls_that_should_not_block_are_logged() {
         let mut calls = SlowCalls::default();
         for method in [Method::Put, Method::Lock, Method::Watch] {
             calls.on_end(method, 0, 300_020, 20_000_000);
         }
-        assert_eq!(calls.untold.len(), 1);
-        assert_eq!(calls.untold[0][0], ("time spent", json!("300.020ms")));
-        assert_eq!(calls.untold[0][1].1, "/etcdserverpb.KV/Put");
+        assert_eq!(calls.pending.len(), 1);
+        assert_eq!(calls.pending[0][0], ("time spent", json!("300.020ms")));
+        assert_eq!(calls.pending[0][1].1, "/etcdserverpb.KV/Put");
     }
 }

@@ -4,7 +4,7 @@
 use std::os::unix::fs::FileExt;
 
 use ::tests::process::{Cluster, Member};
-use engine::page::layout::{header_mut, seal_page};
+use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 
@@ -21,7 +21,7 @@ fn diverge(member: &Member) {
     let system = &mut meta.trees[2];
     let mut root = pages[system.root.0 as usize].to_vec();
     header_mut(&mut root).reserved[0] = 1;
-    system.checksum = seal_page(&mut root);
+    system.checksum = checksum_page(&mut root);
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(&root, system.root.0 * PAGE_BYTES).unwrap();
     file.write_all_at(&meta.encode(), meta.slot() * PAGE_BYTES).unwrap();

@@ -4,26 +4,32 @@
 
 use api::wire::{ClusterRequest, Message};
 
-use super::session::{Client, Line, Phase, Scene, Wish, soon_us};
+use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
-use crate::sim::world::process::founder;
+use crate::sim::world::process::initial_member;
 
 /// See the file's head.
 #[derive(Debug)]
-pub struct Admin {
+pub struct LeaderMover {
     random: Random,
     /// Mean time between two moves.
     mean_us: u64,
-    line: Line,
+    connection: Connection,
     next_us: u64,
     is_waiting: bool,
 }
 
-impl Admin {
+impl LeaderMover {
     /// One that moves leadership every so often.
-    pub fn new(random: Random, mean_us: u64) -> Admin {
-        Admin { random, mean_us, line: Line::default(), next_us: mean_us, is_waiting: false }
+    pub fn new(random: Random, mean_us: u64) -> LeaderMover {
+        LeaderMover {
+            random,
+            mean_us,
+            connection: Connection::default(),
+            next_us: mean_us,
+            is_waiting: false,
+        }
     }
 
     fn draw_next(&mut self, now_us: u64) {
@@ -32,51 +38,56 @@ impl Admin {
     }
 }
 
-impl Client for Admin {
-    fn on_wake(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+impl Client for LeaderMover {
+    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if Phase::Faults < scene.phase {
             return;
         }
-        wishes.push(Wish::Wake(scene.now_us + WAKE_US));
+        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
         if scene.now_us < self.next_us {
             return;
         }
-        if self.line.is_apart() {
-            let member = scene.somebody(&mut self.random);
-            self.line.connect(member, scene.now_us, wishes);
-        } else if self.is_waiting || self.line.is_overdue(scene.now_us) {
+        if self.connection.is_disconnected() {
+            let member = scene.random_member(&mut self.random);
+            self.connection.connect(member, scene.now_us, wishes);
+        } else if self.is_waiting || self.connection.is_overdue(scene.now_us) {
             // The next one is asked elsewhere.
-            self.line.hang_up(wishes);
+            self.connection.hang_up(wishes);
             self.draw_next(scene.now_us);
-        } else if self.line.is_open() {
-            let target_id = founder(scene.somebody(&mut self.random)).id;
+        } else if self.connection.is_open() {
+            let target_id = initial_member(scene.random_member(&mut self.random)).id;
             let request = ClusterRequest::MoveLeader { target_id };
-            scene.trace.say(Level::Faults, scene.now_us, || format!("asks for {request:?}"));
-            self.line.speech().request(&request).expect("it is small");
-            self.line.flush(wishes);
+            scene.trace.log(Level::Faults, scene.now_us, || format!("asks for {request:?}"));
+            self.connection.protocol().request(&request).expect("it is small");
+            self.connection.flush(wishes);
             self.draw_next(scene.now_us);
             self.is_waiting = true;
         }
     }
 
-    fn on_connected(&mut self, number: u64, _scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        self.line.on_connected(number, wishes);
+    fn on_connected(
+        &mut self,
+        number: u64,
+        _scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        self.connection.on_connected(number, wishes);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         let mut is_over = false;
-        let is_right = self.line.feed(bytes, &mut |message| {
+        let is_right = self.connection.feed(bytes, &mut |message| {
             is_over |= matches!(message, Message::GoAway { .. });
         });
         if !is_right || is_over {
-            self.line.hang_up(wishes);
+            self.connection.hang_up(wishes);
             self.draw_next(scene.now_us);
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        self.line.on_broken();
-        wishes.push(Wish::Wake(soon_us(scene.now_us, &mut self.random)));
+    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        self.connection.on_broken();
+        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
     }
 }
 

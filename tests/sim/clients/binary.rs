@@ -1,10 +1,10 @@
 //! A client of the binary protocol in the simulated world: the production codec, no sockets.
 
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, ReplyHeader, Request,
-    Versions,
+    Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, Request, Versions,
+    WireResponseHeader,
 };
-use shard::input::{ConnectionId, Door};
+use shard::input::{ConnectionId, ListenerKind};
 
 use crate::sim::member::SimMember;
 
@@ -18,11 +18,11 @@ pub struct Failure {
 }
 
 /// What a request came to.
-pub type Outcome = Result<(ReplyHeader, Answer), Failure>;
+pub type Outcome = Result<(WireResponseHeader, Answer), Failure>;
 
 /// Something a watch was told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchSaid {
+pub enum WatchUpdate {
     /// It is there, from this revision.
     Created(i64),
     /// (is delete, key, mod revision) of each event.
@@ -41,7 +41,7 @@ pub struct SimClient {
     /// Answers that came, by request id.
     pub outcomes: Vec<(u64, Outcome)>,
     /// What watches were told, by watch.
-    pub watched: Vec<(u64, WatchSaid)>,
+    pub watch_updates: Vec<(u64, WatchUpdate)>,
     /// Responses to requests about versions, in the order in which they came.
     pub versions: Vec<Versions>,
 }
@@ -49,10 +49,16 @@ pub struct SimClient {
 impl SimClient {
     /// Connects and says hello.
     pub fn connect(member: &mut SimMember) -> SimClient {
-        let connection = member.connect(Door::Binary);
+        let connection = member.connect(ListenerKind::Binary);
         let session = ClientSession::new(&ClientHello { client: "sim", ..ClientHello::default() });
         let (outcomes, watched) = (Vec::new(), Vec::new());
-        let mut client = SimClient { session, connection, outcomes, watched, versions: Vec::new() };
+        let mut client = SimClient {
+            session,
+            connection,
+            outcomes,
+            watch_updates: watched,
+            versions: Vec::new(),
+        };
         client.exchange(member);
         assert!(client.session.server().is_some(), "the server said hello");
         client
@@ -79,17 +85,17 @@ impl SimClient {
     /// Reads what the member sent.
     pub fn fetch(&mut self, member: &mut SimMember) {
         let bytes = member.take_sent(self.connection);
-        let (outcomes, watched) = (&mut self.outcomes, &mut self.watched);
+        let (outcomes, watched) = (&mut self.outcomes, &mut self.watch_updates);
         let fed = self.session.feed(&bytes, &mut |message| match message {
             Message::Hello(_) | Message::Reconnect { .. } | Message::GoAway { .. } => {}
-            Message::Reply {
+            Message::Response {
                 opcode: Opcode::VersionsReply | Opcode::ClusterUpgradeReply,
                 body,
                 ..
             } => {
                 self.versions.push(Versions::decode(body).expect("the server's answers decode").1);
             }
-            Message::Reply { request_id, opcode, body } => {
+            Message::Response { request_id, opcode, body } => {
                 let answer = Answer::decode(opcode, body).expect("the server's answers decode");
                 outcomes.push((request_id, Ok(answer)));
             }
@@ -98,21 +104,21 @@ impl SimClient {
                 outcomes.push((request_id, Err(Failure { code, message })));
             }
             Message::WatchCreated { watch_id, header } => {
-                watched.push((watch_id, WatchSaid::Created(header.revision)));
+                watched.push((watch_id, WatchUpdate::Created(header.revision)));
             }
             Message::WatchEvents { watch_id, events, .. } => {
                 let told = events.iter().map(|event| {
                     let is_delete = event.event_type == api::EventType::Delete;
                     (is_delete, event.kv.key.to_vec(), event.kv.mod_revision)
                 });
-                watched.push((watch_id, WatchSaid::Events(told.collect())));
+                watched.push((watch_id, WatchUpdate::Events(told.collect())));
             }
             Message::WatchProgressed { watch_id, header } => {
-                watched.push((watch_id, WatchSaid::Progress(header.revision)));
+                watched.push((watch_id, WatchUpdate::Progress(header.revision)));
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {
                 let reason = canceled.reason.to_string();
-                watched.push((watch_id, WatchSaid::Canceled(canceled.compact_revision, reason)));
+                watched.push((watch_id, WatchUpdate::Canceled(canceled.compact_revision, reason)));
             }
         });
         fed.expect("the server's bytes are well-formed");

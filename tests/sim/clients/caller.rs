@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use super::protocol::{Said, Speech, Tongue};
-use super::session::{Client, Line, Phase, Scene, Wish, soon_us};
+use super::protocol::{Incoming, ProtocolKind, ProtocolSession};
+use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use super::workload::Workload;
 use crate::check::history::NEVER_US;
 use crate::check::{Call, Outcome};
 use crate::model::failure::LEARNER;
-use crate::model::{Answer, Failure, Range, Request};
-use crate::sim::coverage::Sight;
+use crate::model::{Failure, Range, Request, Response};
+use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 
@@ -24,20 +24,20 @@ pub struct Caller {
     workload: Workload,
     think_us: (u64, u64),
     pipeline: usize,
-    line: Line<Speech>,
+    connection: Connection<ProtocolSession>,
     /// The member that it talks to.
     member: usize,
     next_us: u64,
     /// Slots in the history of calls without an answer, by request id.
-    open: BTreeMap<u64, usize>,
+    pending: BTreeMap<u64, usize>,
     /// Probes that were answered.
     probed: usize,
 }
 
 /// A call without an answer after this long is given up with its connection.
-const PATIENCE_US: u64 = 12_000_000;
+const CALL_TIMEOUT_US: u64 = 12_000_000;
 /// So many calls have a time limit, where the protocol has such.
-const HURRIED_PERMILLE: u64 = 50;
+const DEADLINE_PERMILLE: u64 = 50;
 /// Longest time limit.
 const TIMEOUT_MS_MAX: u64 = 2_000;
 /// So often the oldest call is given up, where the protocol can.
@@ -50,7 +50,7 @@ impl Caller {
     pub fn new(
         number: usize,
         random: Random,
-        tongue: &Tongue,
+        tongue: &ProtocolKind,
         workload: Workload,
         think_us: (u64, u64),
         pipeline: usize,
@@ -61,27 +61,27 @@ impl Caller {
             workload,
             think_us,
             pipeline,
-            line: Line::new(Speech::new(tongue)),
+            connection: Connection::new(ProtocolSession::new(tongue)),
             member: 0,
             next_us: 0,
-            open: BTreeMap::new(),
+            pending: BTreeMap::new(),
             probed: 0,
         }
     }
 
-    fn call(&mut self, request: Request, scene: &mut Scene<'_>) {
+    fn call(&mut self, request: Request, scene: &mut Context<'_>) {
         // Only what nobody depends on is asked in a hurry.
-        let is_hurried = scene.phase < Phase::Quiet && self.random.chance(HURRIED_PERMILLE);
+        let is_hurried = scene.phase < Phase::Quiet && self.random.chance(DEADLINE_PERMILLE);
         let timeout_ms = is_hurried.then(|| self.random.between(1, TIMEOUT_MS_MAX));
-        let request_id = self.line.speech().call(&request, timeout_ms);
-        if let Speech::Grpc(_) = self.line.speech() {
-            scene.coverage.add(Sight::GrpcCall);
+        let request_id = self.connection.protocol().call(&request, timeout_ms);
+        if let ProtocolSession::Grpc(_) = self.connection.protocol() {
+            scene.coverage.add(Counter::GrpcCall);
         }
-        self.open.insert(request_id, scene.history.calls.len());
+        self.pending.insert(request_id, scene.history.calls.len());
         let number = self.number;
-        scene.trace.say(Level::Calls, scene.now_us, || format!("client {number} asks {request:?}"));
+        scene.trace.log(Level::Calls, scene.now_us, || format!("client {number} asks {request:?}"));
         scene.history.calls.push(Call {
-            connection: self.line.number,
+            connection: self.connection.number,
             invoked_us: scene.now_us,
             returned_us: NEVER_US,
             request,
@@ -89,25 +89,25 @@ impl Caller {
         });
     }
 
-    fn has_room(&mut self) -> bool {
-        self.open.len() < self.pipeline && self.line.speech().takes_calls()
+    fn can_call(&mut self) -> bool {
+        self.pending.len() < self.pipeline && self.connection.protocol().accepts_calls()
     }
 
     /// Gives the oldest call up now and then.
-    fn maybe_abandon(&mut self, scene: &mut Scene<'_>) {
-        let Some((&id, _)) = self.open.first_key_value() else { return };
+    fn maybe_abandon(&mut self, scene: &mut Context<'_>) {
+        let Some((&id, _)) = self.pending.first_key_value() else { return };
         let may_be = scene.phase < Phase::Quiet && self.random.chance(ABANDONED_PERMILLE);
-        if may_be && self.line.speech().abandon(id) {
-            self.open.remove(&id);
-            scene.coverage.add(Sight::CallAbandoned);
+        if may_be && self.connection.protocol().abandon(id) {
+            self.pending.remove(&id);
+            scene.coverage.add(Counter::CallAbandoned);
         }
     }
 
     /// Makes the calls that are due.
-    fn make_calls(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn make_calls(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         match scene.phase {
             Phase::Faults | Phase::Calm => {
-                while self.next_us <= scene.now_us && self.has_room() {
+                while self.next_us <= scene.now_us && self.can_call() {
                     let request = self.workload.draw(&mut self.random, *scene.seen);
                     self.call(request, scene);
                     let (least_us, most_us) = self.think_us;
@@ -116,7 +116,7 @@ impl Caller {
             }
             Phase::Quiet => {}
             Phase::Probing => {
-                let is_free = self.open.is_empty() && self.line.speech().takes_calls();
+                let is_free = self.pending.is_empty() && self.connection.protocol().accepts_calls();
                 if is_free && self.probed < PROBES {
                     let request = match self.probed {
                         0 => Request::Range(Range::everything()),
@@ -126,23 +126,23 @@ impl Caller {
                 }
             }
         }
-        self.line.flush(wishes);
-        let has_room = self.has_room() && scene.phase < Phase::Quiet;
+        self.connection.flush(wishes);
+        let has_room = self.can_call() && scene.phase < Phase::Quiet;
         let later_us = scene.now_us + WAKE_US;
-        wishes.push(Wish::Wake(if has_room { self.next_us } else { later_us }));
+        wishes.push(WorldRequest::Wake(if has_room { self.next_us } else { later_us }));
     }
 
-    fn on_outcome(&mut self, id: u64, told: Told, scene: &mut Scene<'_>) {
-        let Some(slot) = self.open.remove(&id) else { return };
+    fn on_outcome(&mut self, id: u64, told: CallResult, scene: &mut Context<'_>) {
+        let Some(slot) = self.pending.remove(&id) else { return };
         let call = &mut scene.history.calls[slot];
         match told {
             Ok((revision, answer)) => {
                 scene.seen.revision = scene.seen.revision.max(revision);
-                call.outcome = Outcome::Done { revision, answer };
+                call.outcome = Outcome::Done { revision, response: answer };
                 call.returned_us = scene.now_us;
                 self.probed += usize::from(scene.phase == Phase::Probing);
             }
-            Err(failure) if failure.is_certain() => {
+            Err(failure) if failure.is_definite() => {
                 if scene.phase == Phase::Probing && failure.is(LEARNER) {
                     // That is all that a learner tells.
                     self.probed = PROBES;
@@ -152,93 +152,101 @@ impl Caller {
             }
             Err(failure) => {
                 if failure.code == DEADLINE_EXCEEDED {
-                    scene.coverage.add(Sight::DeadlinePassed);
+                    scene.coverage.add(Counter::DeadlinePassed);
                 }
                 let number = self.number;
-                scene.trace.say(Level::Calls, scene.now_us, || {
+                scene.trace.log(Level::Calls, scene.now_us, || {
                     format!("client {number} does not know: {failure:?}")
                 });
                 return;
             }
         }
         let (number, outcome) = (self.number, &call.outcome);
-        scene.trace.say(Level::Calls, scene.now_us, || format!("client {number} got {outcome:?}"));
+        scene.trace.log(Level::Calls, scene.now_us, || format!("client {number} got {outcome:?}"));
     }
 
-    fn lose(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        self.open.clear();
-        wishes.push(Wish::Wake(soon_us(scene.now_us, &mut self.random)));
+    fn reconnect_soon(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        self.pending.clear();
+        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
     }
 }
 
-type Told = Result<(i64, Answer), Failure>;
+type CallResult = Result<(i64, Response), Failure>;
 
 impl Client for Caller {
-    fn on_wake(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        let oldest = self.open.values().next();
-        let is_late = oldest
-            .is_some_and(|slot| scene.history.calls[*slot].invoked_us + PATIENCE_US < scene.now_us);
+    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        let oldest = self.pending.values().next();
+        let is_late = oldest.is_some_and(|slot| {
+            scene.history.calls[*slot].invoked_us + CALL_TIMEOUT_US < scene.now_us
+        });
         // In the end each member is asked by somebody.
         let own = scene.present[self.number % scene.present.len()];
         let is_elsewhere = Phase::Quiet <= scene.phase
             && self.member != own
-            && self.open.is_empty()
-            && !self.line.is_apart();
-        if is_late || is_elsewhere || self.line.is_overdue(scene.now_us) {
-            self.line.hang_up(wishes);
-            return self.lose(scene, wishes);
+            && self.pending.is_empty()
+            && !self.connection.is_disconnected();
+        if is_late || is_elsewhere || self.connection.is_overdue(scene.now_us) {
+            self.connection.hang_up(wishes);
+            return self.reconnect_soon(scene, wishes);
         }
-        if self.line.is_apart() {
+        if self.connection.is_disconnected() {
             self.member = match scene.phase {
-                Phase::Faults | Phase::Calm => scene.somebody(&mut self.random),
+                Phase::Faults | Phase::Calm => scene.random_member(&mut self.random),
                 Phase::Quiet | Phase::Probing => own,
             };
-            self.line.connect(self.member, scene.now_us, wishes);
-            return wishes.push(Wish::Wake(scene.now_us + WAKE_US));
+            self.connection.connect(self.member, scene.now_us, wishes);
+            return wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
         }
-        if self.line.is_open() {
+        if self.connection.is_open() {
             self.maybe_abandon(scene);
-            self.line.speech().tick();
+            self.connection.protocol().tick();
             return self.make_calls(scene, wishes);
         }
-        wishes.push(Wish::Wake(scene.now_us + WAKE_US));
+        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
     }
 
-    fn on_connected(&mut self, number: u64, _scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        self.line.on_connected(number, wishes);
+    fn on_connected(
+        &mut self,
+        number: u64,
+        _scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        self.connection.on_connected(number, wishes);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        let was_open = self.line.is_open();
+    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        let was_open = self.connection.is_open();
         let mut outcomes = Vec::new();
         let mut is_over = false;
-        let is_right = self.line.feed(bytes, &mut |said| match said {
-            Said::Done { id, revision, answer } => outcomes.push((id, Ok((revision, answer)))),
-            Said::Failed { id, failure } => outcomes.push((id, Err(failure))),
-            Said::Over => is_over = true,
-            Said::Watch(_) => panic!("nobody asked for {said:?}"),
+        let is_right = self.connection.feed(bytes, &mut |said| match said {
+            Incoming::Done { id, revision, response: answer } => {
+                outcomes.push((id, Ok((revision, answer))))
+            }
+            Incoming::Failed { id, failure } => outcomes.push((id, Err(failure))),
+            Incoming::Finished => is_over = true,
+            Incoming::Watch(_) => panic!("nobody asked for {said:?}"),
         });
         for (id, told) in outcomes {
             self.on_outcome(id, told, scene);
         }
-        let is_done = self.open.is_empty() && !self.line.speech().takes_calls();
+        let is_done = self.pending.is_empty() && !self.connection.protocol().accepts_calls();
         if !is_right || is_over || is_done {
-            self.line.hang_up(wishes);
-            return self.lose(scene, wishes);
+            self.connection.hang_up(wishes);
+            return self.reconnect_soon(scene, wishes);
         }
         // Windows and settings are answered at once.
-        self.line.flush(wishes);
+        self.connection.flush(wishes);
         let is_due = self.next_us <= scene.now_us || scene.phase == Phase::Probing;
-        if self.line.is_open() && (!was_open || is_due) {
+        if self.connection.is_open() && (!was_open || is_due) {
             self.make_calls(scene, wishes);
-        } else if self.line.is_open() && scene.phase < Phase::Quiet {
-            wishes.push(Wish::Wake(self.next_us));
+        } else if self.connection.is_open() && scene.phase < Phase::Quiet {
+            wishes.push(WorldRequest::Wake(self.next_us));
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        self.line.on_broken();
-        self.lose(scene, wishes);
+    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        self.connection.on_broken();
+        self.reconnect_soon(scene, wishes);
     }
 }
 

@@ -14,13 +14,13 @@ pub mod session;
 pub mod watcher;
 pub mod workload;
 
-use admin::Admin;
+use admin::LeaderMover;
 use caller::Caller;
-use grpc::Habits;
-use operator::Steward;
-use protocol::Tongue;
-use session::{Client, Scene, Wish};
-use shard::input::{ConnectionId, Door};
+use grpc::GrpcOptions;
+use operator::Operator;
+use protocol::ProtocolKind;
+use session::{Client, Context, WorldRequest};
+use shard::input::{ConnectionId, ListenerKind};
 use watcher::Watcher;
 use workload::Workload;
 
@@ -28,9 +28,9 @@ use super::plan::Plan;
 use super::random::Random;
 use super::world::World;
 use super::world::network::{End, Host, LinkId};
-use super::world::process::founder;
-use super::world::queue::Happening;
-use crate::model::watch::Interest;
+use super::world::process::initial_member;
+use super::world::queue::Event;
+use crate::model::watch::WatchSpec;
 
 /// A program that talks to members, and where it stands with the world.
 pub struct ClientSlot {
@@ -39,7 +39,7 @@ pub struct ClientSlot {
     pub(super) link: Option<LinkId>,
     pub(super) attempt: u64,
     /// What it connects to.
-    pub(super) door: Door,
+    pub(super) listener: ListenerKind,
     pub(super) wake_us: Option<u64>,
 }
 
@@ -48,18 +48,18 @@ pub struct ClientSlot {
 pub enum Program {
     Caller(Box<Caller>),
     Watcher(Box<Watcher>),
-    Admin(Box<Admin>),
-    Steward(Box<Steward>),
+    LeaderMover(Box<LeaderMover>),
+    Operator(Box<Operator>),
 }
 
 impl World {
-    fn begin_connect(&mut self, client: usize, member: usize, door: Door) {
+    fn begin_connect(&mut self, client: usize, member: usize, door: ListenerKind) {
         let slot = &mut self.clients[client];
         slot.attempt += 1;
-        slot.door = door;
+        slot.listener = door;
         let attempt = slot.attempt;
         let at_us = self.now_us + 2 * self.network.latency_us();
-        self.queue.push(at_us, Happening::ConnectEnds { client, member, attempt });
+        self.queue.push(at_us, Event::ConnectEnds { client, member, attempt });
     }
 
     pub(super) fn end_connect(&mut self, client: usize, slot: usize, attempt: u64) {
@@ -67,8 +67,8 @@ impl World {
             return;
         }
         let process = self.members[slot].process.as_ref();
-        let door = self.clients[client].door;
-        if !process.is_some_and(|process| process.is_serving || door == Door::Peer) {
+        let door = self.clients[client].listener;
+        if !process.is_some_and(|process| process.is_serving || door == ListenerKind::Peer) {
             return self.with_client(client, |program, scene, wishes| {
                 program.on_broken(scene, wishes);
             });
@@ -78,9 +78,9 @@ impl World {
         let theirs = self.accept(slot, Some(door));
         let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
         let link = self.register([ours, theirs]);
-        if door == Door::Client {
+        if door == ListenerKind::Client {
             // Nothing in these protocols notices bytes that are lost on the way.
-            self.network.spare(link);
+            self.network.make_lossless(link);
         }
         self.clients[client].link = Some(link);
         self.with_client(client, |program, scene, wishes| {
@@ -100,17 +100,17 @@ impl World {
         let slot = &mut self.clients[client];
         if slot.wake_us.is_none_or(|wake_us| at_us < wake_us) {
             slot.wake_us = Some(at_us);
-            self.queue.push(at_us, Happening::Client { client });
+            self.queue.push(at_us, Event::Client { client });
         }
     }
 
     pub(super) fn with_client(
         &mut self,
         client: usize,
-        act: impl FnOnce(&mut dyn Client, &mut Scene<'_>, &mut Vec<Wish>),
+        act: impl FnOnce(&mut dyn Client, &mut Context<'_>, &mut Vec<WorldRequest>),
     ) {
-        let mut wishes = std::mem::take(&mut self.wishes);
-        let mut scene = Scene {
+        let mut wishes = std::mem::take(&mut self.requests);
+        let mut scene = Context {
             now_us: self.now_us,
             present: &self.present,
             phase: self.phase,
@@ -122,68 +122,71 @@ impl World {
         match &mut self.clients[client].program {
             Program::Caller(caller) => act(&mut **caller, &mut scene, &mut wishes),
             Program::Watcher(watcher) => act(&mut **watcher, &mut scene, &mut wishes),
-            Program::Admin(admin) => act(&mut **admin, &mut scene, &mut wishes),
-            Program::Steward(steward) => act(&mut **steward, &mut scene, &mut wishes),
+            Program::LeaderMover(admin) => act(&mut **admin, &mut scene, &mut wishes),
+            Program::Operator(steward) => act(&mut **steward, &mut scene, &mut wishes),
         }
         for wish in wishes.drain(..) {
-            self.grant(client, wish);
+            self.handle_request(client, wish);
         }
-        self.wishes = wishes;
+        self.requests = wishes;
     }
 
-    fn grant(&mut self, client: usize, wish: Wish) {
+    fn handle_request(&mut self, client: usize, wish: WorldRequest) {
         match wish {
-            Wish::Connect(member, door) => self.begin_connect(client, member, door),
-            Wish::Send(bytes) => {
+            WorldRequest::Connect(member, door) => self.begin_connect(client, member, door),
+            WorldRequest::Send(bytes) => {
                 if let Some(link) = self.clients[client].link {
                     self.network.transmit(link, 0, bytes, self.now_us, &mut self.queue);
                 }
             }
-            Wish::HangUp => {
+            WorldRequest::HangUp => {
                 self.clients[client].attempt += 1;
                 if let Some(link) = self.clients[client].link.take() {
                     let at_us = self.network.last_us(link, 0).max(self.now_us) + 1;
-                    self.queue.push(at_us, Happening::Breaks { link });
+                    self.queue.push(at_us, Event::Breaks { link });
                 }
             }
-            Wish::Wake(at_us) => self.wake_client(client, at_us),
-            Wish::Enroll(list) => self.enroll(&list),
-            Wish::Wipe { id, expected } => self.maybe_wipe(client, id, &expected),
+            WorldRequest::Wake(at_us) => self.wake_client(client, at_us),
+            WorldRequest::Enroll(list) => self.enroll(&list),
+            WorldRequest::Wipe { id, expected } => self.maybe_wipe(client, id, &expected),
         }
     }
 }
 
 pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
-    let door = Door::Binary;
-    let slot = |program| ClientSlot { program, link: None, attempt: 0, door, wake_us: None };
+    let door = ListenerKind::Binary;
+    let slot =
+        |program| ClientSlot { program, link: None, attempt: 0, listener: door, wake_us: None };
     // Apart, so that plans are what they were.
     let mut apart = Random::new(plan.seed ^ 0x7096_0000);
-    let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.travel.latency_us;
+    let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.conditions.latency_us;
     let mut tongue = || match apart.chance(plan.grpc_permille) {
-        true => Tongue::Grpc(Habits::draw(&mut apart, is_vast)),
-        false => Tongue::Binary,
+        true => ProtocolKind::Grpc(GrpcOptions::draw(&mut apart, is_vast)),
+        false => ProtocolKind::Binary,
     };
-    let auditor = Watcher::auditor(0, random.fork(), &tongue().prompt());
+    let auditor = Watcher::auditor(0, random.fork(), &tongue().without_slow_reads());
     let mut clients = vec![slot(Program::Watcher(Box::new(auditor)))];
     for _ in 0..plan.watchers {
         let number = clients.len();
-        let interest = Interest {
+        let interest = WatchSpec {
             key: format!("key-{:03}", random.slot(plan.keys)).into_bytes(),
             range_end: if random.chance(700) { b"key-999".to_vec() } else { Vec::new() },
             wants_previous: random.chance(500),
             is_without_puts: random.chance(100),
             is_without_deletes: random.chance(200),
         };
-        let watcher = Watcher::new(number, random.fork(), &tongue().prompt(), interest, 0);
+        let watcher =
+            Watcher::new(number, random.fork(), &tongue().without_slow_reads(), interest, 0);
         clients.push(slot(Program::Watcher(Box::new(watcher))));
     }
     if let Some(mean_us) = plan.move_leader_us {
-        clients.push(slot(Program::Admin(Box::new(Admin::new(random.fork(), mean_us)))));
+        clients
+            .push(slot(Program::LeaderMover(Box::new(LeaderMover::new(random.fork(), mean_us)))));
     }
-    if let Some(turnover) = plan.turnover.clone() {
-        let founders: Vec<u64> = (0..plan.members).map(|slot| founder(slot).id).collect();
-        let steward = Steward::new(random.fork(), turnover, &founders);
-        clients.push(slot(Program::Steward(Box::new(steward))));
+    if let Some(turnover) = plan.churn.clone() {
+        let founders: Vec<u64> = (0..plan.members).map(|slot| initial_member(slot).id).collect();
+        let steward = Operator::new(random.fork(), turnover, &founders);
+        clients.push(slot(Program::Operator(Box::new(steward))));
     }
     for caller in 0..plan.callers.max(plan.members_max()) {
         let size_max = plan.value_size_bytes_max;

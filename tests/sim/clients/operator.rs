@@ -9,21 +9,21 @@
 
 use api::Member;
 use api::wire::{Answer, ClusterRequest, Message};
-use shard::input::Door;
+use shard::input::ListenerKind;
 
 use super::peer_port;
-use super::session::{Client, Line, Phase, Scene, Wish, soon_us};
+use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::members::Ledger;
 use crate::model::Failure;
-use crate::sim::coverage::Sight;
-use crate::sim::plan::Turnover;
+use crate::sim::coverage::Counter;
+use crate::sim::plan::Churn;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 use crate::sim::world::process::peer_url;
 
 /// What it may ask.
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum Operation {
     List { is_linearizable: bool },
     Add { host: usize, is_learner: bool },
     Remove { id: u64 },
@@ -33,13 +33,13 @@ enum Question {
 
 /// See the file's head.
 #[derive(Debug)]
-pub struct Steward {
+pub struct Operator {
     random: Random,
-    turnover: Turnover,
-    line: Line,
+    churn: Churn,
+    connection: Connection,
     next_us: u64,
     /// What it waits for, and since when.
-    waits: Option<(Question, u64)>,
+    pending: Option<(Operation, u64)>,
     /// As told last; empty when it has to be asked for.
     list: Vec<Member>,
     /// A member whose directory is gone, and that is to be removed.
@@ -48,30 +48,30 @@ pub struct Steward {
     free_host: Option<usize>,
     next_host: usize,
     /// Where a member may have been added: the answer was lost, and no list named it yet.
-    hoped_host: Option<usize>,
+    uncertain_host: Option<usize>,
     /// What a peer port answered so far, and since when it is asked.
-    peek: Option<(Vec<u8>, u64)>,
+    peer_query: Option<(Vec<u8>, u64)>,
     /// A new cluster was forced: it does nothing any more.
     is_retired: bool,
     /// What it was told for certain.
     pub ledger: Ledger,
 }
 
-impl Steward {
+impl Operator {
     /// One that looks after a cluster of so many founders.
-    pub fn new(random: Random, turnover: Turnover, founders: &[u64]) -> Steward {
-        Steward {
+    pub fn new(random: Random, turnover: Churn, founders: &[u64]) -> Operator {
+        Operator {
             random,
             next_us: turnover.mean_us,
-            turnover,
-            line: Line::default(),
-            waits: None,
+            churn: turnover,
+            connection: Connection::default(),
+            pending: None,
             list: Vec::new(),
             wiped: None,
             free_host: None,
             next_host: founders.len(),
-            hoped_host: None,
-            peek: None,
+            uncertain_host: None,
+            peer_query: None,
             is_retired: false,
             ledger: Ledger::new(founders),
         }
@@ -89,61 +89,70 @@ impl Steward {
         self.wiped = Some(id);
     }
 
-    fn ask(&mut self, question: Question, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        scene.trace.say(Level::Faults, scene.now_us, || format!("asks for {question:?}"));
+    fn send(
+        &mut self,
+        question: Operation,
+        scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        scene.trace.log(Level::Faults, scene.now_us, || format!("asks for {question:?}"));
         let url;
         let request = match question {
-            Question::List { is_linearizable } => ClusterRequest::MemberList { is_linearizable },
-            Question::Add { host, is_learner } => {
+            Operation::List { is_linearizable } => ClusterRequest::MemberList { is_linearizable },
+            Operation::Add { host, is_learner } => {
                 url = peer_url(host);
                 ClusterRequest::MemberAdd { is_learner, peer_urls: vec![&url] }
             }
-            Question::Remove { id } => ClusterRequest::MemberRemove { id },
-            Question::Promote { id } => ClusterRequest::MemberPromote { id },
-            Question::Move { to } => ClusterRequest::MoveLeader { target_id: to },
+            Operation::Remove { id } => ClusterRequest::MemberRemove { id },
+            Operation::Promote { id } => ClusterRequest::MemberPromote { id },
+            Operation::Move { to } => ClusterRequest::MoveLeader { target_id: to },
         };
-        self.line.speech().request(&request).expect("it is small");
-        self.line.flush(wishes);
-        self.waits = Some((question, scene.now_us));
+        self.connection.protocol().request(&request).expect("it is small");
+        self.connection.flush(wishes);
+        self.pending = Some((question, scene.now_us));
     }
 
     /// The list first, then one change by what it says.
-    fn go_on(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn next_operation(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if self.list.is_empty() {
             // In the end even a quorum may lack whom an addition named whose answer was lost.
             let is_linearizable = scene.phase == Phase::Faults && self.random.chance(300);
-            return self.ask(Question::List { is_linearizable }, scene, wishes);
+            return self.send(Operation::List { is_linearizable }, scene, wishes);
         }
         let list = std::mem::take(&mut self.list);
         let change = match scene.phase {
             Phase::Faults => self.draw_change(&list, wishes),
-            _ => self.draw_repair(&list),
+            _ => self.draw_cleanup(&list),
         };
         match change {
-            Some(change) => self.ask(change, scene, wishes),
-            None => self.rest(scene.now_us),
+            Some(change) => self.send(change, scene, wishes),
+            None => self.schedule_next(scene.now_us),
         }
     }
 
-    fn draw_change(&mut self, list: &[Member], wishes: &mut Vec<Wish>) -> Option<Question> {
+    fn draw_change(
+        &mut self,
+        list: &[Member],
+        wishes: &mut Vec<WorldRequest>,
+    ) -> Option<Operation> {
         if let Some(id) = self.wiped {
-            return Some(Question::Remove { id });
+            return Some(Operation::Remove { id });
         }
         let learner = list.iter().find(|member| member.is_learner);
         if let Some(learner) = learner
             && self.random.chance(500)
         {
-            return Some(Question::Promote { id: learner.id });
+            return Some(Operation::Promote { id: learner.id });
         }
         let any = self.random.pick(list).id;
         let voters = list.iter().filter(|member| !member.is_learner).count();
         match self.random.between(0, 10) {
-            0..4 if list.len() < self.turnover.members_max => Some(self.addition()),
-            4..8 if self.turnover.voters_min < voters => Some(Question::Remove { id: any }),
-            8 => Some(Question::Move { to: any }),
-            9 if self.turnover.has_wipes && self.knows_removals(list) => {
+            0..4 if list.len() < self.churn.members_max => Some(self.addition()),
+            4..8 if self.churn.voters_min < voters => Some(Operation::Remove { id: any }),
+            8 => Some(Operation::Move { to: any }),
+            9 if self.churn.has_wipes && self.knows_removals(list) => {
                 let expected = list.iter().map(|member| member.id).collect();
-                wishes.push(Wish::Wipe { id: any, expected });
+                wishes.push(WorldRequest::Wipe { id: any, expected });
                 None
             }
             _ => None,
@@ -153,65 +162,72 @@ impl Steward {
     /// Whether nobody on the list is removed, or may be: then all of them count, as does the quorum
     /// that is left without one.
     fn knows_removals(&self, list: &[Member]) -> bool {
-        !self.ledger.has_open_removals() && !self.ledger.is_overtaken(list)
+        !self.ledger.has_unknown_removals() && !self.ledger.is_stale(list)
     }
 
     /// What is left to do before a cluster is at rest.
-    fn draw_repair(&mut self, list: &[Member]) -> Option<Question> {
+    fn draw_cleanup(&mut self, list: &[Member]) -> Option<Operation> {
         if let Some(id) = self.wiped {
-            return Some(Question::Remove { id });
+            return Some(Operation::Remove { id });
         }
         let learner = list.iter().find(|member| member.is_learner)?;
-        Some(Question::Promote { id: learner.id })
+        Some(Operation::Promote { id: learner.id })
     }
 
-    fn addition(&mut self) -> Question {
+    fn addition(&mut self) -> Operation {
         let host = self.free_host.take().unwrap_or_else(|| {
             self.next_host += 1;
             self.next_host - 1
         });
-        Question::Add { host, is_learner: self.random.chance(500) }
+        Operation::Add { host, is_learner: self.random.chance(500) }
     }
 
-    fn rest(&mut self, now_us: u64) {
-        let mean_us = self.turnover.mean_us;
+    fn schedule_next(&mut self, now_us: u64) {
+        let mean_us = self.churn.mean_us;
         self.next_us = now_us + self.random.between(mean_us / 2, mean_us * 3 / 2);
     }
 
-    fn on_answer(&mut self, answer: Answer, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        let Some((question, _)) = self.waits.take() else { return };
-        scene.trace.say(Level::Faults, scene.now_us, || format!("got {answer:?}"));
+    fn on_response(
+        &mut self,
+        answer: Answer,
+        scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        let Some((question, _)) = self.pending.take() else { return };
+        scene.trace.log(Level::Faults, scene.now_us, || format!("got {answer:?}"));
         let members = match (question, answer) {
-            (Question::List { .. }, Answer::MemberList(members)) => {
+            (Operation::List { .. }, Answer::MemberList(members)) => {
                 self.next_us = scene.now_us + self.random.between(0, 20_000);
-                self.find_hoped(&members);
-                wishes.push(Wish::Enroll(members.clone()));
+                self.resolve_uncertain_host(&members);
+                wishes.push(WorldRequest::Enroll(members.clone()));
                 self.list = members;
                 return;
             }
-            (Question::Add { is_learner, .. }, Answer::MemberAdd { id, members }) => {
+            (Operation::Add { is_learner, .. }, Answer::MemberAdd { id, members }) => {
                 scene.coverage.add(match is_learner {
-                    true => Sight::LearnerAdded,
-                    false => Sight::VoterAdded,
+                    true => Counter::LearnerAdded,
+                    false => Counter::VoterAdded,
                 });
                 self.ledger.on_added(id);
                 members
             }
-            (Question::Remove { id }, Answer::MemberRemove(members)) => {
-                scene.coverage.add(Sight::MemberRemoved);
+            (Operation::Remove { id }, Answer::MemberRemove(members)) => {
+                scene.coverage.add(Counter::MemberRemoved);
                 self.on_removed(id);
                 members
             }
-            (Question::Promote { .. }, Answer::MemberPromote(members)) => {
-                scene.coverage.add(Sight::LearnerPromoted);
+            (Operation::Promote { .. }, Answer::MemberPromote(members)) => {
+                scene.coverage.add(Counter::LearnerPromoted);
                 members
             }
-            (Question::Move { .. }, Answer::MoveLeader) => return self.rest(scene.now_us),
+            (Operation::Move { .. }, Answer::MoveLeader) => {
+                return self.schedule_next(scene.now_us);
+            }
             (question, answer) => panic!("{answer:?} does not answer {question:?}"),
         };
-        self.ledger.check_told(&members);
-        wishes.push(Wish::Enroll(members));
-        self.rest(scene.now_us);
+        self.ledger.assert_current(&members);
+        wishes.push(WorldRequest::Enroll(members));
+        self.schedule_next(scene.now_us);
     }
 
     fn on_removed(&mut self, id: u64) {
@@ -221,70 +237,75 @@ impl Steward {
         }
     }
 
-    fn on_refused(&mut self, failure: &Failure, scene: &mut Scene<'_>) {
-        let Some((question, _)) = self.waits.take() else { return };
-        scene.trace.say(Level::Faults, scene.now_us, || format!("got {failure:?}"));
-        scene.coverage.add(Sight::ChangeRefused);
-        self.rest(scene.now_us);
+    fn on_refused(&mut self, failure: &Failure, scene: &mut Context<'_>) {
+        let Some((question, _)) = self.pending.take() else { return };
+        scene.trace.log(Level::Faults, scene.now_us, || format!("got {failure:?}"));
+        scene.coverage.add(Counter::ChangeRefused);
+        self.schedule_next(scene.now_us);
         let text = failure.message.as_str();
-        if let (Question::Remove { id }, true) = (question, text == NOT_FOUND) {
+        if let (Operation::Remove { id }, true) = (question, text == NOT_FOUND) {
             // Removed by an earlier question whose answer was lost.
             return self.on_removed(id);
         }
-        if failure.is_certain() || text == UNHEALTHY {
+        if failure.is_definite() || text == UNHEALTHY {
             assert!(REFUSALS.contains(&text), "{question:?} was refused: {failure:?}");
             return;
         }
-        self.forget(question);
+        self.record_unknown(question);
     }
 
     /// Nobody will tell what came of it.
-    fn forget(&mut self, question: Question) {
+    fn record_unknown(&mut self, question: Operation) {
         match question {
-            Question::Add { host, .. } => {
-                self.hoped_host = Some(host);
-                self.ledger.on_addition_open();
+            Operation::Add { host, .. } => {
+                self.uncertain_host = Some(host);
+                self.ledger.on_addition_unknown();
             }
-            Question::Remove { id } => self.ledger.on_removal_open(id),
+            Operation::Remove { id } => self.ledger.on_removal_unknown(id),
             _ => {}
         }
     }
 
-    fn leave(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        if let Some((question, _)) = self.waits.take() {
-            self.forget(question);
+    fn disconnect(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        if let Some((question, _)) = self.pending.take() {
+            self.record_unknown(question);
         }
         self.list.clear();
-        self.peek = None;
-        self.line.hang_up(wishes);
-        wishes.push(Wish::Wake(soon_us(scene.now_us, &mut self.random)));
+        self.peer_query = None;
+        self.connection.hang_up(wishes);
+        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
     }
 
-    fn find_hoped(&mut self, members: &[Member]) {
-        let url = self.hoped_host.map(peer_url);
+    fn resolve_uncertain_host(&mut self, members: &[Member]) {
+        let url = self.uncertain_host.map(peer_url);
         if members.iter().any(|member| member.peer_urls.first() == url.as_ref()) {
-            self.hoped_host = None;
+            self.uncertain_host = None;
         }
     }
 
     /// Asks a peer port for the members: without whom it hopes to have added there may be no
     /// quorum, and then no client is let in.
-    fn begin_peek(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        let member = scene.somebody(&mut self.random);
-        scene.trace.say(Level::Faults, scene.now_us, || format!("asks peer port of {member}"));
-        self.peek = Some((Vec::new(), scene.now_us));
-        wishes.push(Wish::Connect(member, Door::Peer));
+    fn begin_peer_query(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+        let member = scene.random_member(&mut self.random);
+        scene.trace.log(Level::Faults, scene.now_us, || format!("asks peer port of {member}"));
+        self.peer_query = Some((Vec::new(), scene.now_us));
+        wishes.push(WorldRequest::Connect(member, ListenerKind::Peer));
     }
 
-    fn on_peeked(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        let Some((answer, _)) = &mut self.peek else { return };
+    fn on_peer_response(
+        &mut self,
+        bytes: &[u8],
+        scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        let Some((answer, _)) = &mut self.peer_query else { return };
         answer.extend(bytes);
         if let Some(members) = peer_port::members_of(answer) {
-            scene.trace.say(Level::Faults, scene.now_us, || format!("got {members:?}"));
-            scene.coverage.add(Sight::PeersPortAsked);
-            self.find_hoped(&members);
-            wishes.push(Wish::Enroll(members));
-            self.leave(scene, wishes);
+            scene.trace.log(Level::Faults, scene.now_us, || format!("got {members:?}"));
+            scene.coverage.add(Counter::PeerPortQueried);
+            self.resolve_uncertain_host(&members);
+            wishes.push(WorldRequest::Enroll(members));
+            self.disconnect(scene, wishes);
         }
     }
 
@@ -294,57 +315,67 @@ impl Steward {
     }
 }
 
-impl Client for Steward {
-    fn on_wake(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+impl Client for Operator {
+    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if Phase::Calm < scene.phase || self.is_retired {
             return;
         }
-        let is_late =
-            self.waits.as_ref().is_some_and(|(_, since_us)| since_us + PATIENCE_US < scene.now_us);
-        if is_late || self.line.is_overdue(scene.now_us) {
+        let is_late = self
+            .pending
+            .as_ref()
+            .is_some_and(|(_, since_us)| since_us + REQUEST_TIMEOUT_US < scene.now_us);
+        if is_late || self.connection.is_overdue(scene.now_us) {
             // The next one is asked elsewhere.
-            return self.leave(scene, wishes);
+            return self.disconnect(scene, wishes);
         }
-        wishes.push(Wish::Wake(scene.now_us + WAKE_US));
-        if let Some((_, since_us)) = self.peek {
-            if since_us + PATIENCE_US < scene.now_us {
-                self.leave(scene, wishes);
+        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
+        if let Some((_, since_us)) = self.peer_query {
+            if since_us + REQUEST_TIMEOUT_US < scene.now_us {
+                self.disconnect(scene, wishes);
             }
             return;
         }
-        if self.line.is_apart() {
-            let is_in_doubt = scene.phase == Phase::Calm && self.hoped_host.is_some();
+        if self.connection.is_disconnected() {
+            let is_in_doubt = scene.phase == Phase::Calm && self.uncertain_host.is_some();
             if is_in_doubt && self.random.chance(300) {
-                return self.begin_peek(scene, wishes);
+                return self.begin_peer_query(scene, wishes);
             }
-            let member = scene.somebody(&mut self.random);
-            self.line.connect(member, scene.now_us, wishes);
-        } else if self.line.is_open() && self.waits.is_none() && self.next_us <= scene.now_us {
+            let member = scene.random_member(&mut self.random);
+            self.connection.connect(member, scene.now_us, wishes);
+        } else if self.connection.is_open()
+            && self.pending.is_none()
+            && self.next_us <= scene.now_us
+        {
             if self.list.is_empty() && self.random.chance(200) {
-                return self.leave(scene, wishes);
+                return self.disconnect(scene, wishes);
             }
-            self.go_on(scene, wishes);
+            self.next_operation(scene, wishes);
         }
     }
 
-    fn on_connected(&mut self, number: u64, _scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
-        if self.peek.is_some() {
-            return wishes.push(Wish::Send(peer_port::QUESTION.to_vec()));
+    fn on_connected(
+        &mut self,
+        number: u64,
+        _scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    ) {
+        if self.peer_query.is_some() {
+            return wishes.push(WorldRequest::Send(peer_port::REQUEST.to_vec()));
         }
-        self.line.on_connected(number, wishes);
+        self.connection.on_connected(number, wishes);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if self.is_retired {
             return;
         }
-        if self.peek.is_some() {
-            return self.on_peeked(bytes, scene, wishes);
+        if self.peer_query.is_some() {
+            return self.on_peer_response(bytes, scene, wishes);
         }
         let mut told = Vec::new();
         let mut is_over = false;
-        let is_right = self.line.feed(bytes, &mut |message| match message {
-            Message::Reply { opcode, body, .. } => {
+        let is_right = self.connection.feed(bytes, &mut |message| match message {
+            Message::Response { opcode, body, .. } => {
                 let (_, answer) = Answer::decode(opcode, body).expect("what verifies decodes");
                 told.push(Ok(answer));
             }
@@ -355,26 +386,26 @@ impl Client for Steward {
         });
         for told in told {
             match told {
-                Ok(answer) => self.on_answer(answer, scene, wishes),
+                Ok(answer) => self.on_response(answer, scene, wishes),
                 Err(failure) => self.on_refused(&failure, scene),
             }
         }
         if !is_right || is_over {
-            self.leave(scene, wishes);
+            self.disconnect(scene, wishes);
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if self.is_retired {
             return;
         }
-        if let Some((question, _)) = self.waits.take() {
-            self.forget(question);
+        if let Some((question, _)) = self.pending.take() {
+            self.record_unknown(question);
         }
         self.list.clear();
-        self.peek = None;
-        self.line.on_broken();
-        wishes.push(Wish::Wake(soon_us(scene.now_us, &mut self.random)));
+        self.peer_query = None;
+        self.connection.on_broken();
+        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
     }
 }
 
@@ -397,4 +428,4 @@ const REFUSALS: [&str; 11] = [
 /// It looks after itself this often.
 const WAKE_US: u64 = 50_000;
 /// A question without an answer after this long is given up.
-const PATIENCE_US: u64 = 4_000_000;
+const REQUEST_TIMEOUT_US: u64 = 4_000_000;

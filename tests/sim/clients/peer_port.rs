@@ -8,7 +8,7 @@
 use api::Member;
 
 /// The question.
-pub const QUESTION: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
+pub const REQUEST: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
 
 /// The members that an answer lists; `None` while it is not whole.
 pub fn members_of(answer: &[u8]) -> Option<Vec<Member>> {
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_answers_are_read_and_others_are_not() {
+    fn only_complete_responses_are_parsed() {
         let body = "[{\"id\":256,\"peerURLs\":[\"http://m0:2380\"],\"name\":\"m0\"},\
                     {\"id\":9,\"peerURLs\":[\"http://m1:2380\"],\"isLearner\":true}]\n";
         let size = body.len();

@@ -6,17 +6,17 @@ use api::wire;
 use api::wire::{
     ClientHello, ClientSession, Message, WatchCreateRequest, WatchFilter, events_cost_bytes,
 };
-use shard::input::Door;
+use shard::input::ListenerKind;
 
 use super::grpc;
 use super::session::Protocol;
-use crate::check::watches::Told;
-use crate::model::watch::Interest;
-use crate::model::{Answer, Failure, Request};
+use crate::check::watches::WatchMessage;
+use crate::model::watch::WatchSpec;
+use crate::model::{Failure, Request, Response};
 
 /// What a client is told.
 #[derive(Debug)]
-pub enum Said {
+pub enum Incoming {
     /// A call was answered.
     Done {
         /// The call.
@@ -24,7 +24,7 @@ pub enum Said {
         /// The header's revision.
         revision: i64,
         /// The answer.
-        answer: Answer,
+        response: Response,
     },
     /// A call failed.
     Failed {
@@ -34,25 +34,25 @@ pub enum Said {
         failure: Failure,
     },
     /// The watch was told something.
-    Watch(Told),
+    Watch(WatchMessage),
     /// The connection is of no more use.
-    Over,
+    Finished,
 }
 
 /// Which protocol a client speaks.
 #[derive(Clone, Debug)]
-pub enum Tongue {
+pub enum ProtocolKind {
     /// The binary protocol.
     Binary,
     /// gRPC, in its own way.
-    Grpc(grpc::Habits),
+    Grpc(grpc::GrpcOptions),
 }
 
-impl Tongue {
+impl ProtocolKind {
     /// The same for a watch, which has to keep up with what others write.
-    pub fn prompt(mut self) -> Tongue {
-        if let Tongue::Grpc(habits) = &mut self {
-            habits.manners.is_slow = false;
+    pub fn without_slow_reads(mut self) -> ProtocolKind {
+        if let ProtocolKind::Grpc(habits) = &mut self {
+            habits.http2.is_slow = false;
         }
         self
     }
@@ -60,7 +60,7 @@ impl Tongue {
 
 /// A connection in either protocol.
 #[derive(Debug)]
-pub enum Speech {
+pub enum ProtocolSession {
     /// The binary protocol, and its watch.
     Binary(ClientSession, Option<u64>),
     /// gRPC.
@@ -77,54 +77,56 @@ pub fn new_session() -> ClientSession {
     ClientSession::new(&ClientHello { client: "simulated", ..ClientHello::default() })
 }
 
-impl Speech {
+impl ProtocolSession {
     /// A connection at its beginning.
-    pub fn new(tongue: &Tongue) -> Speech {
+    pub fn new(tongue: &ProtocolKind) -> ProtocolSession {
         match tongue {
-            Tongue::Binary => Speech::Binary(new_session(), None),
-            Tongue::Grpc(habits) => Speech::Grpc(Box::new(grpc::Session::new(habits.clone()))),
+            ProtocolKind::Binary => ProtocolSession::Binary(new_session(), None),
+            ProtocolKind::Grpc(habits) => {
+                ProtocolSession::Grpc(Box::new(grpc::Session::new(habits.clone())))
+            }
         }
     }
 
     /// Makes a call; `timeout_ms` holds where the protocol has time limits.
     pub fn call(&mut self, request: &Request, timeout_ms: Option<u64>) -> u64 {
         match self {
-            Speech::Binary(session, _) => match session.request(&request.wire()) {
+            ProtocolSession::Binary(session, _) => match session.request(&request.wire()) {
                 Ok(id) => id,
                 Err(wire::RequestTooLarge) => panic!("drawn requests fit: {request:?}"),
             },
-            Speech::Grpc(session) => session.call(request, timeout_ms),
+            ProtocolSession::Grpc(session) => session.call(request, timeout_ms),
         }
     }
 
     /// Time has passed: slow readers make room.
     pub fn tick(&mut self) {
-        if let Speech::Grpc(session) = self {
+        if let ProtocolSession::Grpc(session) = self {
             session.tick();
         }
     }
 
     /// Whether more calls may be made.
-    pub fn takes_calls(&self) -> bool {
+    pub fn accepts_calls(&self) -> bool {
         match self {
-            Speech::Binary(..) => true,
-            Speech::Grpc(session) => session.takes_calls(),
+            ProtocolSession::Binary(..) => true,
+            ProtocolSession::Grpc(session) => session.accepts_calls(),
         }
     }
 
     /// Gives a call up, where the protocol can.
     pub fn abandon(&mut self, id: u64) -> bool {
         match self {
-            Speech::Binary(..) => false,
-            Speech::Grpc(session) => session.abandon(id),
+            ProtocolSession::Binary(..) => false,
+            ProtocolSession::Grpc(session) => session.abandon(id),
         }
     }
 
     /// Opens the connection's watch.
-    pub fn watch(&mut self, interest: &Interest, start_revision: i64) {
+    pub fn watch(&mut self, interest: &WatchSpec, start_revision: i64) {
         let (session, watch) = match self {
-            Speech::Binary(session, watch) => (session, watch),
-            Speech::Grpc(session) => return session.watch(interest, start_revision),
+            ProtocolSession::Binary(session, watch) => (session, watch),
+            ProtocolSession::Grpc(session) => return session.watch(interest, start_revision),
         };
         let filter = match (interest.is_without_puts, interest.is_without_deletes) {
             (false, false) => WatchFilter::All,
@@ -146,65 +148,67 @@ impl Speech {
     }
 
     /// Asks the watch how far it is.
-    pub fn ask_progress(&mut self) {
+    pub fn request_progress(&mut self) {
         match self {
-            Speech::Binary(session, Some(watch)) => session.watch_progress(*watch),
-            Speech::Binary(_, None) => {}
-            Speech::Grpc(session) => session.ask_progress(),
+            ProtocolSession::Binary(session, Some(watch)) => session.watch_progress(*watch),
+            ProtocolSession::Binary(_, None) => {}
+            ProtocolSession::Grpc(session) => session.request_progress(),
         }
     }
 }
 
-impl Protocol for Speech {
-    type Said<'a> = Said;
+impl Protocol for ProtocolSession {
+    type Incoming<'a> = Incoming;
 
-    fn door(&self) -> Door {
+    fn listener(&self) -> ListenerKind {
         match self {
-            Speech::Binary(..) => Door::Binary,
-            Speech::Grpc(_) => Door::Client,
+            ProtocolSession::Binary(..) => ListenerKind::Binary,
+            ProtocolSession::Grpc(_) => ListenerKind::Client,
         }
     }
 
-    fn is_greeted(&self) -> bool {
+    fn is_established(&self) -> bool {
         match self {
-            Speech::Binary(session, _) => Protocol::is_greeted(session),
-            Speech::Grpc(session) => session.is_greeted(),
+            ProtocolSession::Binary(session, _) => Protocol::is_established(session),
+            ProtocolSession::Grpc(session) => session.is_established(),
         }
     }
 
     fn restart(&mut self) {
         match self {
-            Speech::Binary(session, watch) => {
+            ProtocolSession::Binary(session, watch) => {
                 session.restart();
                 *watch = None;
             }
-            Speech::Grpc(session) => **session = grpc::Session::new(session.habits().clone()),
+            ProtocolSession::Grpc(session) => {
+                **session = grpc::Session::new(session.options().clone())
+            }
         }
     }
 
     fn take_output(&mut self) -> Vec<u8> {
         match self {
-            Speech::Binary(session, _) => Protocol::take_output(session),
-            Speech::Grpc(session) => session.take_output(),
+            ProtocolSession::Binary(session, _) => Protocol::take_output(session),
+            ProtocolSession::Grpc(session) => session.take_output(),
         }
     }
 
-    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Said)) -> bool {
+    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) -> bool {
         match self {
-            Speech::Binary(session, watch) => {
+            ProtocolSession::Binary(session, watch) => {
                 let mut taken_bytes = 0;
                 let is_right = Protocol::feed(session, bytes, &mut |message| {
                     if let Message::WatchEvents { events, .. } = &message {
                         taken_bytes += events_cost_bytes(events);
                     }
-                    hear(message, on_said);
+                    translate(message, on_said);
                 });
                 if let (Some(watch), 1..) = (watch, taken_bytes) {
                     session.watch_credit(*watch, taken_bytes);
                 }
                 is_right
             }
-            Speech::Grpc(session) => {
+            ProtocolSession::Grpc(session) => {
                 session.feed(bytes, on_said);
                 true
             }
@@ -213,34 +217,36 @@ impl Protocol for Speech {
 }
 
 /// A message of the binary protocol in common words.
-fn hear(message: Message<'_>, on_said: &mut dyn FnMut(Said)) {
+fn translate(message: Message<'_>, on_said: &mut dyn FnMut(Incoming)) {
     match message {
-        Message::Reply { request_id: id, opcode, body } => {
+        Message::Response { request_id: id, opcode, body } => {
             let (header, answer) =
                 wire::Answer::decode(opcode, body).expect("answers that verify decode");
-            let answer = Answer::of(answer).expect("only known requests are made");
-            on_said(Said::Done { id, revision: header.revision, answer });
+            let answer = Response::of(answer).expect("only known requests are made");
+            on_said(Incoming::Done { id, revision: header.revision, response: answer });
         }
-        Message::Error { request_id: 0, .. } | Message::GoAway { .. } => on_said(Said::Over),
+        Message::Error { request_id: 0, .. } | Message::GoAway { .. } => {
+            on_said(Incoming::Finished)
+        }
         Message::Error { request_id: id, code, message } => {
-            on_said(Said::Failed { id, failure: Failure::new(code, message) });
+            on_said(Incoming::Failed { id, failure: Failure::new(code, message) });
         }
         Message::WatchCreated { header, .. } => {
-            on_said(Said::Watch(Told::Created(header.revision)))
+            on_said(Incoming::Watch(WatchMessage::Created(header.revision)))
         }
         Message::WatchEvents { header, events, .. } => {
-            on_said(Said::Watch(Told::Events(header.revision, events)));
+            on_said(Incoming::Watch(WatchMessage::Events(header.revision, events)));
         }
         Message::WatchProgressed { header, .. } => {
-            on_said(Said::Watch(Told::Progress(header.revision)));
+            on_said(Incoming::Watch(WatchMessage::Progress(header.revision)));
         }
         Message::WatchCanceled { canceled, .. } if canceled.reason == STOPPED => {
             // It was not created.
-            on_said(Said::Over);
+            on_said(Incoming::Finished);
         }
         Message::WatchCanceled { canceled, .. } => {
-            on_said(Said::Watch(Told::Canceled(canceled.compact_revision)));
-            on_said(Said::Over);
+            on_said(Incoming::Watch(WatchMessage::Canceled(canceled.compact_revision)));
+            on_said(Incoming::Finished);
         }
         Message::Hello(_) | Message::Reconnect { .. } => {}
     }

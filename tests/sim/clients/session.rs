@@ -4,7 +4,7 @@
 
 use api::Member;
 use api::wire::{ClientSession, Message};
-use shard::input::Door;
+use shard::input::ListenerKind;
 
 use super::protocol::new_session;
 use super::workload::Seen;
@@ -27,7 +27,7 @@ pub enum Phase {
 }
 
 /// What a client sees and may change.
-pub struct Scene<'a> {
+pub struct Context<'a> {
     /// Now.
     pub now_us: u64,
     /// Members that there are to talk to, by slot.
@@ -44,18 +44,18 @@ pub struct Scene<'a> {
     pub coverage: &'a mut Coverage,
 }
 
-impl Scene<'_> {
+impl Context<'_> {
     /// One of the members.
-    pub fn somebody(&self, random: &mut Random) -> usize {
+    pub fn random_member(&self, random: &mut Random) -> usize {
         *random.pick(self.present)
     }
 }
 
 /// What a client wants of the world.
 #[derive(Debug)]
-pub enum Wish {
+pub enum WorldRequest {
     /// A connection to one of this member's ports.
-    Connect(usize, Door),
+    Connect(usize, ListenerKind),
     /// These bytes sent.
     Send(Vec<u8>),
     /// The connection closed.
@@ -76,40 +76,45 @@ pub enum Wish {
 /// A program that talks to members.
 pub trait Client {
     /// Its time has come.
-    fn on_wake(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>);
+    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
     /// The connection it wished for is there, under a number never used before.
-    fn on_connected(&mut self, number: u64, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>);
+    fn on_connected(
+        &mut self,
+        number: u64,
+        scene: &mut Context<'_>,
+        wishes: &mut Vec<WorldRequest>,
+    );
     /// Bytes came.
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Scene<'_>, wishes: &mut Vec<Wish>);
+    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
     /// The connection is gone, or did not come about.
-    fn on_broken(&mut self, scene: &mut Scene<'_>, wishes: &mut Vec<Wish>);
+    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
 }
 
 /// What is spoken on a connection, bytes in and bytes out.
 pub trait Protocol: 'static {
     /// What the other side says.
-    type Said<'a>;
+    type Incoming<'a>;
 
     /// Where it is spoken.
-    fn door(&self) -> Door;
+    fn listener(&self) -> ListenerKind;
     /// Whether the other side has let it in.
-    fn is_greeted(&self) -> bool;
+    fn is_established(&self) -> bool;
     /// Begins anew, for another connection.
     fn restart(&mut self);
     /// Bytes to send.
     fn take_output(&mut self) -> Vec<u8>;
     /// Takes bytes. False if they were none of the protocol's.
-    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Self::Said<'_>)) -> bool;
+    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Self::Incoming<'_>)) -> bool;
 }
 
 impl Protocol for ClientSession {
-    type Said<'a> = Message<'a>;
+    type Incoming<'a> = Message<'a>;
 
-    fn door(&self) -> Door {
-        Door::Binary
+    fn listener(&self) -> ListenerKind {
+        ListenerKind::Binary
     }
 
-    fn is_greeted(&self) -> bool {
+    fn is_established(&self) -> bool {
         self.server().is_some()
     }
 
@@ -133,32 +138,32 @@ impl Protocol for ClientSession {
 /// How far a connection has come.
 #[derive(Debug)]
 enum State {
-    Apart,
+    Disconnected,
     Connecting,
-    Greeting,
+    Handshaking,
     Open,
 }
 
 /// The line of a client to a member.
 #[derive(Debug)]
-pub struct Line<P = ClientSession> {
+pub struct Connection<P = ClientSession> {
     state: State,
-    speech: P,
+    protocol: P,
     /// Number of the connection.
     pub number: u64,
     since_us: u64,
 }
 
-impl Default for Line {
-    fn default() -> Line {
-        Line::new(new_session())
+impl Default for Connection {
+    fn default() -> Connection {
+        Connection::new(new_session())
     }
 }
 
-impl<P: Protocol> Line<P> {
+impl<P: Protocol> Connection<P> {
     /// A line that is not there yet.
-    pub fn new(speech: P) -> Line<P> {
-        Line { state: State::Apart, speech, number: 0, since_us: 0 }
+    pub fn new(speech: P) -> Connection<P> {
+        Connection { state: State::Disconnected, protocol: speech, number: 0, since_us: 0 }
     }
 
     /// Whether requests may be made.
@@ -167,60 +172,60 @@ impl<P: Protocol> Line<P> {
     }
 
     /// Whether there is nothing and nothing is wished for.
-    pub fn is_apart(&self) -> bool {
-        matches!(self.state, State::Apart)
+    pub fn is_disconnected(&self) -> bool {
+        matches!(self.state, State::Disconnected)
     }
 
     /// Whether it has not opened in a long time.
     pub fn is_overdue(&self, now_us: u64) -> bool {
-        !self.is_open() && !self.is_apart() && self.since_us + GREETING_US_MAX < now_us
+        !self.is_open() && !self.is_disconnected() && self.since_us + HANDSHAKE_US_MAX < now_us
     }
 
     /// Wishes for a connection.
-    pub fn connect(&mut self, member: usize, now_us: u64, wishes: &mut Vec<Wish>) {
-        assert!(self.is_apart());
+    pub fn connect(&mut self, member: usize, now_us: u64, wishes: &mut Vec<WorldRequest>) {
+        assert!(self.is_disconnected());
         self.state = State::Connecting;
         self.since_us = now_us;
-        wishes.push(Wish::Connect(member, self.speech.door()));
+        wishes.push(WorldRequest::Connect(member, self.protocol.listener()));
     }
 
     /// It is there: the greeting goes out.
-    pub fn on_connected(&mut self, number: u64, wishes: &mut Vec<Wish>) {
-        self.state = State::Greeting;
+    pub fn on_connected(&mut self, number: u64, wishes: &mut Vec<WorldRequest>) {
+        self.state = State::Handshaking;
         self.number = number;
-        self.speech.restart();
+        self.protocol.restart();
         self.flush(wishes);
     }
 
     /// It is gone.
     pub fn on_broken(&mut self) {
-        self.state = State::Apart;
+        self.state = State::Disconnected;
     }
 
     /// Gives it up.
-    pub fn hang_up(&mut self, wishes: &mut Vec<Wish>) {
-        self.state = State::Apart;
-        wishes.push(Wish::HangUp);
+    pub fn hang_up(&mut self, wishes: &mut Vec<WorldRequest>) {
+        self.state = State::Disconnected;
+        wishes.push(WorldRequest::HangUp);
     }
 
     /// The protocol.
-    pub fn speech(&mut self) -> &mut P {
-        &mut self.speech
+    pub fn protocol(&mut self) -> &mut P {
+        &mut self.protocol
     }
 
     /// What the protocol has to say goes out.
-    pub fn flush(&mut self, wishes: &mut Vec<Wish>) {
-        let bytes = self.speech.take_output();
+    pub fn flush(&mut self, wishes: &mut Vec<WorldRequest>) {
+        let bytes = self.protocol.take_output();
         if !bytes.is_empty() {
-            wishes.push(Wish::Send(bytes));
+            wishes.push(WorldRequest::Send(bytes));
         }
     }
 
     /// Takes bytes. False if they were none of the protocol's: the connection is of no more use,
     /// which a client may see only where the network loses bytes.
-    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(P::Said<'_>)) -> bool {
-        let is_right = self.speech.feed(bytes, on_said);
-        if self.speech.is_greeted() && matches!(self.state, State::Greeting) {
+    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(P::Incoming<'_>)) -> bool {
+        let is_right = self.protocol.feed(bytes, on_said);
+        if self.protocol.is_established() && matches!(self.state, State::Handshaking) {
             self.state = State::Open;
         }
         is_right
@@ -233,4 +238,4 @@ pub fn soon_us(now_us: u64, random: &mut Random) -> u64 {
 }
 
 /// A connection that has not opened after this long is given up.
-const GREETING_US_MAX: u64 = 3_000_000;
+const HANDSHAKE_US_MAX: u64 = 3_000_000;

@@ -25,7 +25,7 @@ pub struct Seen {
     /// Highest revision in an answer.
     pub revision: i64,
     /// The watch of everything has heard all up to here: nothing behind it may be compacted.
-    pub heard: i64,
+    pub audited_revision: i64,
 }
 
 /// Leases a client has at a time.
@@ -64,7 +64,7 @@ impl Workload {
             3 => Request::Txn(self.txn(random, seen, 0)),
             4 => self.lease(random),
             5 => Request::Compact {
-                revision: seen.heard - random.between(0, 10) as i64,
+                revision: seen.audited_revision - random.between(0, 10) as i64,
                 is_physical: random.chance(300),
             },
             _ => self.mistake(random, seen),
@@ -248,7 +248,7 @@ mod tests {
         let mut random = Random::new(1);
         let mut values = BTreeSet::new();
         for _ in 0..2_000 {
-            let request = workload.draw(&mut random, Seen { revision: 50, heard: 40 });
+            let request = workload.draw(&mut random, Seen { revision: 50, audited_revision: 40 });
             assert_eq!(check(&request), Ok(()), "{request:?}");
             if let Request::Put(put) = request {
                 assert!(values.insert(put.value));

@@ -5,12 +5,12 @@
 //! system tree. Every later copy of that page inherits the bit, so the member's checkpoints differ from
 //! the others' until it re-seeds, while its responses stay right and the history can be judged as usual.
 
-use engine::page::layout::{header_mut, seal_page};
+use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
 use engine::page::meta::{Meta, choose_meta};
 
-use crate::check::Complaint;
-use crate::sim::coverage::Sight;
+use crate::check::Violation;
+use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 
@@ -21,7 +21,7 @@ const SYSTEM_TREE: usize = 2;
 impl World {
     /// A bit of a page changes on the disk, and the running process sees that on its next read.
     pub(crate) fn rot_live_page(&mut self) {
-        let slot = self.plan.rotten;
+        let slot = self.plan.corrupt_member;
         let member = &mut self.members[slot];
         let Some(process) = &mut member.process else { return };
         let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
@@ -34,15 +34,15 @@ impl World {
         let (byte, bit) = (self.random.slot(PAGE_SIZE_BYTES), self.random.slot(8) as u32);
         file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
         map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
-        self.coverage.add(Sight::LivePageRotten);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::LivePageCorrupted);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("a bit of page {page} changed under running member {slot}")
         });
     }
 
     /// The member is killed, and its newest checkpoint becomes a different, valid one.
     pub(crate) fn diverge(&mut self) {
-        let slot = self.plan.rotten;
+        let slot = self.plan.corrupt_member;
         self.kill(slot);
         let Some(mut meta) = self.newest_meta(slot) else { return };
         let tree = &mut meta.trees[SYSTEM_TREE];
@@ -53,16 +53,16 @@ impl World {
             return;
         }
         header_mut(&mut page).reserved[0] = 1;
-        tree.checksum = seal_page(&mut page);
+        tree.checksum = checksum_page(&mut page);
         disk.write_pages(root, &page);
         disk.write_pages(meta.slot(), &meta.encode());
         disk.pages_mut().sync();
-        self.coverage.add(Sight::StoreDiverged);
-        self.trace.say(Level::Faults, self.now_us, || format!("member {slot}'s store diverged"));
+        self.coverage.add(Counter::StoreDiverged);
+        self.trace.log(Level::Faults, self.now_us, || format!("member {slot}'s store diverged"));
     }
 
     /// At rest, members with a checkpoint of the same entry have the same checkpoint.
-    pub(crate) fn judge_convergence(&self) -> Result<(), Complaint> {
+    pub(crate) fn check_convergence(&self) -> Result<(), Violation> {
         let metas: Vec<Meta> =
             self.present.iter().filter_map(|slot| self.newest_meta(*slot)).collect();
         let differs = |one: &&Meta| {
@@ -73,7 +73,7 @@ impl World {
         match metas.iter().find(differs) {
             Some(meta) => {
                 let what = format!("the stores still differ at entry {}", meta.applied_index);
-                Err(Complaint::new("replicas", what))
+                Err(Violation::new("replicas", what))
             }
             None => Ok(()),
         }

@@ -11,7 +11,7 @@ use engine::wal::recovery::recover;
 use net::peer::Watermark;
 
 use crate::sim::clients::Program;
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 use crate::sim::world::process::Standing;
@@ -42,7 +42,7 @@ fn log_end(disk: &DiskImage) -> LogEnd {
 impl World {
     /// Takes a copy of one member's disk, or puts the copy back once the others can notice.
     pub(crate) fn roll_back(&mut self) {
-        let slot = self.plan.rotten;
+        let slot = self.plan.corrupt_member;
         if self.present.len() < 3 {
             return;
         }
@@ -54,15 +54,15 @@ impl World {
             self.copy = Some(copy);
             return;
         }
-        self.coverage.add(Sight::RolledBack);
-        self.trace.say(Level::Faults, self.now_us, || format!("member {slot} is rolled back"));
+        self.coverage.add(Counter::RolledBack);
+        self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is rolled back"));
         // An operator may use the same copy again.
         self.copy = self.random.chance(300).then(|| copy.clone());
         let is_silent = self.random.chance(300);
         self.end_process(slot, is_silent);
         self.members[slot].disk = copy;
         self.members[slot].wal_written.clear();
-        self.log_book.on_rolled_back(slot as u64);
+        self.raft_checker.on_rolled_back(slot as u64);
         self.start_later(slot);
         // What the member forgot is in most danger when its only other holder is away.
         let leader = self.present.iter().copied().find(|other| self.members[*other].is_leading);
@@ -82,7 +82,7 @@ impl World {
         let id = self.members[slot].config.member_id;
         self.present.clone().into_iter().filter(|other| *other != slot).all(|other| {
             let recovered = recover(&self.durable_disk(other)).ok();
-            let note = recovered.as_ref().and_then(|recovered| recovered.notes.get(&id));
+            let note = recovered.as_ref().and_then(|recovered| recovered.metadata.get(&id));
             let watermark = note.and_then(|note| note.last_chunk()).map(Watermark::from_bytes);
             watermark.is_some_and(|seen| copy.term < seen.term || copy.last_index < seen.index)
         })
@@ -101,8 +101,8 @@ impl World {
             (last_term, last_index, !is_voter)
         };
         let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
-        self.coverage.add(Sight::Forced);
-        self.trace.say(Level::Faults, self.now_us, || format!("member {chosen} is forced"));
+        self.coverage.add(Counter::Forced);
+        self.trace.log(Level::Faults, self.now_us, || format!("member {chosen} is forced"));
         for slot in 0..self.members.len() {
             self.end_process(slot, false);
             if slot != chosen {
@@ -115,7 +115,7 @@ impl World {
         member.config.raft.is_force_new_cluster = true;
         member.config.epoch += 1;
         for client in &mut self.clients {
-            if let Program::Steward(steward) = &mut client.program {
+            if let Program::Operator(steward) = &mut client.program {
                 steward.retire(member.config.member_id);
             }
         }

@@ -11,7 +11,7 @@
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
 
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
@@ -20,11 +20,11 @@ use crate::sim::world::process::Standing;
 impl World {
     /// Something on the damaged disk cannot be read from now on.
     pub(crate) fn break_block(&mut self) {
-        let slot = self.plan.rotten;
+        let slot = self.plan.corrupt_member;
         match self.random.between(0, 100) {
             // Who cannot know its vote stays away: nobody tells the operator to replace it.
-            0..45 if self.plan.turnover.is_none() => self.break_frame(slot),
-            45..60 if self.break_side(slot) => {}
+            0..45 if self.plan.churn.is_none() => self.break_frame(slot),
+            45..60 if self.break_staging(slot) => {}
             _ => self.break_page(slot),
         }
         if self.random.chance(KILLS_PERMILLE) {
@@ -47,10 +47,10 @@ impl World {
         let is_met = self.random.chance(500);
         if is_met && let Some(process) = &mut self.members[slot].process {
             let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
-            map.break_page(PageNumber(page));
+            map.make_unreadable(PageNumber(page));
         }
-        self.coverage.add(Sight::PageUnreadable);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::PageUnreadable);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("page {page} of member {slot} cannot be read")
         });
     }
@@ -64,37 +64,37 @@ impl World {
         let blocks = written.size_bytes / BLOCK_SIZE_BYTES;
         let block = written.offset_bytes / BLOCK_SIZE_BYTES + self.random.between(0, blocks);
         self.members[slot].disk.segment_mut(written.segment).break_block(block);
-        self.coverage.add(Sight::FrameUnreadable);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::FrameUnreadable);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("block {block} of {:?} of member {slot} cannot be read", written.segment)
         });
     }
 
     /// Whether a start is refused because of what cannot be read: a frame was lost at both its ends,
     /// and nothing behind it says whom the member voted for.
-    pub(crate) fn is_loss_told(&self, slot: usize, refusal: &StartError) -> bool {
+    pub(crate) fn is_expected_refusal(&self, slot: usize, refusal: &StartError) -> bool {
         let is_lost = matches!(refusal, StartError::WalUnreadable(_));
-        is_lost && self.plan.may_rot(slot) && self.plan.has(FaultKind::LatentError)
+        is_lost && self.plan.may_be_corrupt(slot) && self.plan.has(FaultKind::LatentError)
     }
 
     /// The member is lost, and says so: the others go on without it.
     pub(crate) fn lose_member(&mut self, slot: usize, refusal: &StartError) {
         self.members[slot].standing = Standing::Gone;
         self.present.retain(|present| *present != slot);
-        self.coverage.add(Sight::MemberLost);
-        self.trace.say(Level::Faults, self.now_us, || format!("member {slot} is lost: {refusal}"));
+        self.coverage.add(Counter::MemberLost);
+        self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is lost: {refusal}"));
     }
 
     /// False if no state is on its way.
-    fn break_side(&mut self, slot: usize) -> bool {
-        let Some(file) = self.members[slot].disk.maybe_side_mut() else { return false };
+    fn break_staging(&mut self, slot: usize) -> bool {
+        let Some(file) = self.members[slot].disk.maybe_staging_mut() else { return false };
         let count = file.size_bytes() / BLOCK_SIZE_BYTES;
         if count == 0 {
             return false;
         }
         file.break_block(self.random.between(0, count));
-        self.coverage.add(Sight::SideUnreadable);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::StagingUnreadable);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("a page of member {slot}'s side file cannot be read")
         });
         true

@@ -10,50 +10,50 @@
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 
 /// Which of a member's writes of pages goes astray.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Astray {
+pub enum MisdirectNext {
     /// None.
     #[default]
     None,
     /// The next one.
-    NextPage,
+    AnyPage,
     /// The next one of a meta page.
-    NextMeta,
+    MetaPage,
 }
 
 /// Pages of a write that will not be where they should when it is synced.
 #[derive(Clone, Copy, Debug)]
-pub struct Stray {
+pub struct MisdirectedWrite {
     first: u64,
     pages: u64,
     /// Where they are instead.
     target: Option<u64>,
     /// They leave the page cache.
-    is_seen: bool,
+    is_evicted: bool,
 }
 
 impl World {
     /// One of the next writes of the member whose disk is damaged goes astray.
-    pub(crate) fn begin_straying(&mut self) {
+    pub(crate) fn arm_misdirection(&mut self) {
         let is_meta = self.random.chance(META_PERMILLE);
-        let astray = if is_meta { Astray::NextMeta } else { Astray::NextPage };
-        self.members[self.plan.rotten].astray = astray;
+        let astray = if is_meta { MisdirectNext::MetaPage } else { MisdirectNext::AnyPage };
+        self.members[self.plan.corrupt_member].misdirect_next = astray;
     }
 
     /// Pages were written, not synced.
-    pub(crate) fn maybe_lead_astray(&mut self, slot: usize, write: &PageWrite) {
+    pub(crate) fn maybe_misdirect(&mut self, slot: usize, write: &PageWrite) {
         let is_meta = write.first.0 < META_PAGES;
-        match self.members[slot].astray {
-            Astray::NextPage => {}
-            Astray::NextMeta if is_meta => {}
+        match self.members[slot].misdirect_next {
+            MisdirectNext::AnyPage => {}
+            MisdirectNext::MetaPage if is_meta => {}
             _ => return,
         }
-        self.members[slot].astray = Astray::None;
+        self.members[slot].misdirect_next = MisdirectNext::None;
         let all = (write.bytes.len() / PAGE_SIZE_BYTES) as u64;
         let (first, pages) = match self.random.chance(500) {
             true => (write.first.0, all),
@@ -63,19 +63,24 @@ impl World {
         let target = self.random.chance(500).then(|| self.random.between(0, count));
         let target = target.filter(|target| *target + pages <= first || first + pages <= *target);
         let is_seen = self.random.chance(500);
-        self.members[slot].strays.push(Stray { first, pages, target, is_seen });
+        self.members[slot].misdirected.push(MisdirectedWrite {
+            first,
+            pages,
+            target,
+            is_evicted: is_seen,
+        });
     }
 
     /// Everything written to a page file is durable, where it lies by now.
     pub(crate) fn sync_pages(&mut self, slot: usize) {
-        for stray in std::mem::take(&mut self.members[slot].strays) {
-            self.lead_astray(slot, stray);
+        for stray in std::mem::take(&mut self.members[slot].misdirected) {
+            self.misdirect(slot, stray);
         }
         self.members[slot].disk.pages_mut().sync();
     }
 
-    fn lead_astray(&mut self, slot: usize, stray: Stray) {
-        let Stray { first, pages, target, is_seen } = stray;
+    fn misdirect(&mut self, slot: usize, stray: MisdirectedWrite) {
+        let MisdirectedWrite { first, pages, target, is_evicted: is_seen } = stray;
         let offset_bytes = first * PAGE_SIZE_BYTES as u64;
         let mut bytes = vec![0; pages as usize * PAGE_SIZE_BYTES];
         let file = self.members[slot].disk.pages_mut();
@@ -97,9 +102,9 @@ impl World {
                 self.write_map(slot, &write);
             }
         }
-        let sight = if target.is_some() { Sight::WriteMisdirected } else { Sight::WriteLost };
+        let sight = if target.is_some() { Counter::WriteMisdirected } else { Counter::WriteLost };
         self.coverage.add(sight);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("member {slot}'s write of {pages} pages from {first} went to {target:?}")
         });
     }

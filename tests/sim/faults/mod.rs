@@ -14,21 +14,21 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
-use misdirected::Astray;
+use misdirected::MisdirectNext;
 use shard::effect::Effect;
 use shard::input::Input;
-use targeted::Ambush;
+use targeted::Trigger;
 
 use super::clients::session::Phase;
-use super::coverage::Sight;
+use super::coverage::Counter;
 use super::plan::FaultKind;
 use super::trace::Level;
 use super::world::World;
 use super::world::network::Host;
 use super::world::process::Standing;
-use super::world::queue::Happening;
+use super::world::queue::Event;
 use super::world::sectors::{SECTOR_SIZE_BYTES, Survival};
-use crate::check::Complaint;
+use crate::check::Violation;
 use crate::check::raft_log::{DiskEntry, DiskLog};
 
 /// The default keyspace's group.
@@ -38,11 +38,11 @@ impl World {
     pub(super) fn schedule_fault(&mut self, kind: usize) {
         let mean_us = self.plan.faults[kind].1;
         let at_us = self.now_us + self.random.between(mean_us / 2, mean_us * 3 / 2);
-        self.queue.push(at_us, Happening::Fault { kind });
+        self.queue.push(at_us, Event::Fault { kind });
     }
 
     /// A fault of the plan happens.
-    pub(super) fn befall(&mut self, number: usize) {
+    pub(super) fn inject(&mut self, number: usize) {
         if self.phase != Phase::Faults {
             return;
         }
@@ -50,22 +50,22 @@ impl World {
         let kind = self.plan.faults[number].0;
         let slot = *self.random.pick(&self.present);
         self.trace.mix(self.now_us, 6, (number as u64) << 32 | slot as u64, &[]);
-        self.trace.say(Level::Faults, self.now_us, || format!("{kind:?} at member {slot}"));
+        self.trace.log(Level::Faults, self.now_us, || format!("{kind:?} at member {slot}"));
         match kind {
             FaultKind::Kill => self.kill(slot),
             // The worst moment is between a write and its sync, when others were told already.
             FaultKind::PowerCut if self.random.chance(600) => {
                 let member = &mut self.members[slot];
                 match self.random.chance(500) {
-                    true => member.is_doomed_at_head = true,
-                    false => member.is_doomed = true,
+                    true => member.loses_power_after_segment_head = true,
+                    false => member.loses_power_in_next_write = true,
                 }
             }
             FaultKind::PowerCut => self.cut_power(slot),
             FaultKind::Blackout => {
                 self.present.clone().into_iter().for_each(|slot| self.cut_power(slot));
             }
-            FaultKind::Stop => self.tell(slot, Input::ShutdownRequested),
+            FaultKind::Stop => self.deliver(slot, Input::ShutdownRequested),
             FaultKind::Pause => {
                 let for_us = self.random.between(1_000, 3 * self.plan.election_timeout_us);
                 let until_us = self.now_us + for_us;
@@ -95,14 +95,14 @@ impl World {
             }
             FaultKind::Throttle => {
                 let rate = *self.random.pick(&[0, 20, 200, 2_000]);
-                self.network.travel.rate_bytes_per_ms = rate;
+                self.network.conditions.rate_bytes_per_ms = rate;
             }
             FaultKind::Rot => self.rot(),
-            FaultKind::StrayWrite => self.begin_straying(),
+            FaultKind::MisdirectedWrite => self.arm_misdirection(),
             FaultKind::LatentError => self.break_block(),
             FaultKind::LiveRot => self.rot_live_page(),
             FaultKind::Divergence => self.diverge(),
-            FaultKind::Ambush => self.lay_ambush(),
+            FaultKind::Targeted => self.start_targeted(),
             FaultKind::Rollback => self.roll_back(),
             FaultKind::Force => self.force_new_cluster(),
         }
@@ -119,12 +119,12 @@ impl World {
         };
         for (from, to) in ways {
             let cut = self.network.cut(Host::Member(from), Host::Member(to));
-            self.queue.push(heals_us, Happening::Heals { cut });
+            self.queue.push(heals_us, Event::Heals { cut });
             for link in self.network.links_between(Host::Member(from), Host::Member(to)) {
                 // Long cuts outlast the patience of TCP.
                 let at_us = self.now_us + self.random.between(200_000, 10_000_000);
                 if at_us < heals_us {
-                    self.queue.push(at_us, Happening::Breaks { link });
+                    self.queue.push(at_us, Event::Breaks { link });
                 }
             }
         }
@@ -155,8 +155,8 @@ impl World {
             Effect::MetaWrite { slot: place, bytes, .. } => self.write_short(slot, place, &bytes),
             _ => {}
         }
-        self.coverage.add(Sight::DiskError);
-        self.trace.say(Level::Faults, self.now_us, || format!("member {slot}'s disk failed"));
+        self.coverage.add(Counter::DiskError);
+        self.trace.log(Level::Faults, self.now_us, || format!("member {slot}'s disk failed"));
         self.kill(slot);
     }
 
@@ -170,8 +170,8 @@ impl World {
     /// The process ends; what it wrote stays readable, what was on its way may have arrived.
     pub(super) fn kill(&mut self, slot: usize) {
         let Some(process) = &mut self.members[slot].process else { return };
-        self.coverage.add(Sight::Kill);
-        let in_flight: Vec<_> = process.wal_flight.iter().map(|write| write.segment).collect();
+        self.coverage.add(Counter::Kill);
+        let in_flight: Vec<_> = process.wal_in_flight.iter().map(|write| write.segment).collect();
         let permille = *self.random.pick(&[0, 500, 1_000]);
         for segment in in_flight {
             let file = self.members[slot].disk.segment_mut(segment);
@@ -183,7 +183,7 @@ impl World {
 
     pub(super) fn cut_power(&mut self, slot: usize) {
         let survival = *self.random.pick(&self.plan.survivals);
-        self.coverage.add(Sight::PowerCut);
+        self.coverage.add(Counter::PowerCut);
         self.end_process(slot, true);
         self.members[slot].disk.lose_power(survival, &mut self.random);
         self.start_later(slot);
@@ -198,7 +198,7 @@ impl World {
                 true => self.random.between(50_000, 4_000_000),
                 false => self.network.latency_us(),
             };
-            self.queue.push(self.now_us + after_us, Happening::Breaks { link });
+            self.queue.push(self.now_us + after_us, Event::Breaks { link });
         }
     }
 
@@ -209,7 +209,7 @@ impl World {
             true => self.random.between(20_000, 1_000_000),
             false => self.random.between(1_000_000, 6_000_000),
         };
-        self.queue.push(self.now_us + after_us, Happening::Starts { member: slot });
+        self.queue.push(self.now_us + after_us, Event::Starts { member: slot });
     }
 
     /// A process starts, unless one runs.
@@ -218,42 +218,42 @@ impl World {
         if member.process.is_some() || member.standing == Standing::Gone {
             return;
         }
-        let judged = self.read_disk(slot);
-        self.complain(judged);
+        let judged = self.check_log(slot);
+        self.report(judged);
         let seed = self.random.bits();
         let (now_us, member) = (self.now_us, &mut self.members[slot]);
         self.starts += 1;
         if let Err(refusal) = member.start(now_us, seed) {
-            if self.is_loss_told(slot, &refusal) {
+            if self.is_expected_refusal(slot, &refusal) {
                 return self.lose_member(slot, &refusal);
             }
             let what = format!("member {slot} does not start: {refusal}");
-            return self.complain(Err(Complaint::new("world", what)));
+            return self.report(Err(Violation::new("world", what)));
         }
         let life = self.members[slot].life;
-        self.trace.say(Level::Faults, now_us, || format!("member {slot} starts life {life}"));
+        self.trace.log(Level::Faults, now_us, || format!("member {slot} starts life {life}"));
         self.wake(slot, now_us + 1);
     }
 
     /// No faults from now on: everything works, everybody is there.
     pub(super) fn end_faults(&mut self) {
-        self.ambush = Ambush::None;
+        self.trigger = Trigger::None;
         self.network.heal_all(self.now_us, &mut self.queue);
-        self.network.travel.rate_bytes_per_ms = 0;
-        self.network.travel.excise_per_million = 0;
-        self.network.travel.spike_permille = 0;
-        self.network.hurry(self.now_us, &mut self.queue);
+        self.network.conditions.rate_bytes_per_ms = 0;
+        self.network.conditions.excise_per_million = 0;
+        self.network.conditions.spike_permille = 0;
+        self.network.drain_backlog(self.now_us, &mut self.queue);
         self.hurry_closes();
         for slot in 0..self.members.len() {
             let member = &mut self.members[slot];
             member.slow_disk = (0, 0);
             member.slow_wal = (0, 0);
             member.is_disk_failing = false;
-            member.astray = Astray::None;
-            member.strays.clear();
+            member.misdirect_next = MisdirectNext::None;
+            member.misdirected.clear();
             member.full_until_us = 0;
-            member.is_doomed = false;
-            member.is_doomed_at_head = false;
+            member.loses_power_in_next_write = false;
+            member.loses_power_after_segment_head = false;
             if let Some(process) = &mut member.process {
                 process.paused_until_us = process.paused_until_us.min(self.now_us);
             }
@@ -263,34 +263,34 @@ impl World {
     }
 
     /// What the disks hold in the end.
-    pub(super) fn read_disks(&mut self) -> Result<(), Complaint> {
+    pub(super) fn check_disks(&mut self) -> Result<(), Violation> {
         (0..self.members.len()).try_for_each(|slot| {
             if self.members[slot].standing == Standing::Gone {
                 return Ok(());
             }
-            if !self.plan.may_rot(slot) {
-                self.judge_trees(slot)?;
+            if !self.plan.may_be_corrupt(slot) {
+                self.check_trees(slot)?;
             }
-            self.read_disk(slot)
+            self.check_log(slot)
         })
     }
 
     /// What the page file of a member holds is well-formed.
-    pub(super) fn judge_trees(&mut self, slot: usize) -> Result<(), Complaint> {
+    pub(super) fn check_trees(&mut self, slot: usize) -> Result<(), Violation> {
         let disk = &self.members[slot].disk;
         self.trees.on_pages(slot as u64, |pages| disk.map_pages_to(pages))
     }
 
-    fn read_disk(&mut self, slot: usize) -> Result<(), Complaint> {
+    fn check_log(&mut self, slot: usize) -> Result<(), Violation> {
         let Ok(mut recovered) = recover(&self.members[slot].disk) else { return Ok(()) };
         if !recovered.gaps.is_empty() {
             let (gaps, segments) = (&recovered.gaps, &recovered.segments);
-            self.trace.say(Level::Faults, self.now_us, || {
+            self.trace.log(Level::Faults, self.now_us, || {
                 format!("the log of member {slot} has {gaps:?} in {segments:?}")
             });
         }
         let Some(group) = recovered.groups.get_mut(&GROUP) else { return Ok(()) };
-        if group.state.is_damaged || !group.missing.is_empty() {
+        if group.state.is_corrupt || !group.missing.is_empty() {
             // The others tell it what it held.
             return Ok(());
         }
@@ -315,6 +315,6 @@ impl World {
         let first = log.entries.first().map_or(applied + 1, |entry| entry.index);
         let last = log.entries.last().map_or(applied, |entry| entry.index.max(applied));
         self.log_ends.insert(slot, (first, last));
-        self.log_book.on_disk(slot as u64, &log)
+        self.raft_checker.on_disk(slot as u64, &log)
     }
 }

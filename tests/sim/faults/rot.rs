@@ -9,7 +9,7 @@
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::position::SegmentId;
 
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 
@@ -25,7 +25,7 @@ const META_PAGES: u64 = 2;
 
 /// A WAL write that is durable: where it lies.
 #[derive(Clone, Copy, Debug)]
-pub struct Written {
+pub struct SyncedWrite {
     /// The segment's name then.
     pub segment: SegmentId,
     /// Where it begins.
@@ -36,7 +36,7 @@ pub struct Written {
 
 impl World {
     /// A member's WAL write is durable.
-    pub(crate) fn on_wal_written(&mut self, slot: usize, written: Written) {
+    pub(crate) fn on_wal_written(&mut self, slot: usize, written: SyncedWrite) {
         let writes = &mut self.members[slot].wal_written;
         writes.push_back(written);
         if WRITES_MAX < writes.len() {
@@ -46,7 +46,7 @@ impl World {
 
     /// The process of the rotten member is killed, and something on its disk changes.
     pub(crate) fn rot(&mut self) {
-        let slot = self.plan.rotten;
+        let slot = self.plan.corrupt_member;
         self.kill(slot);
         match self.random.chance(500) {
             true => self.rot_wal(slot),
@@ -67,14 +67,14 @@ impl World {
         let offset_bytes =
             page * PAGE_SIZE_BYTES as u64 + self.random.between(0, PAGE_SIZE_BYTES as u64);
         pages.flip_bit(offset_bytes, self.random.slot(8) as u32);
-        self.coverage.add(Sight::PageRotten);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::PageCorrupted);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("a bit of page {page} changed at member {slot}")
         });
     }
 
     /// A frame of a member's WAL that was not hit yet, and is none of the newest.
-    pub(crate) fn take_old_frame(&mut self, slot: usize) -> Option<Written> {
+    pub(crate) fn take_old_frame(&mut self, slot: usize) -> Option<SyncedWrite> {
         let member = &mut self.members[slot];
         let sizes = member.disk.segment_sizes();
         member.wal_written.retain(|written| sizes.iter().any(|(id, _)| *id == written.segment));
@@ -96,8 +96,8 @@ impl World {
         let offset_bytes = written.offset_bytes + self.random.between(0, reach_bytes);
         let bit = self.random.slot(8) as u32;
         self.members[slot].disk.segment_mut(written.segment).flip_bit(offset_bytes, bit);
-        self.coverage.add(Sight::FrameRotten);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::FrameCorrupted);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("a bit of {:?} at {offset_bytes} changed at member {slot}", written.segment)
         });
     }

@@ -10,12 +10,12 @@ use engine::page::heap::HeapPages;
 use shard::Shard;
 use shard::call::Message;
 use shard::effect::Effects;
-use shard::input::{ConnectionId, CoreId, Door, Input};
+use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 
 use super::World;
-use super::queue::Happening;
+use super::queue::Event;
 use crate::check::bounds::Bound;
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 
 /// One core of a running process.
 pub struct Core {
@@ -30,7 +30,7 @@ pub struct Core {
     /// It has nothing to do any more.
     pub is_stopped: bool,
     /// Steps without time between them.
-    steps_at_once: usize,
+    consecutive_steps: usize,
 }
 
 impl Core {
@@ -42,19 +42,19 @@ impl Core {
             effects: Effects::default(),
             step_us: None,
             is_stopped: false,
-            steps_at_once: 0,
+            consecutive_steps: 0,
         }
     }
 }
 
 /// What cores said to each other and did not hear yet, by who says it to whom.
 #[derive(Debug, Default)]
-pub struct Crossing {
-    ways: BTreeMap<(usize, usize), Way>,
+pub struct Mesh {
+    channels: BTreeMap<(usize, usize), Channel>,
 }
 
 #[derive(Debug, Default)]
-struct Way {
+struct Channel {
     messages: VecDeque<Box<Message>>,
     last_us: u64,
 }
@@ -80,22 +80,22 @@ impl World {
         core.shard.step(local_us, &mut core.inputs, &mut core.effects);
         assert!(core.inputs.is_empty(), "a step takes all inputs");
         // What was received stands for what was sent: the driver puts those buffers there.
-        for mut bytes in core.effects.spent.drain(..) {
-            if core.effects.emptied.len() < EMPTIED_MAX {
+        for mut bytes in core.effects.spent_inputs.drain(..) {
+            if core.effects.spare_outputs.len() < EMPTIED_MAX {
                 bytes.clear();
-                core.effects.emptied.push(bytes);
+                core.effects.spare_outputs.push(bytes);
             }
         }
         let mut effects = std::mem::take(&mut core.effects.list);
         let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
         let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
-        core.steps_at_once = if steps_again { core.steps_at_once + 1 } else { 0 };
-        let steps_at_once = core.steps_at_once;
+        core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
+        let steps_at_once = core.consecutive_steps;
         let who = (number as u64) << 48 | (slot as u64) << 32;
         let place = who | (inputs as u64) << 16 | effects.len() as u64;
         self.trace.mix(now_us, 1, place, &[]);
-        self.judge(slot, Bound::Effects, effects.len());
-        self.judge(slot, Bound::StepsAtOnce, steps_at_once);
+        self.check_bound(slot, Bound::Effects, effects.len());
+        self.check_bound(slot, Bound::ConsecutiveSteps, steps_at_once);
         for effect in effects.drain(..) {
             self.submit(slot, life, number, effect);
         }
@@ -122,31 +122,32 @@ impl World {
         let core = &mut process.cores[number];
         if core.step_us.is_none_or(|step_us| at_us < step_us) {
             core.step_us = Some(at_us);
-            self.queue.push(at_us, Happening::Step { member: slot, life, core: number });
+            self.queue.push(at_us, Event::Step { member: slot, life, core: number });
         }
     }
 
     /// Something happened to a process: it is the business of the core with the connection, of all
     /// of them, or of the owner of the group.
-    pub(crate) fn tell(&mut self, slot: usize, input: Input) {
+    pub(crate) fn deliver(&mut self, slot: usize, input: Input) {
         let Some(process) = &self.members[slot].process else { return };
         let count = process.cores.len();
         match input {
             Input::ShutdownRequested => {
-                (0..count).for_each(|core| self.tell_core(slot, core, Input::ShutdownRequested));
+                (0..count)
+                    .for_each(|core| self.deliver_to_core(slot, core, Input::ShutdownRequested));
             }
             Input::Accepted { connection, .. }
             | Input::Received { connection, .. }
             | Input::Transmitted { connection, .. }
             | Input::Closed { connection } => {
-                self.tell_core(slot, core_of(connection, count), input);
+                self.deliver_to_core(slot, core_of(connection, count), input);
             }
-            other => self.tell_core(slot, OWNER, other),
+            other => self.deliver_to_core(slot, OWNER, other),
         }
     }
 
     /// Something happened to a core.
-    pub(crate) fn tell_core(&mut self, slot: usize, core: usize, input: Input) {
+    pub(crate) fn deliver_to_core(&mut self, slot: usize, core: usize, input: Input) {
         let Some(process) = &mut self.members[slot].process else { return };
         process.cores[core].inputs.push(input);
         let delay_us = self.random.between(1, STEP_US);
@@ -155,7 +156,7 @@ impl World {
 
     /// A socket took bytes. As with the shipped driver a core hears of it with whatever happens
     /// next, and is woken only where it may wait for the room.
-    pub(crate) fn tell_taken(
+    pub(crate) fn deliver_transmitted(
         &mut self,
         slot: usize,
         connection: ConnectionId,
@@ -165,32 +166,39 @@ impl World {
         let Some(process) = &mut self.members[slot].process else { return };
         let core = core_of(connection, process.cores.len());
         process.cores[core].inputs.push(Input::Transmitted { connection, size_bytes });
-        if was_blocked || TOLD_LATE_BYTES_MAX <= size_bytes {
+        if was_blocked || DEFERRED_BYTES_MAX <= size_bytes {
             let delay_us = self.random.between(1, STEP_US);
             self.wake_core(slot, core, self.now_us + delay_us);
         }
     }
 
-    pub(crate) fn tell_life(&mut self, slot: usize, life: u64, input: Input) {
+    pub(crate) fn deliver_if_alive(&mut self, slot: usize, life: u64, input: Input) {
         if self.members[slot].alive(life).is_some() {
-            self.tell(slot, input);
+            self.deliver(slot, input);
         }
     }
 
     /// The number of a connection that a process accepts or opens: clients' may go to any core.
-    pub(crate) fn next_connection(&mut self, slot: usize, door: Option<Door>) -> ConnectionId {
+    pub(crate) fn next_connection(
+        &mut self,
+        slot: usize,
+        door: Option<ListenerKind>,
+    ) -> ConnectionId {
         let process = self.members[slot].process.as_mut().expect("the caller saw it");
         let number = process.next_connection;
         process.next_connection += 1;
         let count = process.cores.len();
-        let is_client = matches!(door, Some(Door::Client | Door::Binary | Door::Metrics));
+        let is_client = matches!(
+            door,
+            Some(ListenerKind::Client | ListenerKind::Binary | ListenerKind::Metrics)
+        );
         let core = if is_client && 1 < count { self.random.slot(count) } else { OWNER };
         ConnectionId(number * count as u64 + core as u64)
     }
 
     /// One core says something to another.
-    pub(crate) fn cross(&mut self, slot: usize, from: usize, to: CoreId, message: Box<Message>) {
-        self.coverage.add(Sight::Crossing);
+    pub(crate) fn forward(&mut self, slot: usize, from: usize, to: CoreId, message: Box<Message>) {
+        self.coverage.add(Counter::CrossCoreMessage);
         let travel_us = match self.random.chance(BUSY_PERMILLE) {
             true => self.random.between(1, BUSY_US_MAX),
             false => self.random.between(1, STEP_US),
@@ -199,20 +207,20 @@ impl World {
         let to = usize::from(to.0);
         let process = self.process_mut(slot);
         assert!(from != to && to < process.cores.len());
-        let way = process.crossing.ways.entry((from, to)).or_default();
+        let way = process.mesh.channels.entry((from, to)).or_default();
         way.messages.push_back(message);
         way.last_us = way.last_us.max(now_us + travel_us);
         let at_us = way.last_us;
-        self.queue.push(at_us, Happening::Crosses { member: slot, life, from, to });
+        self.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
     }
 
     /// What was said first of what is on its way is heard.
-    pub(crate) fn end_crossing(&mut self, slot: usize, life: u64, from: usize, to: usize) {
+    pub(crate) fn end_forward(&mut self, slot: usize, life: u64, from: usize, to: usize) {
         let Some(process) = self.members[slot].alive(life) else { return };
-        let way = process.crossing.ways.get_mut(&(from, to));
+        let way = process.mesh.channels.get_mut(&(from, to));
         let message = way.and_then(|way| way.messages.pop_front()).expect("it was sent");
         let from = CoreId(from as u16);
-        self.tell_core(slot, to, Input::Forwarded { from, message });
+        self.deliver_to_core(slot, to, Input::Forwarded { from, message });
     }
 }
 
@@ -227,7 +235,7 @@ const STEP_US: u64 = 10;
 /// Buffers that a core has for what it sends.
 const EMPTIED_MAX: usize = 16;
 /// As much may be taken without a step of its own to tell it: the driver's bound.
-const TOLD_LATE_BYTES_MAX: usize = 32 << 10;
+const DEFERRED_BYTES_MAX: usize = 32 << 10;
 /// Of what crosses, so much finds the other core busy, for so long at most.
 const BUSY_PERMILLE: u64 = 50;
 const BUSY_US_MAX: u64 = 3_000;

@@ -12,12 +12,12 @@ use shard::input::{ConnectionId, Input};
 
 use super::World;
 use super::process::{Process, Standing};
-use super::queue::Happening;
+use super::queue::Event;
 use crate::check::bounds::Bound;
-use crate::check::{Complaint, log_lines};
+use crate::check::{Violation, log_lines};
 use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Sight;
-use crate::sim::faults::rot::Written;
+use crate::sim::coverage::Counter;
+use crate::sim::faults::rot::SyncedWrite;
 use crate::sim::member::password_outcome;
 use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
@@ -36,24 +36,24 @@ impl World {
             Effect::Close { connection } => self.close(slot, connection),
             Effect::Dial { dial, url } => {
                 let at_us = self.now_us + 2 * self.network.latency_us();
-                let ends = Happening::DialEnds { member: slot, life, dial, url };
+                let ends = Event::DialEnds { member: slot, life, dial, url };
                 self.queue.push(at_us, ends);
             }
             Effect::Log { level, message, fields, .. } => self.log(slot, level, &message, &fields),
             Effect::ReadMetrics { token } => {
                 let text = b"metrics\n".to_vec();
-                self.tell_core(slot, core, Input::MetricsRead { token, text });
+                self.deliver_to_core(slot, core, Input::MetricsRead { token, text });
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
-            Effect::Password { number, order } => {
+            Effect::Password { number, job: order } => {
                 let outcome = password_outcome(order);
-                self.tell_core(slot, core, Input::PasswordDone { number, outcome });
+                self.deliver_to_core(slot, core, Input::PasswordDone { number, outcome });
             }
             Effect::Serve => {
-                let judged = self.judge_impostor(slot, true);
-                self.complain(judged);
+                let judged = self.check_impostor(slot, true);
+                self.report(judged);
                 self.process_mut(slot).is_serving = true;
-                self.trace.say(Level::Faults, self.now_us, || format!("member {slot} serves"));
+                self.trace.log(Level::Faults, self.now_us, || format!("member {slot} serves"));
                 self.on_serving(slot);
             }
             Effect::Stop => {
@@ -62,7 +62,7 @@ impl World {
                 if !cores.iter().all(|core| core.is_stopped) {
                     return;
                 }
-                self.trace.say(Level::Faults, self.now_us, || format!("member {slot} stopped"));
+                self.trace.log(Level::Faults, self.now_us, || format!("member {slot} stopped"));
                 self.end_process(slot, false);
                 self.start_later(slot);
             }
@@ -73,7 +73,7 @@ impl World {
             }
             Effect::EndProcess => {
                 let what = format!("member {slot} gives up");
-                self.complain(Err(Complaint::new("world", what)));
+                self.report(Err(Violation::new("world", what)));
             }
             Effect::Fail { reason }
                 if self.members[slot].standing == Standing::Impostor
@@ -84,9 +84,9 @@ impl World {
             }
             Effect::Fail { reason } => {
                 let what = format!("member {slot} fails: {reason}");
-                self.complain(Err(Complaint::new("world", what)));
+                self.report(Err(Violation::new("world", what)));
             }
-            Effect::Forward { to, message } => self.cross(slot, core, to, message),
+            Effect::Forward { to, message } => self.forward(slot, core, to, message),
             disk => self.submit_to_disk(slot, life, disk),
         }
     }
@@ -95,8 +95,8 @@ impl World {
         if self.members[slot].is_disk_failing {
             return self.fail_disk(slot, effect);
         }
-        if self.now_us < self.members[slot].full_until_us && self.needs_room(slot, &effect) {
-            self.coverage.add(Sight::DiskFull);
+        if self.now_us < self.members[slot].full_until_us && self.needs_space(slot, &effect) {
+            self.coverage.add(Counter::DiskFull);
             return self.fail_disk(slot, effect);
         }
         let member = slot;
@@ -107,51 +107,51 @@ impl World {
                 let fresh_size_bytes = match origin {
                     SegmentOrigin::Fresh => size_bytes,
                     SegmentOrigin::Recycled(old) => {
-                        self.coverage.add(Sight::SegmentRecycled);
+                        self.coverage.add(Counter::SegmentRecycled);
                         disk.rename(old, segment);
                         0
                     }
                 };
-                Happening::SegmentReady { member, life, segment, fresh_size_bytes }
+                Event::SegmentReady { member, life, segment, fresh_size_bytes }
             }
             Effect::WalSegmentDelete { segment } => {
-                self.coverage.add(Sight::SegmentDeleted);
+                self.coverage.add(Counter::SegmentDeleted);
                 return disk.delete(segment);
             }
             Effect::PageWrite { first, bytes } => {
                 return self.write_pages(slot, PageWrite { first: PageNumber(first), bytes });
             }
-            Effect::PageSync { interval } => Happening::PagesSynced { member, life, interval },
+            Effect::PageSync { interval } => Event::PagesSynced { member, life, interval },
             Effect::MetaWrite { interval, slot: place, bytes } => {
                 // Stores that are made to diverge are compared at the end.
                 if !self.plan.has(FaultKind::Divergence) {
                     let judged =
                         self.checkpoints.on_meta_page(slot as u64, interval, place, &bytes);
-                    self.complain(judged);
+                    self.report(judged);
                 }
                 self.write_pages(slot, PageWrite { first: PageNumber(place), bytes });
-                Happening::MetaSynced { member, life, interval }
+                Event::MetaSynced { member, life, interval }
             }
-            Effect::SideWrite { first, bytes, .. } => {
-                return disk.side_mut().write(first * PAGE_SIZE_BYTES as u64, &bytes);
+            Effect::StagingWrite { first, bytes, .. } => {
+                return disk.staging_mut().write(first * PAGE_SIZE_BYTES as u64, &bytes);
             }
-            Effect::LookForRoom { .. } => return,
-            Effect::SideSync { number } => Happening::SideSynced { member, life, number },
+            Effect::CheckInstallSpace { .. } => return,
+            Effect::StagingSync { number } => Event::StagingSynced { member, life, number },
             Effect::PagesInstall { runs, .. } => {
                 let Ok(writes) = disk.install(&runs) else {
-                    let effect = Effect::PagesInstall { runs, whole_pages: None };
+                    let effect = Effect::PagesInstall { runs, checkpoint_pages: None };
                     return self.fail_disk(slot, effect);
                 };
                 for write in writes {
                     self.write_map(slot, &write);
-                    self.maybe_lead_astray(slot, &write);
+                    self.maybe_misdirect(slot, &write);
                 }
-                self.maybe_doom_install(slot, life);
-                Happening::PagesInstalled { member, life }
+                self.maybe_cut_power_during_install(slot, life);
+                Event::PagesInstalled { member, life }
             }
-            Effect::SideDiscard => return disk.discard_side(),
+            Effect::StagingDiscard => return disk.discard_staging(),
             Effect::PunchHole { first, pages } => {
-                self.coverage.add(Sight::HolePunched);
+                self.coverage.add(Counter::HolePunched);
                 let zeros = vec![0; pages as usize * PAGE_SIZE_BYTES];
                 let hole = PageWrite { first: PageNumber(first), bytes: zeros.into() };
                 return self.write_pages(slot, hole);
@@ -163,88 +163,89 @@ impl World {
     }
 
     /// Whether a file has to grow for it.
-    fn needs_room(&mut self, slot: usize, effect: &Effect) -> bool {
+    fn needs_space(&mut self, slot: usize, effect: &Effect) -> bool {
         let disk = &mut self.members[slot].disk;
         match effect {
             Effect::WalSegmentPrepare { origin, .. } => *origin == SegmentOrigin::Fresh,
             Effect::PageWrite { first, bytes } => {
                 disk.pages_mut().size_bytes() < first * PAGE_SIZE_BYTES as u64 + bytes.len() as u64
             }
-            Effect::SideWrite { first, bytes, .. } => {
-                disk.side_mut().size_bytes() < first * PAGE_SIZE_BYTES as u64 + bytes.len() as u64
+            Effect::StagingWrite { first, bytes, .. } => {
+                disk.staging_mut().size_bytes()
+                    < first * PAGE_SIZE_BYTES as u64 + bytes.len() as u64
             }
             _ => false,
         }
     }
 
     /// A completion of the disk.
-    pub(crate) fn complete(&mut self, happening: Happening) {
+    pub(crate) fn complete(&mut self, happening: Event) {
         let (slot, life) = match &happening {
-            Happening::WalSynced { member, life }
-            | Happening::SegmentReady { member, life, .. }
-            | Happening::PagesSynced { member, life, .. }
-            | Happening::MetaSynced { member, life, .. }
-            | Happening::SideSynced { member, life, .. }
-            | Happening::PagesInstalled { member, life } => (*member, *life),
+            Event::WalSynced { member, life }
+            | Event::SegmentReady { member, life, .. }
+            | Event::PagesSynced { member, life, .. }
+            | Event::MetaSynced { member, life, .. }
+            | Event::StagingSynced { member, life, .. }
+            | Event::PagesInstalled { member, life } => (*member, *life),
             other => unreachable!("{other:?} is no completion"),
         };
         let Some(process) = self.members[slot].alive(life) else { return };
         let synced = match happening {
-            Happening::WalSynced { .. } => process.wal_flight.pop_front(),
+            Event::WalSynced { .. } => process.wal_in_flight.pop_front(),
             _ => None,
         };
         let disk = &mut self.members[slot].disk;
         let input = match happening {
-            Happening::WalSynced { .. } => {
+            Event::WalSynced { .. } => {
                 let write = synced.expect("a write is in flight");
                 disk.segment_mut(write.segment).sync();
                 let size_bytes = write.buffer.as_bytes().len() as u64;
                 let (segment, offset_bytes) = (write.segment, write.offset_bytes);
-                self.on_wal_written(slot, Written { segment, offset_bytes, size_bytes });
+                self.on_wal_written(slot, SyncedWrite { segment, offset_bytes, size_bytes });
                 Input::WalSynced { end: write.end, buffer: write.buffer }
             }
-            Happening::SegmentReady { segment, fresh_size_bytes, .. } => {
+            Event::SegmentReady { segment, fresh_size_bytes, .. } => {
                 match fresh_size_bytes {
                     0 => disk.sync_names(),
                     size_bytes => disk.prepare(segment, size_bytes),
                 }
                 Input::WalSegmentReady { segment }
             }
-            Happening::PagesSynced { interval, .. } => {
+            Event::PagesSynced { interval, .. } => {
                 self.sync_pages(slot);
                 Input::PagesSynced { interval }
             }
-            Happening::MetaSynced { interval, .. } => {
+            Event::MetaSynced { interval, .. } => {
                 self.sync_pages(slot);
-                self.coverage.add(Sight::Checkpoint);
-                if self.verified_interval < interval && !self.plan.may_rot(slot) {
+                self.coverage.add(Counter::Checkpoint);
+                if self.verified_interval < interval && !self.plan.may_be_corrupt(slot) {
                     // The others' meta page of this interval has to be the same bytes.
                     self.verified_interval = interval;
-                    let judged = self.judge_trees(slot);
-                    self.complain(judged);
+                    let judged = self.check_trees(slot);
+                    self.report(judged);
                 }
                 Input::MetaSynced { interval }
             }
-            Happening::SideSynced { number, .. } => {
-                disk.side_mut().sync();
-                Input::SideSynced { number }
+            Event::StagingSynced { number, .. } => {
+                disk.staging_mut().sync();
+                Input::StagingSynced { number }
             }
-            Happening::PagesInstalled { .. } => {
+            Event::PagesInstalled { .. } => {
                 self.sync_pages(slot);
                 Input::PagesInstalled
             }
             other => unreachable!("{other:?} is no completion"),
         };
-        self.tell(slot, input);
+        self.deliver(slot, input);
     }
 
     /// Pages that are replaced in the middle of their file are worth a power cut of their own.
-    fn maybe_doom_install(&mut self, slot: usize, life: u64) {
+    fn maybe_cut_power_during_install(&mut self, slot: usize, life: u64) {
         let may_fall = self.phase == Phase::Faults && self.plan.has(FaultKind::PowerCut);
-        if may_fall && self.random.chance(INSTALLS_DOOMED_PERMILLE) {
+        if may_fall && self.random.chance(INSTALL_POWER_CUT_PERMILLE) {
             let (_, most_us) = self.plan.sync_us;
             let at_us = self.now_us + self.random.between(0, 2 * most_us);
-            self.queue.push(at_us, Happening::PowerGoes { member: slot, life });
+            self.queue.push(at_us, Event::PowerCut { member: slot, life });
         }
     }
 
@@ -255,20 +256,20 @@ impl World {
         file.write(write.offset_bytes, write.buffer.as_bytes());
         self.trace.mix(self.now_us, 4, slot as u64, write.buffer.as_bytes());
         let process = self.process_mut(slot);
-        process.wal_flight.push_back(write);
-        let in_flight = process.wal_flight.len();
-        self.judge(slot, Bound::WalWrites, in_flight);
+        process.wal_in_flight.push_back(write);
+        let in_flight = process.wal_in_flight.len();
+        self.check_bound(slot, Bound::WalWrites, in_flight);
         let (extra_us, until_us) = self.members[slot].slow_wal;
         let extra_us = if self.now_us < until_us { extra_us } else { 0 };
         let sync_us = self.sync_us(slot) + extra_us;
-        if std::mem::take(&mut self.members[slot].is_doomed) {
+        if std::mem::take(&mut self.members[slot].loses_power_in_next_write) {
             let at_us = self.now_us + self.random.between(0, sync_us.max(1));
-            self.queue.push(at_us, Happening::PowerGoes { member: slot, life });
+            self.queue.push(at_us, Event::PowerCut { member: slot, life });
         }
-        if is_head && std::mem::take(&mut self.members[slot].is_doomed_at_head) {
-            self.members[slot].is_doomed = true;
+        if is_head && std::mem::take(&mut self.members[slot].loses_power_after_segment_head) {
+            self.members[slot].loses_power_in_next_write = true;
         }
-        let synced = Happening::WalSynced { member: slot, life };
+        let synced = Event::WalSynced { member: slot, life };
         self.queue.push(self.now_us + sync_us, synced);
     }
 
@@ -276,7 +277,7 @@ impl World {
         self.members[slot].disk.write_pages(write.first.0, &write.bytes);
         self.trace.mix(self.now_us, 5, (slot as u64) << 32 | write.first.0, &write.bytes);
         self.write_map(slot, &write);
-        self.maybe_lead_astray(slot, &write);
+        self.maybe_misdirect(slot, &write);
     }
 
     pub(crate) fn write_map(&mut self, slot: usize, write: &PageWrite) {
@@ -296,10 +297,10 @@ impl World {
         let Some(&(link, end)) = self.process_mut(slot).links.get(&connection) else { return };
         let taken = self.network.transmit(link, end, bytes, self.now_us, &mut self.queue);
         if 0 < taken {
-            self.tell_taken(slot, connection, taken, false);
+            self.deliver_transmitted(slot, connection, taken, false);
         }
         let unsent_bytes = self.network.unsent_bytes(link, end);
-        self.judge(slot, Bound::UnsentBytes, unsent_bytes);
+        self.check_bound(slot, Bound::UnsentBytes, unsent_bytes);
     }
 
     fn pause(&mut self, slot: usize, connection: ConnectionId, is_paused: bool) {
@@ -312,9 +313,9 @@ impl World {
         let happening = match self.network.close(link, end) {
             true => {
                 let at_us = self.network.last_us(link, end).max(self.now_us) + 1;
-                (at_us, Happening::Breaks { link })
+                (at_us, Event::Breaks { link })
             }
-            false => (self.now_us + CLOSE_US_MAX, Happening::CloseEnds { link, end }),
+            false => (self.now_us + CLOSE_US_MAX, Event::CloseEnds { link, end }),
         };
         self.queue.push(happening.0, happening.1);
     }
@@ -326,36 +327,36 @@ impl World {
         message: &str,
         fields: &[(&'static str, serde_json::Value)],
     ) {
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("member {slot} says {level:?} {message} {fields:?}")
         });
         self.coverage.on_log(message, fields);
         if message == REMOVED {
-            self.on_removal_told(slot);
+            self.on_removal_logged(slot);
         }
         if message == "role changed" {
             self.members[slot].is_leading =
                 fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
-            let judged = self.judge_impostor(slot, false);
-            self.complain(judged);
-            self.judge_roles(slot);
-            self.spring_ambush(slot);
+            let judged = self.check_impostor(slot, false);
+            self.report(judged);
+            self.check_roles(slot);
+            self.on_role_changed(slot);
         }
-        let judged = log_lines::check(slot as u64, level, message, fields, &self.excuses);
-        self.complain(judged);
+        let judged = log_lines::check(slot as u64, level, message, fields, &self.causes);
+        self.report(judged);
     }
 
     /// A role changed: who leads must hold all that was committed in earlier terms.
-    fn judge_roles(&mut self, changed: usize) {
+    fn check_roles(&mut self, changed: usize) {
         for slot in 0..self.members.len() {
             let Some(status) = self.members[slot].raft_status() else { continue };
-            let judged = self.log_book.on_status(
+            let judged = self.raft_checker.on_status(
                 slot as u64,
                 status.term.0,
                 status.commit.0,
                 (slot == changed && status.role == Role::Leader).then_some(status.last.index.0),
             );
-            self.complain(judged);
+            self.report(judged);
         }
     }
 
@@ -369,4 +370,4 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 /// How long unsent bytes hold up a close.
 const CLOSE_US_MAX: u64 = 1_000_000;
 /// Of the states that are put in place, so many meet a power cut where there are any.
-const INSTALLS_DOOMED_PERMILLE: u64 = 300;
+const INSTALL_POWER_CUT_PERMILLE: u64 = 300;

@@ -10,17 +10,17 @@
 
 use engine::wal::recovery::recover;
 use raft::{Configuration, Role};
-use shard::config::{InitialMember, Origin};
+use shard::config::{InitialMember, MemberOrigin};
 
 use super::World;
 use super::process::{Member, Standing, host_of};
-use super::queue::Happening;
+use super::queue::Event;
 use super::sectors::Survival;
-use crate::check::Complaint;
-use crate::check::log_lines::Excuse;
+use crate::check::Violation;
+use crate::check::log_lines::Cause;
 use crate::check::members::{Ledger, View};
 use crate::sim::clients::Program;
-use crate::sim::coverage::Sight;
+use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 
 impl World {
@@ -41,12 +41,12 @@ impl World {
                 self.dismiss(before);
                 self.end_process(before, false);
             }
-            let own = named(new);
-            let others = list.iter().filter(|other| other.id != new.id).map(named);
-            let origin = Origin::Joiner { members: others.collect() };
+            let own = initial_member(new);
+            let others = list.iter().filter(|other| other.id != new.id).map(initial_member);
+            let origin = MemberOrigin::Joined { members: others.collect() };
             let (now_us, random) = (self.now_us, &mut self.random);
-            let member = Member::born(&self.plan, now_us, own, origin, random);
-            self.trace.say(Level::Faults, now_us, || {
+            let member = Member::with_empty_disk(&self.plan, now_us, own, origin, random);
+            self.trace.log(Level::Faults, now_us, || {
                 format!("member {} is {:x}, a new one", self.members.len(), new.id)
             });
             self.begin(member);
@@ -60,7 +60,7 @@ impl World {
         }
         self.members.push(member);
         let at_us = self.now_us + self.random.between(1_000, 400_000);
-        self.queue.push(at_us, Happening::Starts { member: slot });
+        self.queue.push(at_us, Event::Starts { member: slot });
     }
 
     /// A member is not started again.
@@ -71,7 +71,7 @@ impl World {
 
     /// A member that was removed ended; some are started again by whoever looks after processes.
     pub(crate) fn on_removed_ended(&mut self, slot: usize) {
-        self.coverage.add(Sight::RemovedEnded);
+        self.coverage.add(Counter::RemovedEnded);
         let is_over = self.phase != crate::sim::clients::session::Phase::Faults;
         if is_over || self.random.chance(700) {
             self.dismiss(slot);
@@ -79,19 +79,19 @@ impl World {
     }
 
     /// A member says that it was removed.
-    pub(crate) fn on_removal_told(&mut self, slot: usize) {
+    pub(crate) fn on_removal_logged(&mut self, slot: usize) {
         self.members[slot].is_removed = true;
         if self.members[slot].is_leading {
-            self.coverage.add(Sight::LeaderRemoved);
+            self.coverage.add(Counter::LeaderRemoved);
         }
     }
 
     /// The directory of a member is wiped, if that is within the fault model.
     pub(crate) fn maybe_wipe(&mut self, client: usize, id: u64, expected: &[u64]) {
         let Some(slot) = self.wipeable(id, expected) else { return };
-        self.coverage.add(Sight::DirectoryWiped);
-        self.excuses.push(Excuse::Forgetting);
-        self.trace.say(Level::Faults, self.now_us, || {
+        self.coverage.add(Counter::DirectoryWiped);
+        self.causes.push(Cause::LostState);
+        self.trace.log(Level::Faults, self.now_us, || {
             format!("the directory of member {slot} is wiped; {} starts there", self.members.len())
         });
         self.dismiss(slot);
@@ -105,10 +105,11 @@ impl World {
         };
         let host = host_of(&wiped.peer_urls[0]).expect("URLs are the world's");
         let origin = wiped.origin.clone();
-        let mut impostor = Member::born(&self.plan, self.now_us, own, origin, &mut self.random);
+        let mut impostor =
+            Member::with_empty_disk(&self.plan, self.now_us, own, origin, &mut self.random);
         impostor.standing = Standing::Impostor;
         self.begin(impostor);
-        if let Program::Steward(steward) = &mut self.clients[client].program {
+        if let Program::Operator(steward) = &mut self.clients[client].program {
             steward.on_wiped(id);
             steward.on_host_free(host);
         }
@@ -116,7 +117,7 @@ impl World {
 
     fn wipeable(&self, id: u64, expected: &[u64]) -> Option<usize> {
         let slot = self.members.iter().rposition(|member| member.config.member_id == id)?;
-        if matches!(&self.members[slot].config.origin, Origin::Founder { members } if members.len() < 2)
+        if matches!(&self.members[slot].config.origin, MemberOrigin::Initial { members } if members.len() < 2)
         {
             // Told that it is alone, it founds a cluster of its own, as etcd does: nobody is asked.
             return None;
@@ -134,7 +135,7 @@ impl World {
             let is_other = |slot: &&usize| self.members[**slot].config.member_id == *other;
             let other = self.present.iter().find(is_other);
             let recovered = other.and_then(|other| recover(&self.members[*other].disk).ok());
-            recovered.is_some_and(|recovered| recovered.notes.contains_key(&id))
+            recovered.is_some_and(|recovered| recovered.metadata.contains_key(&id))
         };
         let is_known = voters.iter().filter(|voter| **voter != id).all(is_met);
         (self.present.contains(&slot) && is_known).then_some(slot)
@@ -163,14 +164,14 @@ impl World {
     ///
     /// # Errors
     /// It leads, or serves.
-    pub(crate) fn judge_impostor(&self, slot: usize, is_serving: bool) -> Result<(), Complaint> {
+    pub(crate) fn check_impostor(&self, slot: usize, is_serving: bool) -> Result<(), Violation> {
         if self.members[slot].standing != Standing::Impostor {
             return Ok(());
         }
         let status = self.members[slot].raft_status();
         if is_serving || status.is_some_and(|status| status.role == Role::Leader) {
             let what = format!("member {slot}, wiped, was let in under its old id");
-            return Err(Complaint::new("members", what));
+            return Err(Violation::new("members", what));
         }
         Ok(())
     }
@@ -179,7 +180,7 @@ impl World {
     ///
     /// # Errors
     /// See `check::members`.
-    pub fn judge_members(&self, ledger: &Ledger) -> Result<(), Complaint> {
+    pub fn check_members(&self, ledger: &Ledger) -> Result<(), Violation> {
         let view = |slot: usize| {
             let member = &self.members[slot];
             let status = member.raft_status()?;
@@ -196,7 +197,7 @@ impl World {
     }
 }
 
-fn named(member: &api::Member) -> InitialMember {
+fn initial_member(member: &api::Member) -> InitialMember {
     let peer_urls = member.peer_urls.clone();
     let host = host_of(&peer_urls[0]).expect("URLs are the world's");
     InitialMember { id: member.id, name: format!("m{host}"), peer_urls }

@@ -19,23 +19,23 @@ use std::collections::BTreeMap;
 
 use network::{Arrival, End, Host, LinkId, Network};
 use process::Member;
-use queue::{Happening, Queue};
-use shard::input::{ConnectionId, DialFailure, Door, Input};
+use queue::{Event, Queue};
+use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
 
-use super::clients::session::{Phase, Wish};
+use super::clients::session::{Phase, WorldRequest};
 use super::clients::workload::Seen;
 use super::clients::{ClientSlot, Program, make_clients};
 use super::coverage::Coverage;
-use super::faults::targeted::Ambush;
+use super::faults::targeted::Trigger;
 use super::plan::{FaultKind, Plan};
 use super::random::Random;
 use super::trace::{Level, Trace};
 use crate::check::bounds::{self, Bound};
-use crate::check::log_lines::Excuse;
-use crate::check::raft_log::LogBook;
+use crate::check::log_lines::Cause;
+use crate::check::raft_log::RaftChecker;
 use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
-use crate::check::{Complaint, History};
+use crate::check::{History, Violation};
 
 /// See the file's head.
 pub struct World {
@@ -58,19 +58,19 @@ pub struct World {
     pub trace: Trace,
     pub(super) phase: Phase,
     pub(super) random: Random,
-    pub(super) complaint: Option<Complaint>,
+    pub(super) violation: Option<Violation>,
     pub(super) checkpoints: Checkpoints,
-    pub(super) log_book: LogBook,
+    pub(super) raft_checker: RaftChecker,
     /// First and last index of each member's log, when its disk was read last.
     pub(super) log_ends: BTreeMap<usize, (u64, u64)>,
-    pub(super) excuses: Vec<Excuse>,
+    pub(super) causes: Vec<Cause>,
     /// What waits for the next leader.
-    pub(super) ambush: Ambush,
+    pub(super) trigger: Trigger,
     /// The copy of a disk that a rollback puts back.
     pub(super) copy: Option<storage::DiskImage>,
     pub(super) next_number: u64,
     /// Reused.
-    pub(super) wishes: Vec<Wish>,
+    pub(super) requests: Vec<WorldRequest>,
     /// Reused.
     arrivals: Vec<Arrival>,
     is_over: bool,
@@ -89,31 +89,31 @@ impl World {
         let mut random = Random::new(plan.seed);
         let members: Vec<Member> =
             (0..plan.members).map(|slot| Member::new(&plan, slot, &mut random)).collect();
-        let network = Network::new(plan.travel.clone(), random.fork());
+        let network = Network::new(plan.conditions.clone(), random.fork());
         let mut clients = make_clients(&plan, &mut random);
         let mut excuses = Vec::new();
         if plan.has(FaultKind::Divergence) {
-            excuses.push(Excuse::Divergence);
+            excuses.push(Cause::Divergence);
             for client in &mut clients {
                 if let Program::Watcher(watcher) = &mut client.program {
                     watcher.resume_after_cancellation();
                 }
             }
         }
-        if 0 < plan.travel.excise_per_million {
-            excuses.push(Excuse::LostBytes);
+        if 0 < plan.conditions.excise_per_million {
+            excuses.push(Cause::LostBytes);
         }
-        if plan.damages() {
-            excuses.push(Excuse::Rot);
+        if plan.has_corruption() {
+            excuses.push(Cause::Rot);
         }
-        if plan.turnover.is_some() {
-            excuses.push(Excuse::Turnover);
+        if plan.churn.is_some() {
+            excuses.push(Cause::MembershipChange);
         }
-        if plan.has(FaultKind::Rollback) || plan.damages() {
-            excuses.push(Excuse::Forgetting);
+        if plan.has(FaultKind::Rollback) || plan.has_corruption() {
+            excuses.push(Cause::LostState);
         }
         if plan.has(FaultKind::Force) {
-            excuses.push(Excuse::Force);
+            excuses.push(Cause::ForcedCluster);
         }
         let mut world = World {
             now_us: 0,
@@ -127,15 +127,15 @@ impl World {
             trace,
             phase: Phase::Faults,
             random,
-            complaint: None,
+            violation: None,
             checkpoints: Checkpoints::default(),
-            log_book: LogBook::default(),
+            raft_checker: RaftChecker::default(),
             log_ends: BTreeMap::new(),
-            excuses,
-            ambush: Ambush::None,
+            causes: excuses,
+            trigger: Trigger::None,
             copy: None,
             next_number: 1,
-            wishes: Vec::new(),
+            requests: Vec::new(),
             arrivals: Vec::new(),
             is_over: false,
             coverage: Coverage::default(),
@@ -146,7 +146,7 @@ impl World {
         };
         for member in 0..world.members.len() {
             let at_us = world.random.between(0, 200_000);
-            world.queue.push(at_us, Happening::Starts { member });
+            world.queue.push(at_us, Event::Starts { member });
         }
         for client in 0..world.clients.len() {
             world.wake_client(client, 1);
@@ -154,7 +154,7 @@ impl World {
         for kind in 0..world.plan.faults.len() {
             world.schedule_fault(kind);
         }
-        world.queue.push(world.plan.fault_us, Happening::Phase);
+        world.queue.push(world.plan.fault_us, Event::Phase);
         world
     }
 
@@ -162,17 +162,17 @@ impl World {
     ///
     /// # Errors
     /// What a checker saw on the way.
-    pub fn run(&mut self) -> Result<(), Complaint> {
+    pub fn run(&mut self) -> Result<(), Violation> {
         while !self.is_over {
             let (at_us, happening) = self.queue.pop().expect("the last phase ends the world");
             assert!(self.now_us <= at_us, "time does not go back");
             self.now_us = at_us;
-            self.happen(at_us, happening);
-            if let Some(complaint) = self.complaint.take() {
+            self.dispatch(at_us, happening);
+            if let Some(complaint) = self.violation.take() {
                 return Err(complaint);
             }
         }
-        self.read_disks()
+        self.check_disks()
     }
 
     /// Where every member stands, for whoever looks at a complaint.
@@ -208,60 +208,60 @@ impl World {
     }
 
     /// What checkers that look at single steps have seen.
-    pub fn sights(&self) -> (usize, usize) {
-        (self.checkpoints.count(), self.log_book.committed_count())
+    pub fn compared(&self) -> (usize, usize) {
+        (self.checkpoints.count(), self.raft_checker.committed_count())
     }
 
-    fn happen(&mut self, at_us: u64, happening: Happening) {
+    fn dispatch(&mut self, at_us: u64, happening: Event) {
         match happening {
-            Happening::Step { member, life, core } => self.step(member, life, core),
-            Happening::Crosses { member, life, from, to } => {
-                self.end_crossing(member, life, from, to);
+            Event::Step { member, life, core } => self.step(member, life, core),
+            Event::Forwarded { member, life, from, to } => {
+                self.end_forward(member, life, from, to);
             }
-            Happening::Arrives { link, from_end } => self.arrive(link, from_end),
-            Happening::Breaks { link } => self.break_link(link),
-            Happening::CloseEnds { link, end } => {
+            Event::Arrives { link, from_end } => self.arrive(link, from_end),
+            Event::Breaks { link } => self.break_link(link),
+            Event::CloseEnds { link, end } => {
                 if self.network.is_closing(link, end) {
                     self.break_link(link);
                 }
             }
-            Happening::DialEnds { member, life, dial, url } => {
+            Event::DialEnds { member, life, dial, url } => {
                 self.end_dial(member, life, dial, &url);
             }
-            Happening::DialFails { member, life, dial } => {
+            Event::DialFails { member, life, dial } => {
                 let failure = DialFailure::Unreachable;
-                self.tell_life(member, life, Input::DialFailed { dial, failure });
+                self.deliver_if_alive(member, life, Input::DialFailed { dial, failure });
             }
-            Happening::Client { client } => self.run_client(client),
-            Happening::ConnectEnds { client, member, attempt } => {
+            Event::Client { client } => self.run_client(client),
+            Event::ConnectEnds { client, member, attempt } => {
                 self.end_connect(client, member, attempt);
             }
-            Happening::PowerGoes { member, life } => {
+            Event::PowerCut { member, life } => {
                 if self.members[member].alive(life).is_some() {
                     self.trace
-                        .say(Level::Faults, at_us, || format!("power of member {member} goes"));
+                        .log(Level::Faults, at_us, || format!("power of member {member} goes"));
                     self.cut_power(member);
                 }
             }
-            Happening::Starts { member } => self.start(member),
-            Happening::Fault { kind } => self.befall(kind),
-            Happening::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
-            Happening::Struck { blow } => self.strike(blow),
-            Happening::Phase => self.change_phase(),
+            Event::Starts { member } => self.start(member),
+            Event::Fault { kind } => self.inject(kind),
+            Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
+            Event::Targeted { action: blow } => self.apply(blow),
+            Event::Phase => self.change_phase(),
             completion => self.complete(completion),
         }
     }
 
-    pub(super) fn complain(&mut self, result: Result<(), Complaint>) {
+    pub(super) fn report(&mut self, result: Result<(), Violation>) {
         if let Err(complaint) = result
-            && self.complaint.is_none()
+            && self.violation.is_none()
         {
-            self.complaint = Some(complaint);
+            self.violation = Some(complaint);
         }
     }
 
-    pub(super) fn judge(&mut self, slot: usize, bound: Bound, value: usize) {
-        self.complain(bounds::check(slot as u64, bound, value));
+    pub(super) fn check_bound(&mut self, slot: usize, bound: Bound, value: usize) {
+        self.report(bounds::check(slot as u64, bound, value));
     }
 
     fn arrive(&mut self, link: LinkId, from_end: usize) {
@@ -283,7 +283,7 @@ impl World {
                     let connection = arrival.end.connection;
                     if self.has_link(slot, connection, link) {
                         let bytes = arrival.bytes;
-                        self.tell(slot, Input::Received { connection, bytes });
+                        self.deliver(slot, Input::Received { connection, bytes });
                     }
                 }
                 Host::Client(client) if self.clients[client].link == Some(link) => {
@@ -307,11 +307,11 @@ impl World {
         size_bytes: usize,
     ) {
         if self.has_link(slot, connection, link) {
-            self.tell_taken(slot, connection, size_bytes, true);
+            self.deliver_transmitted(slot, connection, size_bytes, true);
         }
         if self.network.is_closing(link, end) && self.network.unsent_bytes(link, end) == 0 {
             let at_us = self.network.last_us(link, end).max(self.now_us) + 1;
-            self.queue.push(at_us, Happening::Breaks { link });
+            self.queue.push(at_us, Event::Breaks { link });
         }
     }
 
@@ -330,7 +330,7 @@ impl World {
                 };
                 if is_closed {
                     let at_us = self.network.last_us(link, number).max(self.now_us) + 1;
-                    self.queue.push(at_us, Happening::Breaks { link });
+                    self.queue.push(at_us, Event::Breaks { link });
                 }
             }
         }
@@ -352,7 +352,7 @@ impl World {
                     if self.has_link(slot, end.connection, link) {
                         let process = self.members[slot].process.as_mut().expect("it has the link");
                         process.links.remove(&end.connection);
-                        self.tell(slot, Input::Closed { connection: end.connection });
+                        self.deliver(slot, Input::Closed { connection: end.connection });
                     }
                 }
                 Host::Client(client) if self.clients[client].link == Some(link) => {
@@ -367,10 +367,10 @@ impl World {
     }
 
     /// Makes the member's end of a new connection.
-    pub(super) fn accept(&mut self, slot: usize, door: Option<Door>) -> End {
+    pub(super) fn accept(&mut self, slot: usize, door: Option<ListenerKind>) -> End {
         let connection = self.next_connection(slot, door);
         if let Some(door) = door {
-            self.tell(slot, Input::Accepted { connection, door });
+            self.deliver(slot, Input::Accepted { connection, listener: door });
         }
         End { host: Host::Member(slot), connection }
     }
@@ -392,7 +392,7 @@ impl World {
         }
         let Some(target) = self.slot_at(url) else {
             let failure = DialFailure::Unreachable;
-            return self.tell(slot, Input::DialFailed { dial, failure });
+            return self.deliver(slot, Input::DialFailed { dial, failure });
         };
         let (from, to) = (Host::Member(slot), Host::Member(target));
         let is_silent = self.network.is_cut(from, to)
@@ -400,16 +400,16 @@ impl World {
             || !self.members[target].has_power;
         if is_silent {
             let at_us = self.now_us + shard::limits::DIAL_TIMEOUT_US / 2;
-            return self.queue.push(at_us, Happening::DialFails { member: slot, life, dial });
+            return self.queue.push(at_us, Event::DialFails { member: slot, life, dial });
         }
         if self.members[target].process.is_none() {
             let failure = DialFailure::Refused;
-            return self.tell(slot, Input::DialFailed { dial, failure });
+            return self.deliver(slot, Input::DialFailed { dial, failure });
         }
-        let theirs = self.accept(target, Some(Door::Peer));
+        let theirs = self.accept(target, Some(ListenerKind::Peer));
         let ours = self.accept(slot, None);
         self.register([ours, theirs]);
-        self.tell(slot, Input::Dialed { dial, connection: ours.connection });
+        self.deliver(slot, Input::Dialed { dial, connection: ours.connection });
     }
 
     fn change_phase(&mut self) {
@@ -424,14 +424,14 @@ impl World {
             }
         };
         self.phase = next;
-        self.trace.say(Level::Faults, self.now_us, || format!("now {next:?}"));
+        self.trace.log(Level::Faults, self.now_us, || format!("now {next:?}"));
         if next == Phase::Calm {
             self.end_faults();
         }
         if next == Phase::Quiet {
             self.settle_members();
         }
-        self.queue.push(self.now_us + for_us, Happening::Phase);
+        self.queue.push(self.now_us + for_us, Event::Phase);
     }
 }
 

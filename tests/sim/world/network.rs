@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shard::input::ConnectionId;
 
-use super::queue::{Happening, Queue};
+use super::queue::{Event, Queue};
 use crate::sim::random::Random;
 
 /// A connection, numbered by the world.
@@ -39,15 +39,15 @@ pub struct End {
 struct Pipe {
     unsent: VecDeque<Vec<u8>>,
     unsent_bytes: usize,
-    flight: VecDeque<(u64, Vec<u8>)>,
-    flight_bytes: usize,
+    in_flight: VecDeque<(u64, Vec<u8>)>,
+    in_flight_bytes: usize,
     last_us: u64,
     /// The receiver does not read.
     is_paused: bool,
     /// The sender closes when all is sent.
     is_closing: bool,
     /// No bytes are lost in its middle.
-    is_spared: bool,
+    is_lossless: bool,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ struct Link {
 
 /// How bytes travel.
 #[derive(Clone, Debug)]
-pub struct Travel {
+pub struct Conditions {
     /// Least time of a way, microseconds.
     pub latency_us: u64,
     /// What is added at most, each time.
@@ -74,7 +74,7 @@ pub struct Travel {
     pub excise_per_million: u64,
 }
 
-impl Travel {
+impl Conditions {
     /// How long a way takes this time.
     fn draw_us(&self, random: &mut Random) -> u64 {
         let jitter_us = random.between(0, self.jitter_us + 1);
@@ -92,7 +92,7 @@ pub struct Network {
     cuts: BTreeMap<u64, (Host, Host)>,
     next_cut: u64,
     /// How bytes travel now.
-    pub travel: Travel,
+    pub conditions: Conditions,
     random: Random,
 }
 
@@ -107,13 +107,13 @@ pub struct Arrival {
 
 impl Network {
     /// A network without connections.
-    pub fn new(travel: Travel, random: Random) -> Network {
+    pub fn new(travel: Conditions, random: Random) -> Network {
         Network {
             links: BTreeMap::new(),
             next_link: 1,
             cuts: BTreeMap::new(),
             next_cut: 1,
-            travel,
+            conditions: travel,
             random,
         }
     }
@@ -127,14 +127,14 @@ impl Network {
     }
 
     /// From now on bytes of a connection arrive whole, or it breaks.
-    pub fn spare(&mut self, link: LinkId) {
+    pub fn make_lossless(&mut self, link: LinkId) {
         let state = self.links.get_mut(&link).expect("it was just made");
-        state.pipes.iter_mut().for_each(|pipe| pipe.is_spared = true);
+        state.pipes.iter_mut().for_each(|pipe| pipe.is_lossless = true);
     }
 
     /// How long a way takes now.
     pub fn latency_us(&mut self) -> u64 {
-        self.travel.draw_us(&mut self.random)
+        self.conditions.draw_us(&mut self.random)
     }
 
     /// Whether nothing gets from one host to another.
@@ -157,9 +157,9 @@ impl Network {
         }
         for (link, state) in &self.links {
             for (from_end, pipe) in state.pipes.iter().enumerate() {
-                if !pipe.flight.is_empty() {
-                    let arrives = Happening::Arrives { link: *link, from_end };
-                    queue.push(now_us + self.travel.latency_us, arrives);
+                if !pipe.in_flight.is_empty() {
+                    let arrives = Event::Arrives { link: *link, from_end };
+                    queue.push(now_us + self.conditions.latency_us, arrives);
                 }
             }
         }
@@ -176,16 +176,16 @@ impl Network {
     /// Whatever made bytes late is over: what is on its way arrives within the latency of a way,
     /// in its order. Without this a backlog of a throttled direction would come long after the
     /// faults have ended, as no router's queue of some seconds would.
-    pub fn hurry(&mut self, now_us: u64, queue: &mut Queue) {
-        let soon_us = now_us + self.travel.latency_us;
+    pub fn drain_backlog(&mut self, now_us: u64, queue: &mut Queue) {
+        let soon_us = now_us + self.conditions.latency_us;
         for (link, state) in &mut self.links {
             for (from_end, pipe) in state.pipes.iter_mut().enumerate() {
                 pipe.last_us = pipe.last_us.min(soon_us);
-                for (at_us, _) in &mut pipe.flight {
+                for (at_us, _) in &mut pipe.in_flight {
                     *at_us = (*at_us).min(soon_us);
                 }
-                if !pipe.flight.is_empty() {
-                    queue.push(soon_us, Happening::Arrives { link: *link, from_end });
+                if !pipe.in_flight.is_empty() {
+                    queue.push(soon_us, Event::Arrives { link: *link, from_end });
                 }
             }
         }
@@ -247,7 +247,7 @@ impl Network {
         let Some(state) = self.links.get_mut(&link) else { return };
         state.pipes[1 - end].is_paused = is_paused;
         if !is_paused {
-            queue.push(now_us, Happening::Arrives { link, from_end: 1 - end });
+            queue.push(now_us, Event::Arrives { link, from_end: 1 - end });
         }
     }
 
@@ -290,10 +290,10 @@ impl Network {
         }
         let pipe = &mut self.links.get_mut(&link).expect("seen above").pipes[from_end];
         while !pipe.is_paused
-            && pipe.flight.front().is_some_and(|(at_us, _)| *at_us <= now_us)
-            && let Some((_, bytes)) = pipe.flight.pop_front()
+            && pipe.in_flight.front().is_some_and(|(at_us, _)| *at_us <= now_us)
+            && let Some((_, bytes)) = pipe.in_flight.pop_front()
         {
-            pipe.flight_bytes -= bytes.len();
+            pipe.in_flight_bytes -= bytes.len();
             arrivals.push(Arrival { end: to, bytes });
         }
         self.pump(link, from_end, now_us, queue)
@@ -301,10 +301,10 @@ impl Network {
 
     /// Fills the socket from what is unsent.
     fn pump(&mut self, link: LinkId, end: usize, now_us: u64, queue: &mut Queue) -> usize {
-        let Network { links, travel, random, .. } = self;
+        let Network { links, conditions: travel, random, .. } = self;
         let pipe = &mut links.get_mut(&link).expect("the caller has it").pipes[end];
         let mut taken = 0;
-        while pipe.flight_bytes < SOCKET_BYTES_MAX
+        while pipe.in_flight_bytes < SOCKET_BYTES_MAX
             && let Some(mut bytes) = pipe.unsent.pop_front()
         {
             let size = bytes.len().min(PIECE_BYTES_MAX);
@@ -320,15 +320,15 @@ impl Network {
             }
             pipe.last_us = at_us;
             let is_struck = random.between(0, 1_000_000) < travel.excise_per_million;
-            if is_struck && 1 < size && !pipe.is_spared {
+            if is_struck && 1 < size && !pipe.is_lossless {
                 let from = random.slot(size);
                 let to = (from + 1 + random.slot(64)).min(size);
                 bytes.drain(from..to);
             }
-            pipe.flight_bytes += bytes.len();
+            pipe.in_flight_bytes += bytes.len();
             if !bytes.is_empty() {
-                pipe.flight.push_back((at_us, bytes));
-                queue.push(at_us, Happening::Arrives { link, from_end: end });
+                pipe.in_flight.push_back((at_us, bytes));
+                queue.push(at_us, Event::Arrives { link, from_end: end });
             }
         }
         taken
@@ -344,8 +344,8 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 mod tests {
     use super::*;
 
-    fn travel() -> Travel {
-        Travel {
+    fn conditions() -> Conditions {
+        Conditions {
             latency_us: 100,
             jitter_us: 50,
             spike_permille: 0,
@@ -355,7 +355,7 @@ mod tests {
         }
     }
 
-    fn pair(travel: Travel) -> (Network, LinkId, Queue) {
+    fn pair(travel: Conditions) -> (Network, LinkId, Queue) {
         let mut network = Network::new(travel, Random::new(1));
         let end = |host, number| End { host, connection: ConnectionId(number) };
         let link = network.connect([end(Host::Member(0), 1), end(Host::Member(1), 2)]);
@@ -366,7 +366,7 @@ mod tests {
     fn drain(network: &mut Network, queue: &mut Queue) -> Vec<u8> {
         let mut bytes = Vec::new();
         while let Some((at_us, happening)) = queue.pop() {
-            let Happening::Arrives { link, from_end } = happening else { panic!() };
+            let Event::Arrives { link, from_end } = happening else { panic!() };
             let mut arrivals = Vec::new();
             network.arrive(link, from_end, at_us, &mut arrivals, queue);
             for arrival in arrivals {
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn bytes_come_in_order_and_within_the_sockets_bound() {
-        let (mut network, link, mut queue) = pair(travel());
+        let (mut network, link, mut queue) = pair(conditions());
         let sent: Vec<u8> = (0..1 << 20).map(|n: u32| (n / 1000) as u8).collect();
         let taken = network.transmit(link, 0, sent.clone(), 0, &mut queue);
         assert!(taken < sent.len(), "the socket is full");
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn a_cut_holds_bytes_one_way() {
-        let (mut network, link, mut queue) = pair(travel());
+        let (mut network, link, mut queue) = pair(conditions());
         let cut = network.cut(Host::Member(0), Host::Member(1));
         network.transmit(link, 0, vec![1; 10], 0, &mut queue);
         network.transmit(link, 1, vec![2; 10], 0, &mut queue);
@@ -399,8 +399,8 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_read_gets_nothing_until_it_does() {
-        let (mut network, link, mut queue) = pair(travel());
+    fn a_paused_end_receives_nothing_until_it_resumes() {
+        let (mut network, link, mut queue) = pair(conditions());
         network.pause(link, 1, true, 0, &mut queue);
         network.transmit(link, 0, vec![1; 10], 0, &mut queue);
         assert!(drain(&mut network, &mut queue).is_empty());
@@ -410,18 +410,19 @@ mod tests {
 
     #[test]
     fn a_backlog_arrives_at_once_when_the_throttle_is_gone() {
-        let (mut network, link, mut queue) = pair(Travel { rate_bytes_per_ms: 1, ..travel() });
+        let (mut network, link, mut queue) =
+            pair(Conditions { rate_bytes_per_ms: 1, ..conditions() });
         let sent: Vec<u8> = (0..200_000).map(|n: u32| (n / 1000) as u8).collect();
         network.transmit(link, 0, sent.clone(), 0, &mut queue);
         assert!(60_000_000 < network.last_us(link, 0), "it would take minutes");
-        network.travel.rate_bytes_per_ms = 0;
-        network.hurry(5_000, &mut queue);
-        assert!(network.last_us(link, 0) <= 5_000 + network.travel.latency_us);
+        network.conditions.rate_bytes_per_ms = 0;
+        network.drain_backlog(5_000, &mut queue);
+        assert!(network.last_us(link, 0) <= 5_000 + network.conditions.latency_us);
         let mut bytes = Vec::new();
         while let Some((at_us, happening)) = queue.pop()
-            && at_us <= 5_000 + 2 * network.travel.latency_us
+            && at_us <= 5_000 + 2 * network.conditions.latency_us
         {
-            let Happening::Arrives { link, from_end } = happening else { panic!() };
+            let Event::Arrives { link, from_end } = happening else { panic!() };
             let mut arrivals = Vec::new();
             network.arrive(link, from_end, at_us, &mut arrivals, &mut queue);
             bytes.extend(arrivals.into_iter().flat_map(|arrival| arrival.bytes));
@@ -432,7 +433,7 @@ mod tests {
     #[test]
     fn bytes_can_be_cut_out_and_connections_end() {
         let (mut network, link, mut queue) =
-            pair(Travel { excise_per_million: 1_000_000, ..travel() });
+            pair(Conditions { excise_per_million: 1_000_000, ..conditions() });
         network.transmit(link, 0, vec![1; 1000], 0, &mut queue);
         assert!(drain(&mut network, &mut queue).len() < 1000);
         assert!(network.remove(link).is_some());

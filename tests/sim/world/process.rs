@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use engine::wal::writer::{SegmentSizes, WalWrite};
-use shard::config::{ClientOptions, Config, InitialMember, Origin, RaftOptions, StorageOptions};
+use shard::config::{
+    ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
+};
 use shard::input::{ConnectionId, CoreId};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard, StartError};
 
 use super::clock::Clock;
-use super::cores::{Core, Crossing};
+use super::cores::{Core, Mesh};
 use super::network::LinkId;
 use super::storage::DiskImage;
-use crate::sim::faults::misdirected::{Astray, Stray};
-use crate::sim::faults::rot::Written;
+use crate::sim::faults::misdirected::{MisdirectNext, MisdirectedWrite};
+use crate::sim::faults::rot::SyncedWrite;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
@@ -53,19 +55,19 @@ pub struct Member {
     /// Syncs of the WAL alone take this much longer, until then: it may have a disk of its own.
     pub slow_wal: (u64, u64),
     /// WAL writes that are durable, oldest first; the last ones only.
-    pub wal_written: VecDeque<Written>,
+    pub wal_written: VecDeque<SyncedWrite>,
     /// The disk has no room until then.
     pub full_until_us: u64,
     /// The next write or sync fails.
     pub is_disk_failing: bool,
     /// Which of the next writes of pages goes astray.
-    pub astray: Astray,
+    pub misdirect_next: MisdirectNext,
     /// Writes of pages that are not synced yet, and will not be where they should.
-    pub strays: Vec<Stray>,
+    pub misdirected: Vec<MisdirectedWrite>,
     /// The power goes while the next WAL write is on its way.
-    pub is_doomed: bool,
+    pub loses_power_in_next_write: bool,
     /// The same, for the first write behind the next head of a segment.
-    pub is_doomed_at_head: bool,
+    pub loses_power_after_segment_head: bool,
 }
 
 /// A running process.
@@ -73,13 +75,13 @@ pub struct Process {
     /// Its cores: the first one owns the group, the others serve connections.
     pub cores: Vec<Core>,
     /// What one core said to another, on its way.
-    pub crossing: Crossing,
+    pub mesh: Mesh,
     /// Connections: the link, and which end of it is ours.
     pub links: BTreeMap<ConnectionId, (LinkId, usize)>,
     /// The next connection's number.
     pub next_connection: u64,
     /// WAL writes under way.
-    pub wal_flight: VecDeque<WalWrite>,
+    pub wal_in_flight: VecDeque<WalWrite>,
     /// Page writes of the meta page under way.
     pub is_serving: bool,
     /// It stands still until then.
@@ -89,16 +91,22 @@ pub struct Process {
 impl Member {
     /// Founder number `slot` of a plan, not started yet.
     pub fn new(plan: &Plan, slot: usize, random: &mut Random) -> Member {
-        let members = (0..plan.members).map(founder).collect();
-        Member::born(plan, 0, founder(slot), Origin::Founder { members }, random)
+        let members = (0..plan.members).map(initial_member).collect();
+        Member::with_empty_disk(
+            plan,
+            0,
+            initial_member(slot),
+            MemberOrigin::Initial { members },
+            random,
+        )
     }
 
     /// A member with an empty directory, not started yet.
-    pub fn born(
+    pub fn with_empty_disk(
         plan: &Plan,
         now_us: u64,
         own: InitialMember,
-        origin: Origin,
+        origin: MemberOrigin,
         random: &mut Random,
     ) -> Member {
         let skew = plan.clock_skew;
@@ -118,10 +126,10 @@ impl Member {
             wal_written: VecDeque::new(),
             full_until_us: 0,
             is_disk_failing: false,
-            astray: Astray::None,
-            strays: Vec::new(),
-            is_doomed: false,
-            is_doomed_at_head: false,
+            misdirect_next: MisdirectNext::None,
+            misdirected: Vec::new(),
+            loses_power_in_next_write: false,
+            loses_power_after_segment_head: false,
         }
     }
 
@@ -135,9 +143,9 @@ impl Member {
         self.is_leading = false;
         self.has_power = true;
         self.is_disk_failing = false;
-        self.strays.clear();
-        self.is_doomed = false;
-        self.is_doomed_at_head = false;
+        self.misdirected.clear();
+        self.loses_power_in_next_write = false;
+        self.loses_power_after_segment_head = false;
         self.disk.sync_all();
         self.disk.finish_install();
         let map = self.disk.map_pages();
@@ -149,10 +157,10 @@ impl Member {
             .map(|core| Shard::without_groups(Config { core: CoreId(core), ..config.clone() }));
         self.process = Some(Process {
             cores: std::iter::once(owner).chain(fronts).map(Core::new).collect(),
-            crossing: Crossing::default(),
+            mesh: Mesh::default(),
             links: BTreeMap::new(),
             next_connection: 1,
-            wal_flight: VecDeque::new(),
+            wal_in_flight: VecDeque::new(),
             is_serving: false,
             paused_until_us: 0,
         });
@@ -174,7 +182,7 @@ impl Member {
 }
 
 /// Name and addresses of a member.
-pub fn founder(slot: usize) -> InitialMember {
+pub fn initial_member(slot: usize) -> InitialMember {
     InitialMember {
         id: 0x100 + slot as u64,
         name: format!("m{slot}"),
@@ -194,11 +202,11 @@ pub fn host_of(url: &str) -> Option<usize> {
 }
 
 /// Members differ in what is theirs alone: apply must not look at it.
-fn config(plan: &Plan, own: InitialMember, origin: Origin, random: &mut Random) -> Config {
+fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Random) -> Config {
     let name = &own.name;
     let birth_id = random.bits();
     Config {
-        keyspaces: vec![Keyspace::of_cluster(0xc0de)],
+        keyspaces: vec![Keyspace::default_of(0xc0de)],
         group: DEFAULT_GROUP,
         cluster_id: 0xc0de,
         member_id: own.id,
@@ -226,7 +234,7 @@ fn config(plan: &Plan, own: InitialMember, origin: Origin, random: &mut Random) 
             quota_backend_bytes: *random.pick(&[0, -1, 1 << 30]),
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
             interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
-            buried_keys_min: plan.buried_keys_min,
+            range_tombstone_keys_min: plan.range_tombstone_keys_min,
             log_tail_entries: plan.log_tail_entries,
             wal_segment_sizes: SegmentSizes {
                 first_bytes: plan.wal_segment_size_bytes,
@@ -244,7 +252,7 @@ mod tests {
 
     #[test]
     fn urls_lead_back_to_their_hosts() {
-        assert_eq!(host_of(&founder(2).peer_urls[0]), Some(2));
+        assert_eq!(host_of(&initial_member(2).peer_urls[0]), Some(2));
         assert_eq!(host_of("http://elsewhere:2380"), None);
     }
 }

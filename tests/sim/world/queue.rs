@@ -10,19 +10,19 @@ use engine::wal::position::SegmentId;
 use shard::input::DialId;
 
 use super::network::LinkId;
-use crate::sim::faults::targeted::Blow;
+use crate::sim::faults::targeted::Action;
 
 /// One thing to happen. What names a life is forgotten if the process has ended since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Happening {
+pub enum Event {
     Step {
         member: usize,
         life: u64,
         core: usize,
     },
     /// The next of what one core said to another is heard.
-    Crosses {
+    Forwarded {
         member: usize,
         life: u64,
         from: usize,
@@ -49,7 +49,7 @@ pub enum Happening {
         life: u64,
         interval: u64,
     },
-    SideSynced {
+    StagingSynced {
         member: usize,
         life: u64,
         number: u64,
@@ -91,7 +91,7 @@ pub enum Happening {
         member: usize,
         attempt: u64,
     },
-    PowerGoes {
+    PowerCut {
         member: usize,
         life: u64,
     },
@@ -105,26 +105,26 @@ pub enum Happening {
         cut: u64,
     },
     /// A part of an ambush.
-    Struck {
-        blow: Blow,
+    Targeted {
+        action: Action,
     },
     Phase,
 }
 
 /// When something happens: time, then the order of pushing.
-type Place = (u64, u64);
+type Position = (u64, u64);
 
 /// See the file's head.
 #[derive(Debug, Default)]
 pub struct Queue {
     /// Places, and slots of `happenings`; the heap's greatest is the first.
-    heap: BinaryHeap<Reverse<(Place, u32)>>,
-    happenings: Vec<Option<Happening>>,
+    heap: BinaryHeap<Reverse<(Position, u32)>>,
+    events: Vec<Option<Event>>,
     /// Slots that hold nothing.
     free: Vec<u32>,
     /// Every other thing that happens is a step, and most of them are put off or hurried before
     /// they happen: there are few cores, so they stand beside the heap.
-    steps: Vec<(Place, CoreOf)>,
+    steps: Vec<(Position, CoreOf)>,
     pushed: u64,
 }
 
@@ -138,24 +138,25 @@ struct CoreOf {
 
 impl Queue {
     /// Something is to happen at a time. A step takes the place of another one of its core.
-    pub fn push(&mut self, at_us: u64, happening: Happening) {
+    pub fn push(&mut self, at_us: u64, happening: Event) {
         self.pushed += 1;
         let place = (at_us, self.pushed);
-        if let Happening::Step { member, life, core } = happening {
+        if let Event::Step { member, life, core } = happening {
             return self.push_step(place, CoreOf { member, life, core });
         }
         let slot = self.free.pop().unwrap_or_else(|| {
-            self.happenings.push(None);
-            u32::try_from(self.happenings.len() - 1).expect("so much does not fit in memory")
+            self.events.push(None);
+            u32::try_from(self.events.len() - 1).expect("so much does not fit in memory")
         });
-        let empty = self.happenings[slot as usize].replace(happening);
+        let empty = self.events[slot as usize].replace(happening);
         assert!(empty.is_none(), "the slot was free");
         self.heap.push(Reverse((place, slot)));
     }
 
-    fn push_step(&mut self, place: Place, of: CoreOf) {
-        let is_of =
-            |(_, other): &&mut (Place, CoreOf)| (other.member, other.core) == (of.member, of.core);
+    fn push_step(&mut self, place: Position, of: CoreOf) {
+        let is_of = |(_, other): &&mut (Position, CoreOf)| {
+            (other.member, other.core) == (of.member, of.core)
+        };
         match self.steps.iter_mut().find(is_of) {
             Some(step) => *step = (place, of),
             None => self.steps.push((place, of)),
@@ -163,18 +164,18 @@ impl Queue {
     }
 
     /// The next thing.
-    pub fn pop(&mut self) -> Option<(u64, Happening)> {
+    pub fn pop(&mut self) -> Option<(u64, Event)> {
         let first = self.heap.peek().map(|Reverse((place, _))| *place);
         let step = self.steps.iter().enumerate().min_by_key(|(_, (place, _))| *place);
         if let Some((number, (place, _))) = step
             && first.is_none_or(|first| *place < first)
         {
             let ((at_us, _), CoreOf { member, life, core }) = self.steps.swap_remove(number);
-            return Some((at_us, Happening::Step { member, life, core }));
+            return Some((at_us, Event::Step { member, life, core }));
         }
         let Reverse(((at_us, _), slot)) = self.heap.pop()?;
         self.free.push(slot);
-        let happening = self.happenings[slot as usize].take();
+        let happening = self.events[slot as usize].take();
         Some((at_us, happening.expect("a place has something to happen")))
     }
 }
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn time_comes_first_then_the_order_of_pushing() {
         let mut queue = Queue::default();
-        let client = |client| Happening::Client { client };
+        let client = |client| Event::Client { client };
         queue.push(5, client(1));
         queue.push(3, client(2));
         queue.push(5, client(0));
@@ -195,10 +196,10 @@ mod tests {
     }
 
     #[test]
-    fn a_step_stands_in_the_order_of_all_and_once_for_each_core() {
+    fn steps_are_ordered_with_other_events_and_unique_per_core() {
         let mut queue = Queue::default();
-        let client = |client| Happening::Client { client };
-        let step = |member, life, core| Happening::Step { member, life, core };
+        let client = |client| Event::Client { client };
+        let step = |member, life, core| Event::Step { member, life, core };
         queue.push(5, step(0, 1, 0));
         queue.push(5, client(1));
         queue.push(9, step(1, 1, 0));
@@ -218,6 +219,6 @@ mod tests {
         );
         queue.push(7, client(3));
         assert_eq!(queue.pop(), Some((7, client(3))));
-        assert_eq!(queue.happenings.len(), 2, "slots are used again");
+        assert_eq!(queue.events.len(), 2, "slots are used again");
     }
 }

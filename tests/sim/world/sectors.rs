@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_and_what_was_synced_survives() {
+    fn writes_are_readable_and_synced_writes_survive() {
         let mut file = written();
         assert_eq!((at(&file, 0), at(&file, 1024), at(&file, 5119), at(&file, 5120)), (1, 2, 2, 0));
         assert_eq!(file.unsynced(), 8);
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn sectors_survive_whole() {
+    fn a_power_cut_never_tears_a_sector() {
         for seed in 0..50 {
             let mut random = Random::new(seed);
             for survival in [Survival::Each { permille: 500 }, Survival::Prefix, Survival::Suffix] {
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_sectors_are_unreadable_until_written() {
+    fn bad_sectors_are_unreadable_until_written() {
         let mut file = written();
         file.break_sector(2);
         assert_eq!(file.read(1000, &mut [0; 100]), Err(Unreadable));

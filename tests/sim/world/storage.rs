@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
@@ -28,7 +28,7 @@ pub struct DiskImage {
     /// Files that are gone: new ones take their memory.
     gone: Vec<SectorFile>,
     pages: SectorFile,
-    side: Option<SectorFile>,
+    staging: Option<SectorFile>,
 }
 
 impl DiskImage {
@@ -89,7 +89,7 @@ impl DiskImage {
         let mut pages = HeapPages::new();
         self.map_pages_to(&mut pages);
         for page in self.pages.unreadable_blocks() {
-            pages.break_page(PageNumber(page));
+            pages.make_unreadable(PageNumber(page));
         }
         pages
     }
@@ -120,18 +120,18 @@ impl DiskImage {
     }
 
     /// The side file, made when it is first written.
-    pub fn side_mut(&mut self) -> &mut SectorFile {
-        self.side.get_or_insert_with(SectorFile::default)
+    pub fn staging_mut(&mut self) -> &mut SectorFile {
+        self.staging.get_or_insert_with(SectorFile::default)
     }
 
     /// Deletes the side file.
-    pub fn discard_side(&mut self) {
-        self.side = None;
+    pub fn discard_staging(&mut self) {
+        self.staging = None;
     }
 
     /// The side file, if there is one.
-    pub fn maybe_side_mut(&mut self) -> Option<&mut SectorFile> {
-        self.side.as_mut()
+    pub fn maybe_staging_mut(&mut self) -> Option<&mut SectorFile> {
+        self.staging.as_mut()
     }
 
     /// Copies pages from the side file to their places, to be synced there.
@@ -139,7 +139,7 @@ impl DiskImage {
     /// # Errors
     /// A piece of the side file cannot be read: what lies before it was copied.
     pub fn install(&mut self, runs: &[(u64, u64)]) -> Result<Vec<PageWrite>, Unreadable> {
-        let side = self.side.as_ref().expect("what is installed was received");
+        let side = self.staging.as_ref().expect("what is installed was received");
         let mut writes = Vec::new();
         for (first, count) in runs {
             let mut bytes = vec![0; *count as usize * PAGE_SIZE_BYTES];
@@ -153,13 +153,13 @@ impl DiskImage {
     /// What a start does first: an install that a crash interrupted is done from its beginning, the
     /// side file of anything else goes.
     pub fn finish_install(&mut self) {
-        let Some(side) = &self.side else { return };
+        let Some(side) = &self.staging else { return };
         let Ok(Some(install)) = shard::pending_install(self, shard::DEFAULT_GROUP) else {
-            return self.discard_side();
+            return self.discard_staging();
         };
         let mut read =
             |first: u64, bytes: &mut [u8]| side.read(first * PAGE_SIZE_BYTES as u64, bytes).is_ok();
-        let Some(directory) = Directory::decode(install, &mut read) else { return };
+        let Some(directory) = Manifest::decode(install, &mut read) else { return };
         if self.install(&directory.runs).is_err() {
             // The start hears that the state is lost.
             return;
@@ -167,7 +167,7 @@ impl DiskImage {
         let offset = directory.meta().slot() * PAGE_SIZE_BYTES as u64;
         self.pages.write(offset, &directory.meta_page);
         self.pages.sync();
-        self.discard_side();
+        self.discard_staging();
     }
 
     /// A process starts: before it reads anything all of it is made durable (WAL rule 4).
@@ -175,7 +175,7 @@ impl DiskImage {
         self.sync_names();
         self.segments.values_mut().for_each(SectorFile::sync);
         self.pages.sync();
-        if let Some(side) = &mut self.side {
+        if let Some(side) = &mut self.staging {
             side.sync();
         }
     }
@@ -199,7 +199,7 @@ impl DiskImage {
             file.lose_power(survival, random);
         }
         self.pages.lose_power(survival, random);
-        if let Some(side) = &mut self.side {
+        if let Some(side) = &mut self.staging {
             side.lose_power(survival, random);
         }
     }
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_come_back_until_they_are_durable() {
+    fn a_power_cut_may_undo_unsynced_renames_and_deletions() {
         let mut outcomes = [false; 2];
         for seed in 0..20 {
             let mut disk = DiskImage::default();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_follows_the_page_file_and_says_whether_it_had_to() {
+    fn an_image_follows_the_page_file_and_reports_changes() {
         let mut disk = DiskImage::default();
         let mut image = HeapPages::new();
         assert!(!disk.map_pages_to(&mut image), "both are empty");
@@ -273,10 +273,10 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_installed_from_the_side_file() {
+    fn pages_are_installed_from_the_staging_file() {
         let mut disk = DiskImage::default();
         disk.write_pages(0, &[1; 3 * PAGE_SIZE_BYTES]);
-        disk.side_mut().write(PAGE_SIZE_BYTES as u64, &[2; PAGE_SIZE_BYTES]);
+        disk.staging_mut().write(PAGE_SIZE_BYTES as u64, &[2; PAGE_SIZE_BYTES]);
         let writes = disk.install(&[(1, 1)]).expect("it can be read");
         assert_eq!(writes.len(), 1);
         let bytes = disk.map_pages().bytes().to_vec();

@@ -9,7 +9,7 @@
 
 pub(crate) mod replaced;
 
-use api::Form;
+use api::VersionLayout;
 
 use super::budget::WorkBudget;
 use super::trees::Trees;
@@ -20,7 +20,7 @@ use crate::page::map::{Corruption, PageMap};
 use crate::tree::Trimmed;
 
 /// What a removed event leaves to be done.
-enum Leftover {
+enum Cleanup {
     Run(RunRef),
     Tombstone(Position, Vec<u8>),
     TombstoneOfLongKey(Position, RunRef),
@@ -28,25 +28,26 @@ enum Leftover {
 
 /// What the step from a mark takes away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum Phase {
     /// Events of history before the position.
     History(Position),
     /// Leaves of the oldest buried tree.
-    Buried,
+    RangeTombstone,
     /// What events at the compact revision replaced.
     Replaced,
 }
 
-impl Part {
-    pub(super) fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Part {
+impl Phase {
+    pub(super) fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
         if Position::first_of(trees.compact_revision) <= mark {
-            assert!(Form::ForgetsReplaced <= trees.form);
-            return Part::Replaced;
+            assert!(VersionLayout::CompactsReplaced <= trees.form);
+            return Phase::Replaced;
         }
-        match trees.oldest_buried().map(|oldest| Position::first_of(oldest.revision)) {
-            Some(burial) if burial <= mark => Part::Buried,
-            Some(burial) => Part::History(burial),
-            None => Part::History(Position::first_of(trees.compact_revision.max(0))),
+        match trees.compactable_range_tombstone().map(|oldest| Position::first_of(oldest.revision))
+        {
+            Some(burial) if burial <= mark => Phase::RangeTombstone,
+            Some(burial) => Phase::History(burial),
+            None => Phase::History(Position::first_of(trees.compact_revision.max(0))),
         }
     }
 }
@@ -54,7 +55,7 @@ impl Part {
 /// Where the mark stands when nothing is left to be removed.
 pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     let revision = trees.compact_revision.max(0);
-    match Form::ForgetsReplaced <= trees.form && 0 < revision {
+    match VersionLayout::CompactsReplaced <= trees.form && 0 < revision {
         true => Position::last_of(revision),
         false => Position::first_of(revision),
     }
@@ -67,15 +68,15 @@ pub(crate) fn step<M: PageMap>(
     budget: &mut WorkBudget,
 ) -> Result<Position, Corruption> {
     assert!(mark < end(trees));
-    match Part::of(trees, mark) {
-        Part::History(bound) => trim_history(trees, mark, bound, budget),
-        Part::Buried => {
+    match Phase::of(trees, mark) {
+        Phase::History(bound) => trim_history(trees, mark, bound, budget),
+        Phase::RangeTombstone => {
             budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
-            trees.dismantle(mark)
+            trees.compact_range_tombstone(mark)
         }
-        Part::Replaced => {
+        Phase::Replaced => {
             budget.spend(REPLACED_PER_STEP_MAX);
-            trees.forget_replaced(mark)
+            trees.drop_replaced(mark)
         }
     }
 }
@@ -94,12 +95,12 @@ fn trim_history<M: PageMap>(
         assert!(mark <= at && at < bound);
         let record = Record::decode(value);
         if let Some(run) = record.undo.and_then(|version| version.run()) {
-            leftovers.push(Leftover::Run(run));
+            leftovers.push(Cleanup::Run(run));
         }
         if record.is_deletion {
             leftovers.push(match record.key {
-                KeyRef::Inline(key) => Leftover::Tombstone(at, key.to_vec()),
-                KeyRef::Run(run) => Leftover::TombstoneOfLongKey(at, run),
+                KeyRef::Inline(key) => Cleanup::Tombstone(at, key.to_vec()),
+                KeyRef::Run(run) => Cleanup::TombstoneOfLongKey(at, run),
             });
         }
     };
@@ -111,9 +112,9 @@ fn trim_history<M: PageMap>(
     budget.spend((pages_max + 2 * leftovers.len()) as u32);
     for leftover in leftovers {
         match leftover {
-            Leftover::Run(run) => trees.store.free_run(&run),
-            Leftover::Tombstone(at, key) => drop_key(trees, at, &key)?,
-            Leftover::TombstoneOfLongKey(at, run) => {
+            Cleanup::Run(run) => trees.store.free_run(&run),
+            Cleanup::Tombstone(at, key) => drop_key(trees, at, &key)?,
+            Cleanup::TombstoneOfLongKey(at, run) => {
                 // The keys entry, which owns the run, goes with its newest tombstone only.
                 let key = trees.store.read_run(&run)?.to_vec();
                 drop_key(trees, at, &key)?;
@@ -126,7 +127,7 @@ fn trim_history<M: PageMap>(
             let mut cursor = trees.history.cursor(&trees.store);
             if !cursor.seek_first()? {
                 // All that is left happened in burials, the last of them at the bound or behind it.
-                let last = trees.buried.last().map(|last| last.revision);
+                let last = trees.range_tombstones.last().map(|last| last.revision);
                 assert!(last.is_some_and(|last| bound.main <= last), "the bound has an event");
                 return Ok(bound);
             }
@@ -142,7 +143,7 @@ fn trim_history<M: PageMap>(
 fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Result<(), Corruption> {
     let Some(newest) = trees.newest(key)? else {
         // It was buried with its tombstone, and goes with that tree.
-        let last = trees.buried.last().map(|last| last.revision);
+        let last = trees.range_tombstones.last().map(|last| last.revision);
         let is_buried = last.is_some_and(|last| at.main < last);
         assert!(is_buried, "a key has an entry while history speaks of it");
         return Ok(());

@@ -14,19 +14,19 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, ValueRef, Version};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
-use crate::tree::Mark;
+use crate::tree::EntryFlags;
 
 /// An entry to be written anew, without what it held.
-struct Lightened {
+struct StrippedEntry {
     key: Vec<u8>,
     value: Vec<u8>,
-    mark: Mark,
+    flags: EntryFlags,
 }
 
 /// What a step is to do.
 #[derive(Default)]
-struct Found {
-    entries: Vec<Lightened>,
+struct StepPlan {
+    entries: Vec<StrippedEntry>,
     runs: Vec<RunRef>,
     leased: Vec<(i64, Vec<u8>)>,
     /// Events looked at.
@@ -36,21 +36,22 @@ struct Found {
 impl<M: PageMap> Trees<M> {
     /// Does it for some events from `mark` on; returns where to go on, which is the revision's last position
     /// when all is done.
-    pub(crate) fn forget_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
+    pub(crate) fn drop_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
         assert!(mark.main == self.compact_revision);
         self.close_history();
-        let is_buried = self.is_burial(mark.main);
-        let found = if is_buried { self.find_buried(mark)? } else { self.find_events(mark)? };
-        let Trees { store, history, buried, .. } = &mut *self;
+        let is_buried = self.is_range_tombstone_revision(mark.main);
+        let found =
+            if is_buried { self.plan_range_tombstone(mark)? } else { self.plan_events(mark)? };
+        let Trees { store, history, range_tombstones: buried, .. } = &mut *self;
         let tree = if is_buried { &mut buried[0].keys } else { history };
-        for Lightened { key, value, mark } in &found.entries {
+        for StrippedEntry { key, value, flags: mark } in &found.entries {
             let was_there = tree.insert(store, key, value, *mark)?;
             assert!(was_there, "an event keeps its place");
         }
         found.runs.iter().for_each(|run| self.store.free_run(run));
         for (id, key) in &found.leased {
-            if !self.is_held(*id, key)? {
-                lease::forget(&mut self.store, &mut self.system, *id, key)?;
+            if !self.is_leased_by(*id, key)? {
+                lease::detach_if_attached(&mut self.store, &mut self.system, *id, key)?;
             }
         }
         if found.count < REPLACED_PER_STEP_MAX {
@@ -60,31 +61,32 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads what the next [`Trees::forget_replaced`] may read.
-    pub(crate) fn warm_forget_replaced(&self, mark: Position) -> Result<(), Corruption> {
-        let is_buried = self.is_burial(mark.main);
-        let found = if is_buried { self.find_buried(mark)? } else { self.find_events(mark)? };
-        let tree = if is_buried { &self.buried[0].keys } else { &self.history };
+    pub(crate) fn preflight_drop_replaced(&self, mark: Position) -> Result<(), Corruption> {
+        let is_buried = self.is_range_tombstone_revision(mark.main);
+        let found =
+            if is_buried { self.plan_range_tombstone(mark)? } else { self.plan_events(mark)? };
+        let tree = if is_buried { &self.range_tombstones[0].keys } else { &self.history };
         for entry in &found.entries {
-            tree.warm(&self.store, &entry.key)?;
+            tree.preflight(&self.store, &entry.key)?;
         }
         for (id, key) in &found.leased {
             self.keys.get(&self.store, key)?;
-            lease::warm(&self.store, &self.system, *id, key)?;
+            lease::preflight(&self.store, &self.system, *id, key)?;
         }
         Ok(())
     }
 
     /// Whether all that happened at the oldest revision left is a burial.
-    fn is_burial(&self, revision: i64) -> bool {
-        let oldest = self.buried.first().map(|oldest| oldest.revision);
+    fn is_range_tombstone_revision(&self, revision: i64) -> bool {
+        let oldest = self.range_tombstones.first().map(|oldest| oldest.revision);
         assert!(oldest.is_none_or(|oldest| revision <= oldest), "older ones are gone by now");
         oldest == Some(revision)
     }
 
     /// Keys that were buried at the revision, from the `mark.sub`-th on.
-    fn find_buried(&self, mark: Position) -> Result<Found, Corruption> {
-        let mut found = Found::default();
-        let mut cursor = self.buried[0].keys.cursor(&self.store);
+    fn plan_range_tombstone(&self, mark: Position) -> Result<StepPlan, Corruption> {
+        let mut found = StepPlan::default();
+        let mut cursor = self.range_tombstones[0].keys.cursor(&self.store);
         let mut on_entry = cursor.seek_weight(mark.sub.into())?;
         while on_entry && found.count < REPLACED_PER_STEP_MAX {
             let version = Version::decode(cursor.value());
@@ -98,8 +100,8 @@ impl<M: PageMap> Trees<M> {
                 let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
                 let mut value = Vec::new();
                 Version { content: Some(content), ..version }.encode(&mut value);
-                let mark = Mark { weighs: true, visit: false };
-                found.entries.push(Lightened { key: key.to_vec(), value, mark });
+                let mark = EntryFlags { has_weight: true, visit: false };
+                found.entries.push(StrippedEntry { key: key.to_vec(), value, flags: mark });
             }
             on_entry = cursor.next()?;
         }
@@ -107,8 +109,8 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Events of the revision, from `mark` on.
-    fn find_events(&self, mark: Position) -> Result<Found, Corruption> {
-        let mut found = Found::default();
+    fn plan_events(&self, mark: Position) -> Result<StepPlan, Corruption> {
+        let mut found = StepPlan::default();
         let mut cursor = self.history.cursor(&self.store);
         let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
         while on_entry && found.count < REPLACED_PER_STEP_MAX {
@@ -123,8 +125,8 @@ impl<M: PageMap> Trees<M> {
                 let mut value = Vec::new();
                 Record { undo: None, ..record }.encode(&[], &mut value);
                 let visit = Record::needs_visit(record.is_deletion, None);
-                let mark = Mark { weighs: false, visit };
-                found.entries.push(Lightened { key: key.to_vec(), value, mark });
+                let mark = EntryFlags { has_weight: false, visit };
+                found.entries.push(StrippedEntry { key: key.to_vec(), value, flags: mark });
             }
             on_entry = cursor.next()?;
         }

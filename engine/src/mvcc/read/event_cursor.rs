@@ -14,9 +14,9 @@ pub(crate) struct EventCursor<'s, M> {
     trees: &'s Trees<M>,
     history: Cursor<'s, M>,
     /// The next buried tree that it has not come to.
-    next_buried: usize,
+    next_tombstone: usize,
     /// The key of a buried tree that it stands on.
-    buried: Option<(Cursor<'s, M>, Position)>,
+    tombstone: Option<(Cursor<'s, M>, Position)>,
 }
 
 /// An event as it is stored.
@@ -42,7 +42,7 @@ impl<M: PageMap> Trees<M> {
     /// The events, from no place yet.
     pub(crate) fn events(&self) -> EventCursor<'_, M> {
         let history = self.history.cursor(&self.store);
-        EventCursor { trees: self, history, next_buried: 0, buried: None }
+        EventCursor { trees: self, history, next_tombstone: 0, tombstone: None }
     }
 }
 
@@ -50,10 +50,10 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     /// Goes to the first event at or after a position; false if there is none.
     pub(crate) fn seek(&mut self, from: Position) -> Result<bool, Corruption> {
         self.history.seek_at_or_after(&from.to_key())?;
-        let buried = &self.trees.buried;
-        self.next_buried = buried.partition_point(|buried| buried.revision < from.main);
-        self.buried = None;
-        if buried.get(self.next_buried).is_some_and(|buried| buried.revision == from.main) {
+        let buried = &self.trees.range_tombstones;
+        self.next_tombstone = buried.partition_point(|buried| buried.revision < from.main);
+        self.tombstone = None;
+        if buried.get(self.next_tombstone).is_some_and(|buried| buried.revision == from.main) {
             self.enter(from.sub)?;
         }
         self.settle()
@@ -61,17 +61,17 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// Goes to the next event; false after the last.
     pub(crate) fn next(&mut self) -> Result<bool, Corruption> {
-        match self.buried.take() {
+        match self.tombstone.take() {
             None => {
                 self.history.next()?;
             }
             Some((mut cursor, at)) => {
                 let mut on_entry = cursor.next()?;
-                while on_entry && !cursor.mark().weighs {
+                while on_entry && !cursor.flags().has_weight {
                     on_entry = cursor.next()?;
                 }
                 let at = Position { sub: at.sub + 1, ..at };
-                self.buried = on_entry.then_some((cursor, at));
+                self.tombstone = on_entry.then_some((cursor, at));
             }
         }
         self.settle()
@@ -79,15 +79,15 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// Enters the next buried tree where its revision comes before what is left of history.
     fn settle(&mut self) -> Result<bool, Corruption> {
-        if self.buried.is_some() {
+        if self.tombstone.is_some() {
             return Ok(true);
         }
         let on_history = self.history.is_on_entry();
-        if let Some(next) = self.trees.buried.get(self.next_buried)
+        if let Some(next) = self.trees.range_tombstones.get(self.next_tombstone)
             && (!on_history || next.revision < self.history_position()?.main)
         {
             self.enter(0)?;
-            assert!(self.buried.is_some(), "a buried tree has a live key");
+            assert!(self.tombstone.is_some(), "a buried tree has a live key");
             return Ok(true);
         }
         Ok(on_history)
@@ -95,11 +95,11 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// Goes to an event of the next buried tree, if it has so many.
     fn enter(&mut self, sub: u32) -> Result<(), Corruption> {
-        let next = self.trees.buried[self.next_buried];
-        self.next_buried += 1;
+        let next = self.trees.range_tombstones[self.next_tombstone];
+        self.next_tombstone += 1;
         let mut cursor = next.keys.cursor(&self.trees.store);
         let at = Position { main: next.revision, sub };
-        self.buried = cursor.seek_weight(sub.into())?.then_some((cursor, at));
+        self.tombstone = cursor.seek_weight(sub.into())?.then_some((cursor, at));
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// Where it stands.
     pub(crate) fn position(&self) -> Result<Position, Corruption> {
-        match &self.buried {
+        match &self.tombstone {
             Some((_, at)) => Ok(*at),
             None => self.history_position(),
         }
@@ -117,7 +117,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// The key that changed.
     pub(crate) fn key(&self) -> Result<&'s [u8], Corruption> {
-        match &self.buried {
+        match &self.tombstone {
             Some((cursor, _)) => cursor.key(),
             None => self.trees.event_key(Record::decode(self.history.value()).key),
         }
@@ -125,7 +125,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
 
     /// The event.
     pub(crate) fn event(&self) -> Result<StoredEvent<'s>, Corruption> {
-        if let Some((cursor, at)) = &self.buried {
+        if let Some((cursor, at)) = &self.tombstone {
             let replaced = Some(Version::decode(cursor.value()));
             return Ok(StoredEvent { at: *at, key: cursor.key()?, content: None, replaced });
         }

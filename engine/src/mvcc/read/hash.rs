@@ -133,7 +133,7 @@ impl HashRead {
                 })?;
                 let next = if !is_done {
                     Phase::Old(read)
-                } else if !read.has_met_live() && compacted < read.revision() {
+                } else if !read.has_live_key() && compacted < read.revision() {
                     Phase::Old(VersionsRead::new(compacted, compacted, self.window_size_bytes_max))
                 } else {
                     Phase::Events(Position::first_of(compacted + 1))
@@ -230,7 +230,7 @@ const BUCKET_NAME: &[u8] = b"key";
 
 #[cfg(test)]
 mod tests {
-    use api::{Command, Form, ProposalId, PutRequest};
+    use api::{Command, ProposalId, PutRequest, VersionLayout};
 
     use super::*;
     use crate::command;
@@ -267,8 +267,8 @@ mod tests {
             value_inline_bytes_max: 640,
             interval_pages_max: 1 << 20,
             interval_bytes_max: 1 << 40,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         };
         apply(&mut engine, &genesis);
         let put = |engine: &mut Engine<HeapPages>, slot: u32| {
@@ -293,15 +293,15 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_starts_the_hash_again() {
+    fn a_compaction_restarts_the_hash() {
         let mut engine = Engine::create(HeapPages::new(), 1);
         let genesis = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max: 640,
             interval_pages_max: 1 << 20,
             interval_bytes_max: 1 << 40,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         };
         apply(&mut engine, &genesis);
         for slot in 0..100_u8 {

@@ -14,21 +14,21 @@ use crate::tree::cursor::Cursor;
 /// A place among the keys of a revision. Nothing is allocated where nothing was buried since.
 #[derive(Debug)]
 pub(crate) struct KeysAt<'s, M> {
-    today: Cursor<'s, M>,
+    current: Cursor<'s, M>,
     /// Oldest first.
-    buried: Vec<Cursor<'s, M>>,
+    tombstones: Vec<Cursor<'s, M>>,
     /// Which of the buried ones it stands on; `None` is today's.
-    on: Option<usize>,
+    selected: Option<usize>,
 }
 
 impl<M: PageMap> Trees<M> {
     /// The keys of a revision, from no place yet.
     pub(crate) fn keys_at(&self, revision: i64) -> KeysAt<'_, M> {
-        let buried = self.buried.iter().filter(|buried| revision < buried.revision);
+        let buried = self.range_tombstones.iter().filter(|buried| revision < buried.revision);
         KeysAt {
-            today: self.keys.cursor(&self.store),
-            buried: buried.map(|buried| buried.keys.cursor(&self.store)).collect(),
-            on: None,
+            current: self.keys.cursor(&self.store),
+            tombstones: buried.map(|buried| buried.keys.cursor(&self.store)).collect(),
+            selected: None,
         }
     }
 
@@ -47,7 +47,7 @@ impl<M: PageMap> Trees<M> {
         key: &[u8],
         last: Position,
     ) -> Result<Option<Version<'_>>, Corruption> {
-        for buried in self.buried.iter().filter(|buried| last.main < buried.revision) {
+        for buried in self.range_tombstones.iter().filter(|buried| last.main < buried.revision) {
             if let Some(newest) = buried.keys.get(&self.store, key)? {
                 return self.version_up_to(Version::decode(newest), last);
             }
@@ -62,11 +62,11 @@ impl<M: PageMap> Trees<M> {
 impl<'s, M: PageMap> KeysAt<'s, M> {
     /// Goes to the first key at or after `key`; false if there is none.
     pub(crate) fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, Corruption> {
-        let on_today = self.today.seek_at_or_after(key)?;
-        if self.buried.is_empty() {
+        let on_today = self.current.seek_at_or_after(key)?;
+        if self.tombstones.is_empty() {
             return Ok(on_today);
         }
-        for cursor in &mut self.buried {
+        for cursor in &mut self.tombstones {
             cursor.seek_at_or_after(key)?;
         }
         self.choose()
@@ -74,11 +74,11 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
 
     /// Goes to the next key; false after the last.
     pub(crate) fn next(&mut self) -> Result<bool, Corruption> {
-        if self.buried.is_empty() {
-            return self.today.next();
+        if self.tombstones.is_empty() {
+            return self.current.next();
         }
         let key = self.key()?;
-        for cursor in self.buried.iter_mut().chain([&mut self.today]) {
+        for cursor in self.tombstones.iter_mut().chain([&mut self.current]) {
             if cursor.is_on_entry() && cursor.compare_key(key)? == Ordering::Equal {
                 cursor.next()?;
             }
@@ -97,20 +97,20 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     }
 
     fn cursor(&self) -> &Cursor<'s, M> {
-        self.on.map_or(&self.today, |slot| &self.buried[slot])
+        self.selected.map_or(&self.current, |slot| &self.tombstones[slot])
     }
 
     /// Stands on the least key; among equal ones on the oldest burial's.
     fn choose(&mut self) -> Result<bool, Corruption> {
-        let mut least = if self.today.is_on_entry() { Some(self.today.key()?) } else { None };
-        self.on = None;
-        for (slot, cursor) in self.buried.iter().enumerate().rev() {
+        let mut least = if self.current.is_on_entry() { Some(self.current.key()?) } else { None };
+        self.selected = None;
+        for (slot, cursor) in self.tombstones.iter().enumerate().rev() {
             if !cursor.is_on_entry() {
                 continue;
             }
             let key = cursor.key()?;
             if least.is_none_or(|least| key <= least) {
-                (least, self.on) = (Some(key), Some(slot));
+                (least, self.selected) = (Some(key), Some(slot));
             }
         }
         Ok(least.is_some())

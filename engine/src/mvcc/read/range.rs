@@ -25,11 +25,11 @@ pub struct RangeRead {
     at: i64,
     /// The newest revision when it began, which the answer tells: what a client that watches from
     /// behind it would miss is in the answer.
-    told: i64,
+    header_revision: i64,
     /// Whether the client named the revision or has part of the answer: then it stays.
     pinned: bool,
     /// The client has part of the answer.
-    is_taken: bool,
+    has_sent_chunk: bool,
     phase: Phase,
     /// Where gathering goes on, later where counting starts.
     next_key: Vec<u8>,
@@ -39,7 +39,7 @@ pub struct RangeRead {
     /// Rows that passed the filters and are or were in `kvs` or `sorter`.
     kept: u64,
     /// Bytes of kept rows that no unit was spent on yet.
-    unpaid_size_bytes: usize,
+    uncharged_size_bytes: usize,
     /// Keys of the range before `next_key`.
     matched: i64,
     more: bool,
@@ -135,15 +135,15 @@ impl RangeRead {
         let mut read = RangeRead {
             next_key: Vec::new(),
             pinned: 0 < request.revision,
-            is_taken: false,
+            has_sent_chunk: false,
             request: owned,
             at,
-            told: current,
+            header_revision: current,
             phase: Phase::Gather,
             kvs: KvList::default(),
             sorter: sort.map(|order| Box::new(Sorter::new(order, limit))),
             kept: 0,
-            unpaid_size_bytes: 0,
+            uncharged_size_bytes: 0,
             matched: 0,
             more: false,
             later_delta: 0,
@@ -181,7 +181,7 @@ impl RangeRead {
 
     /// Frees what was gathered. The next slice starts over at the same revision.
     pub fn restart(&mut self) {
-        assert!(!self.is_taken, "the client would receive rows twice");
+        assert!(!self.has_sent_chunk, "the client would receive rows twice");
         self.start();
     }
 
@@ -192,7 +192,7 @@ impl RangeRead {
         if self.kvs.is_empty() || self.phase == Phase::Finished {
             return None;
         }
-        (self.pinned, self.is_taken) = (true, true);
+        (self.pinned, self.has_sent_chunk) = (true, true);
         Some(std::mem::take(&mut self.kvs))
     }
 
@@ -224,11 +224,11 @@ impl RangeRead {
             if self.pinned {
                 return Ok(Err(Reject::Compacted));
             }
-            (self.at, self.told) = (current, current);
+            (self.at, self.header_revision) = (current, current);
             self.start();
         }
         let is_done = self.advance(trees, budget);
-        if is_done.is_err() && !self.is_taken {
+        if is_done.is_err() && !self.has_sent_chunk {
             // What the slice gathered before it met the page would be gathered twice.
             self.start();
         }
@@ -363,9 +363,9 @@ impl RangeRead {
         let needs_value = !request.keys_only
             || request.sort.is_some_and(|order| order.target == SortTarget::Value);
         let value = if needs_value { trees.value(content.value)? } else { &[] };
-        self.unpaid_size_bytes += key.len() + value.len();
-        budget.spend((self.unpaid_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
-        self.unpaid_size_bytes %= KEPT_PER_UNIT_BYTES;
+        self.uncharged_size_bytes += key.len() + value.len();
+        budget.spend((self.uncharged_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
+        self.uncharged_size_bytes %= KEPT_PER_UNIT_BYTES;
         self.kept += 1;
         let kv = KeyValue {
             key,
@@ -405,9 +405,9 @@ impl RangeRead {
             return Ok(());
         }
         let from = Position::first_of(self.at + 1).to_key();
-        let events = trees.whole_history().count_range(&trees.store, &from, None)?;
+        let events = trees.settled_history().count_range(&trees.store, &from, None)?;
         let mut keys = trees.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
-        for buried in trees.buried.iter().filter(|buried| self.at < buried.revision) {
+        for buried in trees.range_tombstones.iter().filter(|buried| self.at < buried.revision) {
             keys += buried.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
         }
         self.phase = if events <= keys { Phase::CountEvents } else { Phase::CountKeys };
@@ -448,7 +448,7 @@ impl RangeRead {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         let mut now = trees.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
         // What was buried since was there, but for what the events say.
-        for buried in trees.buried.iter().filter(|buried| self.at < buried.revision) {
+        for buried in trees.range_tombstones.iter().filter(|buried| self.at < buried.revision) {
             now += buried.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
         }
         let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
@@ -492,7 +492,7 @@ impl RangeRead {
     fn finish(&mut self) -> RangeResponse {
         assert!(self.kvs.len() as i64 <= self.matched);
         RangeResponse {
-            revision: self.told,
+            revision: self.header_revision,
             kvs: std::mem::take(&mut self.kvs),
             more: self.more,
             count: self.matched,

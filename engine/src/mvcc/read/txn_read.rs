@@ -8,7 +8,7 @@ use super::range::{RangeRead, check_in_txn};
 use crate::engine::Step;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::write::txn::{PathRun, assemble, flatten};
+use crate::mvcc::write::txn::{PathResolver, assemble, flatten};
 use crate::page::map::{Corruption, PageMap};
 
 /// A read-only transaction under way.
@@ -16,29 +16,29 @@ use crate::page::map::{Corruption, PageMap};
 pub struct TxnRead {
     /// The state all of it sees.
     revision: i64,
-    path: PathRun,
+    path: PathResolver,
     path_complete: bool,
     range: Option<RangeRead>,
-    answers: Vec<ResponseOp>,
+    responses: Vec<ResponseOp>,
     /// Of the key-values in them.
-    answers_size: ResponseSize,
+    responses_size: ResponseSize,
 }
 
 impl TxnRead {
     pub(crate) fn new(revision: i64) -> TxnRead {
         TxnRead {
             revision,
-            path: PathRun::default(),
+            path: PathResolver::default(),
             path_complete: false,
             range: None,
-            answers: Vec::new(),
-            answers_size: ResponseSize::default(),
+            responses: Vec::new(),
+            responses_size: ResponseSize::default(),
         }
     }
 
     /// The rows that are held for the response.
     pub fn gathered_size(&self) -> ResponseSize {
-        self.range.iter().fold(self.answers_size, |sum, range| sum + range.gathered_size())
+        self.range.iter().fold(self.responses_size, |sum, range| sum + range.gathered_size())
     }
 
     /// Bytes of the second copy of rows that sorting makes.
@@ -76,7 +76,7 @@ impl TxnRead {
             }
         }
         let ops = flatten(txn, &self.path.path);
-        while let Some(op) = ops.get(self.answers.len()) {
+        while let Some(op) = ops.get(self.responses.len()) {
             let range = range_of(op);
             let at = if 0 < range.revision { range.revision } else { self.revision };
             let mut read =
@@ -84,19 +84,19 @@ impl TxnRead {
             match read.step(trees, self.revision, budget)? {
                 Err(reject) => return Ok(Err(reject)),
                 Ok(Step::Done(response)) => {
-                    self.answers_size = self.answers_size + response.kvs.size();
-                    self.answers.push(ResponseOp::Range(response));
+                    self.responses_size = self.responses_size + response.kvs.size();
+                    self.responses.push(ResponseOp::Range(response));
                 }
                 Ok(Step::More) => {
                     self.range = Some(read);
                     return Ok(Ok(Step::More));
                 }
             }
-            if budget.is_spent() && self.answers.len() < ops.len() {
+            if budget.is_spent() && self.responses.len() < ops.len() {
                 return Ok(Ok(Step::More));
             }
         }
-        let answers = std::mem::take(&mut self.answers);
+        let answers = std::mem::take(&mut self.responses);
         Ok(Ok(Step::Done(assemble(txn, &self.path.path, answers, self.revision))))
     }
 }

@@ -27,15 +27,15 @@ pub struct VersionsRead {
     written_until: i64,
     window_size_bytes_max: usize,
     /// Versions up to here were shown.
-    shown: Option<Position>,
+    last_emitted: Option<Position>,
     is_gathering: bool,
     /// Where the pass over the keys goes on.
     next_key: Vec<u8>,
     window: BTreeMap<Position, Vec<u8>>,
     window_size_bytes: usize,
     /// The first version that had to leave the window. It and all behind it are for another pass.
-    cut: Option<Position>,
-    has_met_live: bool,
+    first_evicted: Option<Position>,
+    has_live_key: bool,
 }
 
 impl VersionsRead {
@@ -47,18 +47,18 @@ impl VersionsRead {
             at,
             written_until,
             window_size_bytes_max,
-            shown: None,
+            last_emitted: None,
             is_gathering: true,
             next_key: Vec::new(),
             window: BTreeMap::new(),
             window_size_bytes: 0,
-            cut: None,
-            has_met_live: false,
+            first_evicted: None,
+            has_live_key: false,
         }
     }
 
     /// The same read from its beginning.
-    pub fn again(&self) -> VersionsRead {
+    pub fn restarted(&self) -> VersionsRead {
         VersionsRead::new(self.at, self.written_until, self.window_size_bytes_max)
     }
 
@@ -73,8 +73,8 @@ impl VersionsRead {
     }
 
     /// Whether any key was live, however late its version was written. Known at the end.
-    pub(crate) fn has_met_live(&self) -> bool {
-        self.has_met_live
+    pub(crate) fn has_live_key(&self) -> bool {
+        self.has_live_key
     }
 
     /// One slice; true at the end. The revision is not compacted.
@@ -88,12 +88,12 @@ impl VersionsRead {
         loop {
             if self.is_gathering {
                 self.is_gathering = !self.gather(trees, budget)?;
-            } else if !self.show(trees, budget, sink)? {
+            } else if !self.emit(trees, budget, sink)? {
                 return Ok(false);
-            } else if self.cut.is_none() {
+            } else if self.first_evicted.is_none() {
                 return Ok(true);
             } else {
-                (self.cut, self.is_gathering) = (None, true);
+                (self.first_evicted, self.is_gathering) = (None, true);
                 self.next_key.clear();
             }
             if budget.is_spent() {
@@ -127,9 +127,9 @@ impl VersionsRead {
                 }
             };
             if let Some(version) = version {
-                self.has_met_live = true;
+                self.has_live_key = true;
                 let is_wanted = version.at.main <= self.written_until;
-                if is_wanted && self.shown.is_none_or(|shown| shown < version.at) {
+                if is_wanted && self.last_emitted.is_none_or(|shown| shown < version.at) {
                     self.hold(version.at, key);
                 }
             }
@@ -151,7 +151,7 @@ impl VersionsRead {
     /// Takes a version into the window, and the last ones out where it is too large. After a broken
     /// page a pass may meet those again that it holds.
     fn hold(&mut self, at: Position, key: &[u8]) {
-        if self.cut.is_some_and(|cut| cut <= at) {
+        if self.first_evicted.is_some_and(|cut| cut <= at) {
             return;
         }
         if let Some(known) = self.window.insert(at, key.to_vec()) {
@@ -162,12 +162,12 @@ impl VersionsRead {
         while self.window_size_bytes_max < self.window_size_bytes && 1 < self.window.len() {
             let (at, key) = self.window.pop_last().expect("more than one version is held");
             self.window_size_bytes -= key.len() + VERSION_OVERHEAD_SIZE_BYTES;
-            self.cut = Some(at);
+            self.first_evicted = Some(at);
         }
     }
 
     /// Shows the window; false if there may be more of it.
-    fn show<M: PageMap>(
+    fn emit<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
@@ -182,7 +182,7 @@ impl VersionsRead {
             let state = sink(at, kv);
             self.window_size_bytes -= key.len() + VERSION_OVERHEAD_SIZE_BYTES;
             first.remove();
-            self.shown = Some(at);
+            self.last_emitted = Some(at);
             if budget.is_spent() || state == SinkState::Full {
                 return Ok(false);
             }

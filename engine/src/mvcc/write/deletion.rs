@@ -10,7 +10,7 @@ use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::page::node::{LeafCell, Node};
-use crate::tree::{Mark, Place};
+use crate::tree::{EntryFlags, Location};
 
 /// What was deleted of a leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<LeafDeletion, Corruption> {
         assert!(self.compact_revision < from.main && end.is_none_or(|end| key < end));
         let mut scratch = self.scratch.take().unwrap_or_default();
-        let mut place = Place::default();
+        let mut place = Location::default();
         let leaf = self.keys.locate_leaf(&self.store, key, &mut place)?;
         scratch.leaf.clear();
         scratch.leaf.extend_from_slice(leaf);
@@ -45,7 +45,7 @@ impl<M: PageMap> Trees<M> {
 
     fn delete_leaf_with(
         &mut self,
-        place: &mut Place,
+        place: &mut Location,
         from: Position,
         end: Option<&[u8]>,
         sink: &mut dyn ChangeSink,
@@ -58,7 +58,7 @@ impl<M: PageMap> Trees<M> {
         cells.clear();
         for slot in place.slot()..leaf.count() {
             let cell = leaf.leaf_cell(slot);
-            let key = self.keys.whole_key(&self.store, cell.key)?;
+            let key = self.keys.full_key(&self.store, cell.key)?;
             if end.is_some_and(|end| end <= key) {
                 break;
             }
@@ -71,9 +71,9 @@ impl<M: PageMap> Trees<M> {
             }
             let sub = from.sub.checked_add(deleted).expect("fewer than 2^32 changes");
             let at = Position { sub, ..from };
-            self.tell(at, key, None, Some(&replaced), sink)?;
-            self.bury(at, last_key, &cell, &replaced, [version, record])?;
-            cells.push_leaf(&LeafCell { value: version, mark: TOMBSTONE_MARK, ..cell });
+            self.notify_sink(at, key, None, Some(&replaced), sink)?;
+            self.record_deletion(at, last_key, &cell, &replaced, [version, record])?;
+            cells.push_leaf(&LeafCell { value: version, flags: TOMBSTONE_FLAGS, ..cell });
             deleted += 1;
         }
         assert!(0 < deleted, "the first key is live");
@@ -83,7 +83,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Encodes a key's tombstone and writes its event; the keys entry itself is the caller's.
-    fn bury(
+    fn record_deletion(
         &mut self,
         at: Position,
         key: &[u8],
@@ -103,7 +103,8 @@ impl<M: PageMap> Trees<M> {
             undo: None,
         };
         record.encode(cell.value, record_bytes);
-        let mark = Mark { weighs: false, visit: Record::needs_visit(true, Some(replaced)) };
+        let mark =
+            EntryFlags { has_weight: false, visit: Record::needs_visit(true, Some(replaced)) };
         let Trees { store, history, edge, .. } = self;
         history.append_along(store, edge, &at.to_key(), [record_bytes.as_slice(), &[]], mark)?;
         let lease = replaced.content.map_or(0, |content| content.lease);
@@ -112,4 +113,4 @@ impl<M: PageMap> Trees<M> {
 }
 
 /// A tombstone weighs nothing.
-const TOMBSTONE_MARK: Mark = Mark { weighs: false, visit: false };
+const TOMBSTONE_FLAGS: EntryFlags = EntryFlags { has_weight: false, visit: false };

@@ -11,23 +11,23 @@ use crate::limits::CHAIN_JUMP_DEPTH_MIN;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{POSITION_SIZE_BYTES, Version};
 use crate::page::map::{PageMap, checksum};
-use crate::tree::{APPROACH_KEYS_MAX, Trail};
+use crate::tree::{PREFETCH_KEYS_MAX, PathHint};
 
 /// Trails to the keys of the puts that are applied next, in their order.
 #[derive(Debug, Default)]
-pub(crate) struct Trails {
-    trails: [Trail; APPROACH_KEYS_MAX],
+pub(crate) struct HintQueue {
+    hints: [PathHint; PREFETCH_KEYS_MAX],
     /// How many there are.
     count: usize,
     /// How many were taken.
     taken: usize,
 }
 
-impl Trails {
+impl HintQueue {
     /// The trail of the next change, if its entry is one of those that were looked at.
     #[inline]
-    pub(crate) fn take(&mut self) -> Option<Trail> {
-        let trail = self.trails[..self.count].get(self.taken).copied();
+    pub(crate) fn take(&mut self) -> Option<PathHint> {
+        let trail = self.hints[..self.count].get(self.taken).copied();
         self.taken += 1;
         trail
     }
@@ -36,63 +36,67 @@ impl Trails {
 /// Trails that looks ahead found, before their puts were proposed: so that their keys need not be
 /// searched for again when they are applied. Without memory where nobody looks ahead.
 #[derive(Debug, Default)]
-pub(crate) struct Ways(RefCell<Vec<Way>>);
+pub(crate) struct HintCache(RefCell<Vec<CachedHint>>);
 
 /// A key, by some of its hash, and the trail to it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Way {
+struct CachedHint {
     tag: u32,
-    trail: Trail,
+    hint: PathHint,
 }
 
-impl Ways {
+impl HintCache {
     /// Remembers the trail to a key, in place of some other one.
-    pub(crate) fn keep(&self, key: &[u8], trail: Trail) {
+    pub(crate) fn insert(&self, key: &[u8], trail: PathHint) {
         let mut ways = self.0.borrow_mut();
         if ways.is_empty() {
-            ways.resize(WAYS, Way::default());
+            ways.resize(CACHE_SLOTS, CachedHint::default());
         }
-        let (slot, tag) = place_of(key);
-        ways[slot] = Way { tag, trail };
+        let (slot, tag) = slot_and_tag(key);
+        ways[slot] = CachedHint { tag, hint: trail };
     }
 
     /// The trail to a key, if one is remembered. It may be out of date, or that of another key.
-    fn find(&mut self, key: &[u8]) -> Trail {
+    fn take(&mut self, key: &[u8]) -> PathHint {
         let ways = self.0.get_mut();
         if ways.is_empty() {
-            return Trail::default();
+            return PathHint::default();
         }
-        let (slot, tag) = place_of(key);
+        let (slot, tag) = slot_and_tag(key);
         // Once: it is out of date when its put is applied, or misleads if it is now.
-        if ways[slot].tag == tag { std::mem::take(&mut ways[slot].trail) } else { Trail::default() }
+        if ways[slot].tag == tag {
+            std::mem::take(&mut ways[slot].hint)
+        } else {
+            PathHint::default()
+        }
     }
 }
 
 /// Where a key's way is remembered, and what tells it from others there.
-fn place_of(key: &[u8]) -> (usize, u32) {
+fn slot_and_tag(key: &[u8]) -> (usize, u32) {
     let hash = checksum(key).0;
-    (hash as usize % WAYS, (hash >> 32) as u32)
+    (hash as usize % CACHE_SLOTS, (hash >> 32) as u32)
 }
 
 impl<M: PageMap> Trees<M> {
     /// Fetches what puts of these keys, at most [`APPROACH_KEYS_MAX`], will read: the newest
     /// versions, and the events that their chains jump from.
-    pub(crate) fn approach(&mut self, keys: &[&[u8]]) {
-        (self.trails.count, self.trails.taken) = (0, 0);
+    pub(crate) fn prefetch(&mut self, keys: &[&[u8]]) {
+        (self.hint_queue.count, self.hint_queue.taken) = (0, 0);
         if self.keys.entries < ENTRIES_MIN {
             return;
         }
-        for (trail, key) in self.trails.trails.iter_mut().zip(keys) {
-            *trail = self.ways.find(key);
+        for (trail, key) in self.hint_queue.hints.iter_mut().zip(keys) {
+            *trail = self.hint_cache.take(key);
         }
-        let newest = self.keys.approach(&self.store, keys, &mut self.trails.trails);
-        self.trails.count = keys.len();
-        let mut events = [[0; POSITION_SIZE_BYTES]; APPROACH_KEYS_MAX];
+        let newest = self.keys.prefetch_paths(&self.store, keys, &mut self.hint_queue.hints);
+        self.hint_queue.count = keys.len();
+        let mut events = [[0; POSITION_SIZE_BYTES]; PREFETCH_KEYS_MAX];
         let mut count = 0;
         // Only chains that are long and have no anchors read history often: the others are not decoded.
         for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
             let chain = Version::decode(value).chain;
-            let far = chain.equal_stretches().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
+            let far = chain.equal_spans().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
             if let Some(far) = far.filter(|far| self.compact_revision <= far.at.main) {
                 events[count] = far.at.to_key();
                 count += 1;
@@ -101,20 +105,20 @@ impl<M: PageMap> Trees<M> {
         if count == 0 {
             return;
         }
-        let events: [&[u8]; APPROACH_KEYS_MAX] = std::array::from_fn(|slot| &events[slot][..]);
+        let events: [&[u8]; PREFETCH_KEYS_MAX] = std::array::from_fn(|slot| &events[slot][..]);
         let mut trails = Default::default();
-        self.history.approach(&self.store, &events[..count], &mut trails);
+        self.history.prefetch_paths(&self.store, &events[..count], &mut trails);
     }
 }
 
 /// A smaller tree stays in the caches by itself.
 const ENTRIES_MIN: u64 = 8_192;
 /// Trails that are remembered: more than there are puts on their way at a time, mostly.
-const WAYS: usize = 2_048;
+const CACHE_SLOTS: usize = 2_048;
 
 #[cfg(test)]
 mod tests {
-    use api::{Command, Form, ProposalId, PutRequest};
+    use api::{Command, ProposalId, PutRequest, VersionLayout};
 
     use super::*;
     use crate::command;
@@ -125,7 +129,7 @@ mod tests {
     /// Puts with chains long enough to jump, and a compaction in between: what is applied
     /// with its way prepared, looked at before or not, has the pages of what is applied without.
     #[test]
-    fn an_approach_changes_nothing() {
+    fn prefetching_changes_no_page() {
         let mut engines = [1, 1].map(|group| Engine::create(HeapPages::new(), group));
         let entries = entries();
         for (number, entry) in entries.iter().enumerate() {
@@ -133,11 +137,11 @@ mod tests {
             if number.is_multiple_of(7) {
                 let looks = if number.is_multiple_of(2) { 20 } else { 0 };
                 for entry in entries[number..].iter().take(looks) {
-                    prepared.prefetch(entry).unwrap();
+                    prepared.preflight(entry).unwrap();
                 }
                 let next = entries[number..].iter().map(Vec::as_slice);
-                let looked_at = prepared.approach(next);
-                assert_eq!(looked_at, APPROACH_KEYS_MAX.min(entries.len() - number));
+                let looked_at = prepared.prefetch(next);
+                assert_eq!(looked_at, PREFETCH_KEYS_MAX.min(entries.len() - number));
             }
             for engine in [plain, prepared] {
                 let mut budget = WorkBudget::unlimited();
@@ -161,8 +165,8 @@ mod tests {
             value_inline_bytes_max: 640,
             interval_pages_max: 200,
             interval_bytes_max: 64 << 20,
-            buried_keys_min: 0,
-            form: Form::ForgetsReplaced,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::CompactsReplaced,
         }];
         let filling: Vec<Vec<u8>> = (0..ENTRIES_MIN + 500).map(key_of).collect();
         let changing: Vec<Vec<u8>> = (0..4_000).map(|round| key_of(round * 31 % 97)).collect();

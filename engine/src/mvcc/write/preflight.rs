@@ -10,7 +10,7 @@ use api::{Command, RangeRequest, RequestOp, TxnRequest};
 use crate::lease;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::compaction::Part;
+use crate::mvcc::compaction::Phase;
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
@@ -19,7 +19,7 @@ use crate::page::map::{Corruption, PageMap};
 
 /// How far the look ahead of one command came.
 #[derive(Clone, Debug, Default)]
-pub struct Prefetch {
+pub struct Preflight {
     /// Parts of the command that are done.
     parts_done: usize,
     /// Where the part under way goes on; empty at its start.
@@ -29,30 +29,30 @@ pub struct Prefetch {
 
 /// What the look ahead has to know of the state beside the trees.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Outlook {
+pub(crate) struct PreflightContext {
     /// The published revision.
     pub(crate) revision: i64,
     /// Deletions of so many keys bury them.
-    pub(crate) buried_keys_min: u32,
+    pub(crate) range_tombstone_keys_min: u32,
 }
 
-impl Prefetch {
+impl Preflight {
     /// One slice; true when all of the command was read.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         command: &Command<'_>,
-        outlook: Outlook,
+        outlook: PreflightContext,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
-        let Outlook { revision, buried_keys_min } = outlook;
-        let mut walk = Walk { trees, run: self, revision, budget, part: 0 };
+        let PreflightContext { revision, range_tombstone_keys_min: buried_keys_min } = outlook;
+        let mut walk = Walk { trees, progress: self, revision, budget, part: 0 };
         match command {
             Command::Put(put) => walk.change(put.key, put.lease),
             Command::DeleteRange(delete) => {
-                if trees.buries(delete, buried_keys_min)? {
+                if trees.uses_range_tombstone(delete, buried_keys_min)? {
                     let end = upper_bound(delete.key, delete.range_end);
-                    trees.keys.warm_cut(&trees.store, delete.key, end.as_deref())?;
+                    trees.keys.preflight_cut(&trees.store, delete.key, end.as_deref())?;
                     return Ok(true);
                 }
                 walk.deletion(delete.key, delete.range_end)
@@ -71,7 +71,7 @@ impl Prefetch {
 /// One pass over the parts of a command: those done before are passed by.
 struct Walk<'w, M> {
     trees: &'w Trees<M>,
-    run: &'w mut Prefetch,
+    progress: &'w mut Preflight,
     revision: i64,
     budget: &'w mut WorkBudget,
     /// Number of the next part.
@@ -82,13 +82,13 @@ impl<M: PageMap> Walk<'_, M> {
     /// Whether the next part is still to be done.
     fn begin_part(&mut self) -> bool {
         self.part += 1;
-        self.run.parts_done < self.part
+        self.progress.parts_done < self.part
     }
 
     fn end_part(&mut self) -> bool {
-        assert!(self.run.parts_done + 1 == self.part);
-        self.run.parts_done = self.part;
-        self.run.next_key.clear();
+        assert!(self.progress.parts_done + 1 == self.part);
+        self.progress.parts_done = self.part;
+        self.progress.next_key.clear();
         true
     }
 
@@ -116,7 +116,7 @@ impl<M: PageMap> Walk<'_, M> {
         if !self.begin_part() {
             return Ok(true);
         }
-        self.trees.warm_change(key, lease)?;
+        self.trees.preflight_change(key, lease)?;
         self.budget.spend(CHANGE_UNITS);
         Ok(self.end_part())
     }
@@ -130,36 +130,36 @@ impl<M: PageMap> Walk<'_, M> {
             return Ok(true);
         }
         let trees = self.trees;
-        if self.run.next_key.is_empty() {
+        if self.progress.next_key.is_empty() {
             // Neighbours that a shrunken page may join.
-            trees.warm_change(key, 0)?;
-            self.run.next_key.extend_from_slice(key);
+            trees.preflight_change(key, 0)?;
+            self.progress.next_key.extend_from_slice(key);
         }
         let end = upper_bound(key, range_end);
         let mut cursor = trees.keys.cursor(&trees.store);
-        let mut on_entry = cursor.seek_at_or_after(&self.run.next_key)?;
+        let mut on_entry = cursor.seek_at_or_after(&self.progress.next_key)?;
         let mut steps = 0_u32;
         // Whether long separators over this leaf were read.
         let mut has_way = false;
         while on_entry {
             let key = cursor.key()?;
             if end.as_deref().is_some_and(|end| end <= key) {
-                trees.keys.warm(&trees.store, key)?;
+                trees.keys.preflight(&trees.store, key)?;
                 break;
             }
             has_way &= !cursor.begins_leaf();
             if !has_way && LONG_KEY_PREFIX_BYTES < key.len() {
-                trees.keys.warm(&trees.store, key)?;
+                trees.keys.preflight(&trees.store, key)?;
                 has_way = true;
             }
             let version = Version::decode(cursor.value());
-            self.budget.spend(trees.warm_version(key, &version)?);
+            self.budget.spend(trees.preflight_version(key, &version)?);
             on_entry = cursor.next()?;
             steps += 1;
             self.budget.spend(u32::from(steps.is_multiple_of(ENTRIES_PER_UNIT)));
             if on_entry && self.budget.is_spent() {
-                self.run.next_key.clear();
-                self.run.next_key.extend_from_slice(cursor.key()?);
+                self.progress.next_key.clear();
+                self.progress.next_key.extend_from_slice(cursor.key()?);
                 return Ok(false);
             }
         }
@@ -176,12 +176,12 @@ impl<M: PageMap> Walk<'_, M> {
         let Ok(at) = resolve_revision(range.revision, self.revision, compacted) else {
             return Ok(self.end_part());
         };
-        let read = self.run.range.take();
+        let read = self.progress.range.take();
         let mut read = read.unwrap_or_else(|| Box::new(RangeRead::new(range, at, self.revision)));
         let step = read.step(self.trees, self.revision, self.budget)?;
         if matches!(step, Ok(crate::engine::Step::More)) {
             read.take_chunk();
-            self.run.range = Some(read);
+            self.progress.range = Some(read);
             return Ok(false);
         }
         Ok(self.end_part())
@@ -192,15 +192,15 @@ impl<M: PageMap> Walk<'_, M> {
         if !self.begin_part() {
             return Ok(true);
         }
-        let bound = match Part::of(self.trees, mark) {
-            Part::History(bound) => bound,
-            Part::Buried => {
-                self.trees.warm_dismantle()?;
+        let bound = match Phase::of(self.trees, mark) {
+            Phase::History(bound) => bound,
+            Phase::RangeTombstone => {
+                self.trees.preflight_compact_range_tombstone()?;
                 self.budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
                 return Ok(self.end_part());
             }
-            Part::Replaced => {
-                self.trees.warm_forget_replaced(mark)?;
+            Phase::Replaced => {
+                self.trees.preflight_drop_replaced(mark)?;
                 self.budget.spend(REPLACED_PER_STEP_MAX);
                 return Ok(self.end_part());
             }
@@ -216,13 +216,13 @@ impl<M: PageMap> Walk<'_, M> {
                 KeyRef::Run(run) => runs.push(run),
             }
         };
-        history.warm_trim_before(store, &bound, COMPACT_STEP_PAGES_MAX, &mut on_flagged)?;
+        history.preflight_trim_before(store, &bound, COMPACT_STEP_PAGES_MAX, &mut on_flagged)?;
         self.budget.spend((COMPACT_STEP_PAGES_MAX + buried.len() + runs.len()) as u32);
         for key in &buried {
-            keys.warm(store, key)?;
+            keys.preflight(store, key)?;
         }
         for run in &runs {
-            keys.warm(store, store.read_run(run)?)?;
+            keys.preflight(store, store.read_run(run)?)?;
         }
         Ok(self.end_part())
     }
@@ -236,16 +236,16 @@ impl<M: PageMap> Walk<'_, M> {
         if id == 0 || lease::lookup(store, system, id)?.is_none() {
             return Ok(self.end_part());
         }
-        if self.run.next_key.is_empty() {
+        if self.progress.next_key.is_empty() {
             // No key is before this one.
-            self.run.next_key.push(0);
+            self.progress.next_key.push(0);
         }
-        while let Some(key) = lease::key_at_or_after(store, system, id, &self.run.next_key)? {
-            self.trees.warm_change(key, id)?;
+        while let Some(key) = lease::key_at_or_after(store, system, id, &self.progress.next_key)? {
+            self.trees.preflight_change(key, id)?;
             let key = key.to_vec();
-            self.run.next_key = key;
+            self.progress.next_key = key;
             // The first key after it.
-            self.run.next_key.push(0);
+            self.progress.next_key.push(0);
             self.budget.spend(CHANGE_UNITS);
             if self.budget.is_spent() {
                 return Ok(false);

@@ -54,26 +54,26 @@ impl<'e> EventFeed<'e> {
 }
 
 /// Takes what one change tells: the state before for the answer, the event for the watchers.
-struct Telling<'t, 'e> {
-    previous: Option<Previous<'t>>,
+struct ChangeCollector<'t, 'e> {
+    previous: Option<PrevKvCollector<'t>>,
     feed: &'t mut EventFeed<'e>,
 }
 
 /// Collects the key-values that changes replace, as long as the response has memory for them.
-struct Previous<'t> {
+struct PrevKvCollector<'t> {
     list: &'t mut KvList,
     meter: &'t mut ResponseMeter,
     memory: MemoryBudget,
 }
 
-impl ChangeSink for Telling<'_, '_> {
+impl ChangeSink for ChangeCollector<'_, '_> {
     fn wants_previous(&self) -> bool {
         self.previous.as_ref().is_some_and(|previous| !previous.meter.is_over_budget())
     }
 
     fn on_previous(&mut self, previous: KeyValue<'_>) {
         let size = ResponseSize { bytes: previous.packed_size_bytes(), items: 1 };
-        if let Some(Previous { list, meter, memory }) = &mut self.previous
+        if let Some(PrevKvCollector { list, meter, memory }) = &mut self.previous
             && meter.add(memory, size)
         {
             list.push(previous);
@@ -92,7 +92,7 @@ impl ChangeSink for Telling<'_, '_> {
 
 /// The operations of an entry under way.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OpRun {
+pub(crate) struct OpExecutor {
     /// Changes made so far.
     changes: u32,
     /// The operation under way.
@@ -107,34 +107,34 @@ pub(crate) struct OpRun {
     /// Ranges left to be read when the entry is applied, by their place among the answers.
     pub(crate) open: VecDeque<(usize, RangeRead)>,
     /// Answers of the operations that are done.
-    pub(crate) answers: Vec<ResponseOp>,
+    pub(crate) responses: Vec<ResponseOp>,
     /// Counts the key-values of the response.
     pub(crate) meter: ResponseMeter,
 }
 
 /// What stays the same over an entry's operations.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunContext {
+pub(crate) struct WriteContext {
     /// The published revision.
     pub(crate) revision: i64,
     /// Whether answers with key-values are wanted.
-    pub(crate) wants_answer: bool,
+    pub(crate) wants_response: bool,
 }
 
-impl RunContext {
+impl WriteContext {
     /// The position of a change that so many of the same entry came before.
     pub(crate) fn position(&self, changes: u32) -> Position {
         Position { main: self.revision + 1, sub: changes }
     }
 }
 
-impl OpRun {
+impl OpExecutor {
     /// The store's revision once the changes so far are published.
-    pub(crate) fn revision(&self, context: RunContext) -> i64 {
+    pub(crate) fn revision(&self, context: WriteContext) -> i64 {
         context.revision + i64::from(0 < self.changes)
     }
 
-    fn next_position(&mut self, context: RunContext) -> Position {
+    fn next_position(&mut self, context: WriteContext) -> Position {
         context.position(self.changes)
     }
 
@@ -143,7 +143,7 @@ impl OpRun {
         &mut self,
         trees: &mut Trees<M>,
         ops: &[&RequestOp<'_>],
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
@@ -159,7 +159,7 @@ impl OpRun {
     #[cold]
     fn free_response(&mut self, memory: &MemoryBudget) {
         (self.prev_kvs, self.range, self.open) = Default::default();
-        for answer in &mut self.answers {
+        for answer in &mut self.responses {
             match answer {
                 ResponseOp::Range(range) => range.kvs = KvList::default(),
                 ResponseOp::Put(put) => put.prev_kv = KvList::default(),
@@ -174,7 +174,7 @@ impl OpRun {
         &mut self,
         trees: &mut Trees<M>,
         ops: &[&RequestOp<'_>],
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
@@ -184,22 +184,24 @@ impl OpRun {
             // What a range sees that is read later has to be a state that can be read then: before the
             // first change of the entry, or behind the last.
             let is_published = self.changes == 0 || last_change < Some(self.slot);
-            let wants_answer = context.wants_answer && !self.meter.is_over_budget();
-            let context = RunContext { wants_answer, ..context };
+            let wants_answer = context.wants_response && !self.meter.is_over_budget();
+            let context = WriteContext { wants_response: wants_answer, ..context };
             match op {
                 RequestOp::Put(put) => {
                     let response = self.put(trees, put, context, feed, budget)?;
-                    self.answers.push(ResponseOp::Put(response));
+                    self.responses.push(ResponseOp::Put(response));
                 }
                 RequestOp::DeleteRange(delete) => {
                     match self.delete_range(trees, delete, context, feed, budget)? {
                         Step::Done(response) => {
-                            self.answers.push(ResponseOp::DeleteRange(response));
+                            self.responses.push(ResponseOp::DeleteRange(response));
                         }
                         Step::More => return Ok(false),
                     }
                 }
-                RequestOp::Range(range) if self.is_long && is_published && context.wants_answer => {
+                RequestOp::Range(range)
+                    if self.is_long && is_published && context.wants_response =>
+                {
                     self.leave_open(range, context);
                     self.slot += 1;
                     continue;
@@ -226,7 +228,7 @@ impl OpRun {
         &mut self,
         trees: &mut Trees<M>,
         put: &PutRequest<'_>,
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<PutResponse, Corruption> {
@@ -240,7 +242,7 @@ impl OpRun {
         &mut self,
         trees: &mut Trees<M>,
         delete: &DeleteRangeRequest<'_>,
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<Step<DeleteRangeResponse>, Corruption> {
@@ -257,13 +259,13 @@ impl OpRun {
             match found {
                 Found::Live(key) => {
                     let at = self.next_position(context);
-                    let wanted = delete.prev_kv && context.wants_answer;
-                    let previous = wanted.then(|| Previous {
+                    let wanted = delete.prev_kv && context.wants_response;
+                    let previous = wanted.then(|| PrevKvCollector {
                         list: &mut self.prev_kvs,
                         meter: &mut self.meter,
                         memory: trees.memory.clone(),
                     });
-                    let mut telling = Telling { previous, feed };
+                    let mut telling = ChangeCollector { previous, feed };
                     let next_key = &mut self.next_key;
                     let done =
                         trees.delete_leaf(at, &key, end.as_deref(), &mut telling, next_key)?;
@@ -298,12 +300,12 @@ impl OpRun {
         &mut self,
         trees: &Trees<M>,
         range: &RangeRequest<'_>,
-        context: RunContext,
+        context: WriteContext,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         let current = self.revision(context);
-        if !context.wants_answer {
-            self.answers.push(ResponseOp::Range(Default::default()));
+        if !context.wants_response {
+            self.responses.push(ResponseOp::Range(Default::default()));
             return Ok(true);
         }
         let begun = self.range.take();
@@ -312,7 +314,7 @@ impl OpRun {
         match step.expect("the revision was checked, and nothing compacts inside of an entry") {
             Step::Done(response) => {
                 self.meter.add(&trees.memory, response.kvs.size());
-                self.answers.push(ResponseOp::Range(response));
+                self.responses.push(ResponseOp::Range(response));
                 Ok(true)
             }
             Step::More => {
@@ -324,14 +326,14 @@ impl OpRun {
     }
 
     /// Leaves the range that comes next to be read when the entry is applied.
-    fn leave_open(&mut self, range: &RangeRequest<'_>, context: RunContext) {
+    fn leave_open(&mut self, range: &RangeRequest<'_>, context: WriteContext) {
         let begun = self.range.take();
         let read = begun.unwrap_or_else(|| self.begin_range(range, context));
-        self.open.push_back((self.answers.len(), read.pinned()));
-        self.answers.push(ResponseOp::Range(Default::default()));
+        self.open.push_back((self.responses.len(), read.pinned()));
+        self.responses.push(ResponseOp::Range(Default::default()));
     }
 
-    fn begin_range(&self, range: &RangeRequest<'_>, context: RunContext) -> RangeRead {
+    fn begin_range(&self, range: &RangeRequest<'_>, context: WriteContext) -> RangeRead {
         let current = self.revision(context);
         let at = if 0 < range.revision { range.revision } else { current };
         RangeRead::new(range, at, current)
@@ -339,20 +341,20 @@ impl OpRun {
 
     /// Deletes all keys of a range at once, in a revision of their own. Their events are left to
     /// history.
-    pub(crate) fn bury<M: PageMap>(
+    pub(crate) fn delete_with_range_tombstone<M: PageMap>(
         &mut self,
         trees: &mut Trees<M>,
         delete: &DeleteRangeRequest<'_>,
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<DeleteRangeResponse, Corruption> {
         assert!(self.changes == 0 && !delete.prev_kv);
         let end = upper_bound(delete.key, delete.range_end);
         let revision = self.next_position(context).main;
-        self.changes = trees.bury_range(revision, delete.key, end.as_deref())?;
+        self.changes = trees.add_range_tombstone(revision, delete.key, end.as_deref())?;
         feed.too_many = true;
-        budget.spend(BURY_UNITS);
+        budget.spend(RANGE_TOMBSTONE_UNITS);
         Ok(DeleteRangeResponse {
             revision,
             deleted: i64::from(self.changes),
@@ -365,20 +367,20 @@ impl OpRun {
         &mut self,
         trees: &mut Trees<M>,
         id: i64,
-        context: RunContext,
+        context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         while let Some(key) = lease::first_key(&trees.store, &trees.system, id)? {
             let key = key.to_vec();
-            if trees.is_held(id, &key)? {
+            if trees.is_leased_by(id, &key)? {
                 let at = self.next_position(context);
-                let mut telling = Telling { previous: None, feed };
+                let mut telling = ChangeCollector { previous: None, feed };
                 let changed = trees.change(at, &key, Change::Delete, &mut telling)?;
                 assert!(changed);
                 self.changes = self.changes.checked_add(1).expect("fewer than 2^32 changes");
             } else {
-                assert!(!trees.buried.is_empty(), "only a burial leaves attachments");
+                assert!(!trees.range_tombstones.is_empty(), "only a burial leaves attachments");
                 lease::detach(&mut trees.store, &mut trees.system, id, &key)?;
             }
             budget.spend(CHANGE_UNITS);
@@ -399,7 +401,7 @@ pub(crate) fn put_at<M: PageMap>(
     at: Position,
     trees: &mut Trees<M>,
     put: &PutRequest<'_>,
-    context: RunContext,
+    context: WriteContext,
     feed: &mut EventFeed<'_>,
     meter: &mut ResponseMeter,
     budget: &mut WorkBudget,
@@ -409,12 +411,12 @@ pub(crate) fn put_at<M: PageMap>(
         lease: (!put.ignore_lease).then_some(put.lease),
     };
     let mut prev_kv = KvList::default();
-    let previous = (put.prev_kv && context.wants_answer).then(|| Previous {
+    let previous = (put.prev_kv && context.wants_response).then(|| PrevKvCollector {
         list: &mut prev_kv,
         meter,
         memory: trees.memory.clone(),
     });
-    let changed = trees.change(at, put.key, change, &mut Telling { previous, feed })?;
+    let changed = trees.change(at, put.key, change, &mut ChangeCollector { previous, feed })?;
     assert!(changed);
     budget.spend(CHANGE_UNITS + (put.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
     Ok(PutResponse { revision: at.main, prev_kv })
@@ -457,7 +459,7 @@ fn next_live_key<M: PageMap>(
 }
 
 /// Work units of cutting a range out of the keys tree.
-const BURY_UNITS: u32 = 16;
+const RANGE_TOMBSTONE_UNITS: u32 = 16;
 /// Work units of deleting from a leaf, besides one for each entry.
 const LEAF_UNITS: u32 = 3;
 /// Work units of one change: a look-up and two insertions.

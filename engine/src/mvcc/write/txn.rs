@@ -20,7 +20,7 @@ use crate::page::map::{Corruption, PageMap};
 
 /// The evaluation of all guards on the path, in slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PathRun {
+pub(crate) struct PathResolver {
     /// Branches taken so far.
     pub(crate) path: Vec<bool>,
     /// The guard under way in the transaction that comes next.
@@ -28,10 +28,10 @@ pub(crate) struct PathRun {
     /// Where a guard over a range goes on; empty at its start.
     next_key: Vec<u8>,
     /// Whether the range has shown a key.
-    met_key: bool,
+    has_seen_key: bool,
 }
 
-impl PathRun {
+impl PathResolver {
     /// Evaluates guards at revision `at`; true when the path is complete.
     pub(crate) fn step<M: PageMap>(
         &mut self,
@@ -83,7 +83,7 @@ impl PathRun {
                 return Ok(None);
             };
             self.next_key.clear();
-            self.met_key = false;
+            self.has_seen_key = false;
             if !holds {
                 return Ok(Some(false));
             }
@@ -119,7 +119,7 @@ impl PathRun {
                 break;
             }
             if let Some(version) = trees.version_at(cursor.newest(), at)? {
-                self.met_key = true;
+                self.has_seen_key = true;
                 if !holds_for(trees, compare, &version)? {
                     return Ok(Some(false));
                 }
@@ -136,7 +136,7 @@ impl PathRun {
                 }
             }
         }
-        Ok(Some(self.met_key || holds_for_absent(compare)))
+        Ok(Some(self.has_seen_key || holds_for_absent(compare)))
     }
 }
 

@@ -19,7 +19,7 @@ use engine::mvcc::read::versions_read::VersionsRead;
 use engine::mvcc::version::Position;
 use engine::page::map::{Corruption, PageMap};
 
-use super::record::{self, Place};
+use super::record::{self, RevisionKey};
 use super::{CHECKSUM_SIZE_BYTES, Checksum, Plan, Writer, users};
 
 /// The next part of a backup.
@@ -36,7 +36,7 @@ pub struct Piece {
 /// A backup in progress.
 #[derive(Debug)]
 pub struct Export {
-    head: Head,
+    metadata: Metadata,
     versions: VersionsRead,
     /// Set once this pass has written the older versions.
     events: Option<EventsRead>,
@@ -48,7 +48,7 @@ pub struct Export {
 
 /// What is written beside the versions, captured once for both passes.
 #[derive(Debug)]
-struct Head {
+struct Metadata {
     leases: Vec<Lease>,
     auth: Auth,
     applied_index: u64,
@@ -73,7 +73,7 @@ struct EventsRead {
     /// Where the next scan of history starts.
     from: Position,
     /// Events before `from`.
-    passed: i64,
+    scanned: i64,
     /// Events written. More than `passed` after a scan that ended at a corrupt page.
     written: i64,
 }
@@ -87,7 +87,7 @@ impl Export {
         engine: &Engine<M>,
         storage_version: String,
     ) -> Result<Export, Corruption> {
-        let head = Head {
+        let head = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
             applied_index: engine.applied_index(),
@@ -95,7 +95,7 @@ impl Export {
             storage_version,
         };
         Ok(Export {
-            head,
+            metadata: head,
             versions: engine.versions_start(WINDOW_SIZE_BYTES_MAX),
             events: None,
             output: Some(Output::new(None)),
@@ -105,7 +105,7 @@ impl Export {
     }
 
     /// Whether the last piece was returned.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.output.is_none()
     }
 
@@ -148,22 +148,22 @@ impl Export {
         let Some(events) = &mut self.events else {
             let mut sink = |at: Position, kv: KeyValue<'_>| {
                 if at.main < revision {
-                    output.put(&Place { main: at.main, sub: at.sub.into() }.encode(), &kv);
+                    output.put(&RevisionKey { main: at.main, sub: at.sub.into() }.encode(), &kv);
                 }
                 output.state()
             };
             let step = engine.versions_step(&mut self.versions, budget, &mut sink)?;
             if step == Ok(Step::Done(())) {
                 let from = Position::first_of(revision);
-                self.events = Some(EventsRead { from, passed: 0, written: 0 });
+                self.events = Some(EventsRead { from, scanned: 0, written: 0 });
             }
             return Ok(step.map(|_| false));
         };
-        let next = Place { main: revision, sub: events.passed };
+        let next = RevisionKey { main: revision, sub: events.scanned };
         let mut sink = EventWriter { output, next, written: &mut events.written };
         let progress = engine.history(events.from, revision, budget, &mut sink)?;
         if let Ok(HistoryProgress::More { next }) = progress {
-            (events.from, events.passed) = (next, sink.next.sub);
+            (events.from, events.scanned) = (next, sink.next.sub);
         }
         Ok(progress.map(|progress| progress == HistoryProgress::Done))
     }
@@ -172,16 +172,16 @@ impl Export {
     fn end_pass(&mut self) -> Option<Piece> {
         let Output { mut writer, plan, mut bytes, .. } =
             self.output.take().expect("a pass is in progress");
-        let newest = Place { main: self.versions.revision(), sub: 0 };
+        let newest = RevisionKey { main: self.versions.revision(), sub: 0 };
         if self.events.take().expect("a pass ends with the events").written == 0 {
             writer.put(&newest.encode_deletion(), &[], &mut bytes);
         }
         writer.end_bucket(record::KEYS, &mut bytes);
-        self.head.write(newest, &mut writer, &mut bytes);
+        self.metadata.write(newest, &mut writer, &mut bytes);
         let measured = writer.finish(&mut bytes);
         if plan.is_none() {
             self.output = Some(Output::new(Some(measured)));
-            self.versions = self.versions.again();
+            self.versions = self.versions.restarted();
         }
         plan.map(|plan| self.piece(plan, bytes))
     }
@@ -190,14 +190,14 @@ impl Export {
         self.checksum.update(&bytes);
         self.sent_bytes += bytes.len() as u64;
         assert!(self.sent_bytes <= plan.size_bytes());
-        let checksum = self.is_over().then(|| std::mem::take(&mut self.checksum).finish());
+        let checksum = self.is_finished().then(|| std::mem::take(&mut self.checksum).finish());
         assert!(checksum.is_none() || self.sent_bytes == plan.size_bytes());
         Piece { bytes, remaining_bytes: plan.size_bytes() - self.sent_bytes, checksum }
     }
 }
 
-impl Head {
-    fn write(&self, compacted: Place, writer: &mut Writer, bytes: &mut Vec<u8>) {
+impl Metadata {
+    fn write(&self, compacted: RevisionKey, writer: &mut Writer, bytes: &mut Vec<u8>) {
         for lease in &self.leases {
             let (key, value) = record::encode_lease(lease.id, lease.ttl_s);
             writer.put(&key, &value, bytes);
@@ -247,7 +247,7 @@ impl Output {
 /// Writes the events of one scan, except those that an interrupted scan already wrote.
 struct EventWriter<'a> {
     output: &'a mut Output,
-    next: Place,
+    next: RevisionKey,
     written: &'a mut i64,
 }
 

@@ -1,6 +1,6 @@
 use std::ops::ControlFlow;
 
-use api::{Command, DeleteRangeRequest, Form, ProposalId, PutRequest};
+use api::{Command, DeleteRangeRequest, ProposalId, PutRequest, VersionLayout};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::choose_meta;
@@ -25,8 +25,8 @@ fn pages_after_deletion(buried_keys_min: u32) -> HeapPages {
         value_inline_bytes_max: 1_024,
         interval_pages_max: 10_000,
         interval_bytes_max: 1 << 30,
-        buried_keys_min,
-        form: Form::NEWEST,
+        range_tombstone_keys_min: buried_keys_min,
+        version_layout: VersionLayout::NEWEST,
     };
     apply(&mut engine, &genesis);
     for number in 0..KEYS {
@@ -53,7 +53,7 @@ fn flip(engine: &mut Engine<HeapPages>, page: PageNumber) {
 /// The file, and how many corrupt pages were met. Each is repaired when it is met.
 fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Vec<u8>, usize) {
     let (mut file, mut repaired) = (Vec::new(), 0);
-    while !export.is_over() {
+    while !export.is_finished() {
         match export.step(engine, &mut WorkBudget::new(units)) {
             Ok(piece) => file.extend(piece.unwrap().into_iter().flat_map(|piece| piece.bytes)),
             Err(corruption) => {
@@ -66,7 +66,7 @@ fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Ve
 }
 
 #[test]
-fn the_deletions_of_the_last_revision_are_in_the_backup() {
+fn backup_contains_the_deletions_of_the_last_revision() {
     for buried_keys_min in [0, 100] {
         let mut engine = open(pages_after_deletion(buried_keys_min));
         let begun = Export::new(&engine, String::new()).unwrap();
@@ -74,14 +74,14 @@ fn the_deletions_of_the_last_revision_are_in_the_backup() {
         let mut records = Vec::new();
         let visit = |place: &[u8], value: &[u8]| {
             let key = record::decode_key_value(value).unwrap().key;
-            records.push((Place::decode(place).unwrap(), key.to_vec()));
+            records.push((RevisionKey::decode(place).unwrap(), key.to_vec()));
             ControlFlow::Continue(())
         };
         Reader::open(&file[..]).unwrap().for_each(record::KEYS, visit).unwrap();
         let expected = (0..KEYS).map(|number| {
             let place = match number {
-                0 => (Place { main: 2, sub: 0 }, false),
-                _ => (Place { main: KEYS + 2, sub: number - 1 }, true),
+                0 => (RevisionKey { main: 2, sub: 0 }, false),
+                _ => (RevisionKey { main: KEYS + 2, sub: number - 1 }, true),
             };
             (place, format!("k{number:04}").into_bytes())
         });

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_and_meta_pages_come_back() {
+    fn headers_and_meta_pages_round_trip() {
         let header = Header { number: 7, flags: Kind::Leaf as u16, count: 9, overflow: 3 };
         assert_eq!(Header::decode(&header.encode()), Some(header));
         assert_eq!(Header::decode(&header.encode()[..15]), None);

@@ -32,9 +32,9 @@ pub enum BackupError<E> {
     /// It has no meta page that is whole.
     NoMeta,
     /// A page is not what its place in the tree asks for.
-    Page(u64),
+    CorruptPage(u64),
     /// The keys of this bucket do not ascend.
-    Order(String),
+    KeyOrder(String),
 }
 
 impl<E: fmt::Display> fmt::Display for BackupError<E> {
@@ -42,8 +42,8 @@ impl<E: fmt::Display> fmt::Display for BackupError<E> {
         match self {
             BackupError::Source(error) => error.fmt(f),
             BackupError::NoMeta => write!(f, "it is no backup of etcd: no meta page is whole"),
-            BackupError::Page(number) => write!(f, "page {number} is damaged"),
-            BackupError::Order(bucket) => {
+            BackupError::CorruptPage(number) => write!(f, "page {number} is damaged"),
+            BackupError::KeyOrder(bucket) => {
                 write!(f, "bucket {bucket:?} is corrupt: its keys are out of order")
             }
         }
@@ -132,7 +132,7 @@ impl<S: Source> Reader<S> {
             ControlFlow::Continue(())
         })?;
         let Some(value) = found else { return Ok(false) };
-        let damaged = || BackupError::Page(self.meta.root);
+        let damaged = || BackupError::CorruptPage(self.meta.root);
         let root = u64_at(&value, 0).ok_or_else(damaged)?;
         let mut previous: Option<Vec<u8>> = None;
         let mut is_ordered = true;
@@ -149,7 +149,7 @@ impl<S: Source> Reader<S> {
             let header = Header::decode(page).ok_or_else(damaged)?;
             visit_leaf(page, &header, &mut visit).ok_or_else(damaged).map(drop)?;
         }
-        if is_ordered { Ok(true) } else { Err(BackupError::Order(bucket.to_owned())) }
+        if is_ordered { Ok(true) } else { Err(BackupError::KeyOrder(bucket.to_owned())) }
     }
 
     /// Goes through a tree, leaf by leaf.
@@ -159,7 +159,7 @@ impl<S: Source> Reader<S> {
         // Pages to go through, the next one last.
         let mut waiting = vec![root];
         while let Some(number) = waiting.pop() {
-            let damaged = || BackupError::Page(number);
+            let damaged = || BackupError::CorruptPage(number);
             let page = self.page(number)?;
             let header = Header::decode(&page).ok_or_else(damaged)?;
             if header.flags == Kind::Leaf as u16 {
@@ -182,7 +182,7 @@ impl<S: Source> Reader<S> {
     /// A page with those that it takes more.
     fn page(&self, number: u64) -> Result<Vec<u8>, BackupError<S::Error>> {
         let page_size = u64::from(self.meta.page_size_bytes);
-        let damaged = || BackupError::Page(number);
+        let damaged = || BackupError::CorruptPage(number);
         if number < PAGE_FIRST || self.meta.pages <= number {
             return Err(damaged());
         }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn written_buckets_are_read_back() {
         let buckets = [
             ("empty", entries(0, 0)),
             ("one", entries(1, 3)),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_meta_page_does_when_one_is_damaged() {
+    fn one_valid_meta_page_is_enough() {
         let mut file = write(&[("one", entries(1, 3))]);
         for offset in [0, 4096] {
             file[offset + 40] ^= 1;
@@ -339,7 +339,7 @@ mod tests {
     fn keys_out_of_order_are_refused() {
         for second in [&b"a"[..], b"b"] {
             let file = write(&[("one", vec![(b"b".to_vec(), vec![]), (second.to_vec(), vec![])])]);
-            assert_eq!(read(&file, "one"), Err(BackupError::Order("one".to_owned())));
+            assert_eq!(read(&file, "one"), Err(BackupError::KeyOrder("one".to_owned())));
         }
     }
 
@@ -353,13 +353,13 @@ mod tests {
         }
         // Pages 3 and 4 are the leaves. The first child of their branch becomes the branch itself.
         file[5 * PAGE_SIZE_BYTES + HEADER_SIZE_BYTES + 8] = 5;
-        assert_eq!(read(&file, "one"), Err(BackupError::Page(5)));
+        assert_eq!(read(&file, "one"), Err(BackupError::CorruptPage(5)));
     }
 
     proptest! {
         /// Damage is an error, or goes unnoticed; it never panics, nor runs for ever.
         #[test]
-        fn a_damaged_file_does_no_harm(at in 0_usize..60_000, byte: u8, cut in 0_usize..60_000) {
+        fn a_corrupt_file_never_panics_or_loops(at in 0_usize..60_000, byte: u8, cut in 0_usize..60_000) {
             let mut file = write(&[("many", entries(1_000, 20)), ("large", entries(2, 9_000))]);
             let at = at % file.len();
             file[at] = byte;

@@ -37,14 +37,14 @@ pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
 /// The place of a version among all: its revision, and the order of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct RevisionKey {
     /// Main revision.
     pub main: i64,
     /// From 0.
     pub sub: i64,
 }
 
-impl Place {
+impl RevisionKey {
     /// The key of a deletion.
     pub fn encode_deletion(&self) -> [u8; 18] {
         let mut key = [b't'; 18];
@@ -61,7 +61,7 @@ impl Place {
     }
 
     /// The place, and whether it is a deletion's; `None` for what is no place.
-    pub fn decode(key: &[u8]) -> Option<(Place, bool)> {
+    pub fn decode(key: &[u8]) -> Option<(RevisionKey, bool)> {
         let (main, rest) = key.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
         let is_deletion = match rest {
@@ -69,7 +69,7 @@ impl Place {
             b"t" => true,
             _ => return None,
         };
-        let place = Place { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
+        let place = RevisionKey { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
         (0 <= place.main && 0 <= place.sub).then_some((place, is_deletion))
     }
 }
@@ -117,22 +117,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_sort_as_their_keys_and_come_back() {
+    fn revision_keys_sort_like_their_encoding_and_round_trip() {
         let places = [(1, 0), (1, 1), (2, 0), (256, 7), (i64::MAX, 0)];
-        let places = places.map(|(main, sub)| Place { main, sub });
+        let places = places.map(|(main, sub)| RevisionKey { main, sub });
         assert!(places.is_sorted() && places.map(|place| place.encode()).is_sorted());
         for place in places {
             let key = place.encode();
-            assert_eq!(Place::decode(&key), Some((place, false)));
-            assert_eq!(Place::decode(&place.encode_deletion()), Some((place, true)));
-            assert_eq!(Place::decode(&[&key[..], b"x"].concat()), None);
-            assert_eq!(Place::decode(&key[..16]), None);
+            assert_eq!(RevisionKey::decode(&key), Some((place, false)));
+            assert_eq!(RevisionKey::decode(&place.encode_deletion()), Some((place, true)));
+            assert_eq!(RevisionKey::decode(&[&key[..], b"x"].concat()), None);
+            assert_eq!(RevisionKey::decode(&key[..16]), None);
         }
-        assert_eq!(Place::decode(&Place { main: -1, sub: 0 }.encode()), None);
+        assert_eq!(RevisionKey::decode(&RevisionKey { main: -1, sub: 0 }.encode()), None);
     }
 
     #[test]
-    fn leases_and_key_values_come_back() {
+    fn leases_and_key_values_round_trip() {
         let (key, value) = encode_lease(77, 60);
         assert_eq!((key, decode_lease(&value)), (77_i64.to_be_bytes(), Ok((77, 60))));
         assert!(decode_lease(&value[..1]).is_err());

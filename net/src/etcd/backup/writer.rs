@@ -56,7 +56,7 @@ impl Elements {
         HEADER_SIZE_BYTES + self.heads.len() * ELEMENT_SIZE_BYTES + self.bytes.len()
     }
 
-    fn has_room(&self, size_bytes: usize) -> bool {
+    fn has_space_for(&self, size_bytes: usize) -> bool {
         self.size_bytes() + ELEMENT_SIZE_BYTES + size_bytes <= PAGE_SIZE_BYTES
     }
 
@@ -117,7 +117,7 @@ impl Writer {
     /// Adds to the bucket under way; its keys ascend.
     pub fn put(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         assert!(!key.is_empty());
-        if !self.leaf.heads.is_empty() && !self.leaf.has_room(key.len() + value.len()) {
+        if !self.leaf.heads.is_empty() && !self.leaf.has_space_for(key.len() + value.len()) {
             self.end_leaf(out);
         }
         self.leaf.push_value(0, key, value);
@@ -163,7 +163,7 @@ impl Writer {
             self.rows.push(Elements::default());
         }
         let row = &mut self.rows[level];
-        if CHILDREN_MIN < row.heads.len() && !row.has_room(key.len()) {
+        if CHILDREN_MIN < row.heads.len() && !row.has_space_for(key.len()) {
             let (first_key, first_page) = row.pop_child();
             self.end_row(level, out);
             self.rows[level].push_child(&first_key, first_page);

@@ -113,26 +113,29 @@ pub fn check_delete(request: &DeleteRangeRequest<'_>) -> Result<(), Status> {
 /// Both branches of a transaction and all nested in it: the number of operations, every guard
 /// and operation, then that no key is changed twice where etcd does not allow it.
 pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
-    check_ops(txn, ops_max, Marks::None)?;
+    check_ops(txn, ops_max, Placeholders::None)?;
     overlap::check_overlap(txn)
 }
 
 /// Whether a range without a key may stand for something else.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Marks {
+enum Placeholders {
     None,
     Some,
 }
 
 /// The refusal of a transaction that holds a mark. A mark may be gone again, with an operation
 /// that a later one of its union replaced: then this is the first half of [`check_txn`].
-pub(in crate::etcd) fn check_marked(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
-    check_ops(txn, ops_max, Marks::Some)
+pub(in crate::etcd) fn check_with_placeholders(
+    txn: &TxnRequest<'_>,
+    ops_max: usize,
+) -> Result<(), Status> {
+    check_ops(txn, ops_max, Placeholders::Some)
 }
 
 /// A nested transaction gets what its parent's longest list leaves of the budget, so the
 /// recursion ends after `ops_max` levels.
-fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Marks) -> Result<(), Status> {
+fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Placeholders) -> Result<(), Status> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let Some(ops_left) = ops_max.checked_sub(longest) else {
         return Err(status::TOO_MANY_OPS);
@@ -143,10 +146,12 @@ fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Marks) -> Result<(), S
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             RequestOp::Range(range) => match marks {
-                Marks::Some if *range == mark::SORT_UNKNOWN => {
+                Placeholders::Some if *range == mark::SORT_UNKNOWN => {
                     return Err(status::INVALID_SORT_OPTION);
                 }
-                Marks::Some if *range == mark::OP_MISSING => return Err(status::KEY_NOT_FOUND),
+                Placeholders::Some if *range == mark::OP_MISSING => {
+                    return Err(status::KEY_NOT_FOUND);
+                }
                 _ => check_range(range)?,
             },
             RequestOp::Put(put) => check_put(put)?,
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn guards_come_before_operations_and_operations_before_duplicates() {
+    fn compares_are_checked_before_operations_and_operations_before_duplicates() {
         let put = RequestOp::Put(PutRequest { key: KEY, ..PutRequest::default() });
         let bad_put = RequestOp::Put(PutRequest {
             key: KEY,

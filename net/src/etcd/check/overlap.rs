@@ -113,16 +113,16 @@ fn intersects(one: &BTreeSet<&[u8]>, other: &BTreeSet<&[u8]>) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Edge<'a> {
     key: &'a [u8],
-    is_behind: bool,
+    is_after: bool,
 }
 
 impl<'a> Edge<'a> {
     fn before(key: &'a [u8]) -> Edge<'a> {
-        Edge { key, is_behind: false }
+        Edge { key, is_after: false }
     }
 
-    fn behind(key: &'a [u8]) -> Edge<'a> {
-        Edge { key, is_behind: true }
+    fn after(key: &'a [u8]) -> Edge<'a> {
+        Edge { key, is_after: true }
     }
 }
 
@@ -138,7 +138,7 @@ struct Intervals<'a> {
 impl<'a> Intervals<'a> {
     fn insert_request(&mut self, delete: &DeleteRangeRequest<'a>) {
         let end = match delete.range_end {
-            [] => Edge::behind(delete.key),
+            [] => Edge::after(delete.key),
             [0] => return,
             range_end => Edge::before(range_end),
         };
@@ -277,7 +277,7 @@ mod tests {
     }
 
     /// The same rule with lists, each compared with each.
-    fn plainly(branch: &[RequestOp<'static>]) -> Option<Named> {
+    fn reference_check(branch: &[RequestOp<'static>]) -> Option<Named> {
         let (mut puts, mut deletes): Named = Default::default();
         for op in branch {
             if let RequestOp::DeleteRange(delete) = op {
@@ -286,7 +286,8 @@ mod tests {
         }
         for op in branch {
             let RequestOp::Txn(nested) = op else { continue };
-            let (then, otherwise) = (plainly(&nested.success)?, plainly(&nested.failure)?);
+            let (then, otherwise) =
+                (reference_check(&nested.success)?, reference_check(&nested.failure)?);
             let inner: Vec<_> = then.0.into_iter().chain(otherwise.0).collect();
             let covered = |key| deletes.iter().any(|delete| is_covered(key, *delete));
             if inner.iter().any(|key| puts.contains(key) || covered(key)) {
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn random_branches_are_judged_as_by_the_plain_rule() {
+    fn random_branches_agree_with_the_reference_check() {
         use proptest::strategy::ValueTree;
         let mut runner = proptest::test_runner::TestRunner::deterministic();
         let strategy = branch();
@@ -334,7 +335,7 @@ mod tests {
         let rounds = 4000;
         for _ in 0..rounds {
             let branch = strategy.new_tree(&mut runner).unwrap().current();
-            let wanted = plainly(&branch).is_some();
+            let wanted = reference_check(&branch).is_some();
             assert_eq!(is_accepted(&branch), wanted, "{branch:?}");
             accepted += usize::from(wanted);
         }

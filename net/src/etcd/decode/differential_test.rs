@@ -10,7 +10,7 @@ use super::*;
 use crate::etcd::check;
 use crate::etcd::proto::etcdserverpb as pb;
 use crate::etcd::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::etcd::testing::{DELETE_RANGE, PUT, RANGE, TWO_INTEGERS, TXN, WATCH, damaged};
+use crate::etcd::testing::{DELETE_RANGE, PUT, RANGE, TWO_INTEGERS, TXN, WATCH, maybe_corrupt};
 
 fn range_of(range: &pb::RangeRequest) -> Option<api::RangeRequest<'_>> {
     Some(api::RangeRequest {
@@ -222,7 +222,7 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn ranges(message in damaged(&RANGE)) {
+    fn ranges(message in maybe_corrupt(&RANGE)) {
         let read = decode_range(&message);
         let Some(wanted) = oracle::<pb::RangeRequest>(&message) else {
             prop_assert!(is_malformed(&read));
@@ -236,7 +236,7 @@ proptest! {
     }
 
     #[test]
-    fn puts(message in damaged(&PUT)) {
+    fn puts(message in maybe_corrupt(&PUT)) {
         let read = decode_put(&message);
         match oracle::<pb::PutRequest>(&message) {
             Some(wanted) => prop_assert_eq!(read, Ok(put_of(&wanted))),
@@ -245,7 +245,7 @@ proptest! {
     }
 
     #[test]
-    fn deletions(message in damaged(&DELETE_RANGE)) {
+    fn deletions(message in maybe_corrupt(&DELETE_RANGE)) {
         let read = decode_delete_range(&message);
         match oracle::<pb::DeleteRangeRequest>(&message) {
             Some(wanted) => prop_assert_eq!(read, Ok(delete_of(&wanted))),
@@ -254,7 +254,7 @@ proptest! {
     }
 
     #[test]
-    fn small_requests(message in damaged(&TWO_INTEGERS)) {
+    fn small_requests(message in maybe_corrupt(&TWO_INTEGERS)) {
         let wanted = oracle::<pb::CompactionRequest>(&message)
             .map(|r| CompactionRequest { revision: r.revision, physical: r.physical });
         prop_assert_eq!(decode_compaction(&message).ok(), wanted);
@@ -271,7 +271,7 @@ proptest! {
     }
 
     #[test]
-    fn watches(message in damaged(&WATCH)) {
+    fn watches(message in maybe_corrupt(&WATCH)) {
         let read = decode_watch(&message);
         let Some(wanted) = oracle::<pb::WatchRequest>(&message) else {
             prop_assert!(is_malformed(&read));
@@ -303,7 +303,7 @@ proptest! {
     }
 
     #[test]
-    fn transactions(message in damaged(&TXN), ops_max in 0_usize..12) {
+    fn transactions(message in maybe_corrupt(&TXN), ops_max in 0_usize..12) {
         let read = decode_txn(&message, ops_max);
         let Some(wanted) = oracle::<pb::TxnRequest>(&message) else {
             prop_assert!(is_malformed(&read));
@@ -319,7 +319,7 @@ proptest! {
 }
 
 #[test]
-fn transactions_nest_so_deeply_and_no_deeper() {
+fn transaction_depth_limit_is_exact() {
     use crate::etcd::protobuf::writer;
     let nested = |levels: usize| {
         (1..levels).fold(Vec::new(), |inner, _| {
@@ -360,7 +360,7 @@ fn a_list_that_is_too_long_is_refused_and_not_kept() {
 }
 
 #[test]
-fn a_lone_fault_in_a_branch_not_taken_is_found() {
+fn an_error_in_the_failure_branch_is_found() {
     use crate::etcd::protobuf::writer;
     let mut missing_op = Vec::new();
     writer::bytes_element(&mut missing_op, 3, b"");
@@ -379,10 +379,10 @@ fn a_lone_fault_in_a_branch_not_taken_is_found() {
 
 /// The random transactions above are worth something only if they meet every verdict.
 #[test]
-fn random_transactions_meet_every_verdict() {
+fn random_transactions_cover_every_outcome() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let strategy = damaged(&TXN);
+    let strategy = maybe_corrupt(&TXN);
     let mut seen = std::collections::BTreeMap::new();
     for _ in 0..6000 {
         let message = strategy.new_tree(&mut runner).unwrap().current();

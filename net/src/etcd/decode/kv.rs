@@ -124,7 +124,7 @@ pub fn decode_range(message: &[u8]) -> Result<RangeRequest<'_>, Status> {
 
 /// Reads an `etcdserverpb.PutRequest`. Errors: malformed bytes.
 pub fn decode_put(message: &[u8]) -> Result<PutRequest<'_>, Status> {
-    if let Some(request) = plain_put(message) {
+    if let Some(request) = decode_put_fast_path(message) {
         return Ok(request);
     }
     let mut request = PutRequest::default();
@@ -133,7 +133,7 @@ pub fn decode_put(message: &[u8]) -> Result<PutRequest<'_>, Status> {
 }
 
 /// A key, then a value, and nothing else: so are nearly all puts. None for others, right or wrong.
-fn plain_put(message: &[u8]) -> Option<PutRequest<'_>> {
+fn decode_put_fast_path(message: &[u8]) -> Option<PutRequest<'_>> {
     let (key, rest) = leading_bytes(message, 1)?;
     let (value, rest) = leading_bytes(rest, 2)?;
     rest.is_empty().then(|| PutRequest { key, value, ..PutRequest::default() })
@@ -169,16 +169,19 @@ mod tests {
     fn check(message: &[u8]) {
         let mut request = PutRequest::default();
         let merged = merge_put(&mut request, message).map(|()| request);
-        assert!(plain_put(message).is_none_or(|plain| merged == Ok(plain)), "{message:x?}");
+        assert!(
+            decode_put_fast_path(message).is_none_or(|plain| merged == Ok(plain)),
+            "{message:x?}"
+        );
     }
 
     #[test]
-    fn plain_puts_and_what_is_nearly_one_are_read_as_field_by_field() {
+    fn put_fast_path_agrees_with_the_general_decoder() {
         for (key_size, value_size) in [(1, 1), (0, 3), (5, 0), (127, 128), (130, 20), (9, 300)] {
             let mut message = Vec::new();
             writer::bytes_element(&mut message, 1, &vec![0x12; key_size]);
             writer::bytes_element(&mut message, 2, &vec![0x0a; value_size]);
-            assert!(plain_put(&message).is_some());
+            assert!(decode_put_fast_path(&message).is_some());
             (0..=message.len()).for_each(|end| check(&message[..end]));
             for place in 0..message.len() {
                 for byte in [0, 1, 2, 3, 0x0a, 0x12, 0x18, 0x7f, 0x80, 0x81, 0xff] {

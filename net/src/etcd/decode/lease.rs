@@ -38,12 +38,12 @@ pub fn decode_lease_grant(message: &[u8]) -> Result<LeaseGrantRequest, Status> {
 
 /// Reads an `etcdserverpb.LeaseRevokeRequest`: the id. Errors: malformed bytes.
 pub fn decode_lease_revoke(message: &[u8]) -> Result<i64, Status> {
-    Ok(lone_id(message)?)
+    Ok(decode_id(message)?)
 }
 
 /// Reads an `etcdserverpb.LeaseKeepAliveRequest`: the id. Errors: malformed bytes.
 pub fn decode_lease_keep_alive(message: &[u8]) -> Result<i64, Status> {
-    Ok(lone_id(message)?)
+    Ok(decode_id(message)?)
 }
 
 /// Reads an `etcdserverpb.LeaseTimeToLiveRequest`. Errors: malformed bytes.
@@ -60,7 +60,7 @@ pub fn decode_lease_time_to_live(message: &[u8]) -> Result<LeaseTimeToLiveReques
     Ok(request)
 }
 
-fn lone_id(message: &[u8]) -> Result<i64, Malformed> {
+fn decode_id(message: &[u8]) -> Result<i64, Malformed> {
     let mut id = 0;
     let mut fields = Fields::new(message);
     while let Some((number, value)) = fields.next_field()? {

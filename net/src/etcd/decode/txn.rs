@@ -35,7 +35,8 @@ const _: () = assert!(TXN_ELEMENTS_MAX * size_of::<RequestOp<'_>>() <= 4 << 20);
 /// order if there is one that the result could not carry.
 pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Status> {
     let elements_left = TXN_ELEMENTS_MAX.max(ops_max.saturating_mul(LISTS));
-    let mut reading = Reading { ops_max, elements_left, has_mark: false, is_too_large: false };
+    let mut reading =
+        TxnDecoder { ops_max, elements_left, has_deferred_error: false, is_too_large: false };
     let mut txn = TxnRequest::default();
     if let Err(malformed) = reading.merge_txn(&mut txn, message, TXN_DEPTH_MAX) {
         return Err(match malformed {
@@ -43,16 +44,16 @@ pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Stat
             _ => malformed.into(),
         });
     }
-    if reading.has_mark {
-        check::check_marked(&txn, ops_max)?;
+    if reading.has_deferred_error {
+        check::check_with_placeholders(&txn, ops_max)?;
     }
     Ok(txn)
 }
 
-struct Reading {
+struct TxnDecoder {
     ops_max: usize,
     /// Whether something was read that must be refused, if it still stands in the end.
-    has_mark: bool,
+    has_deferred_error: bool,
     /// Guards and operations that may still be kept.
     elements_left: usize,
     is_too_large: bool,
@@ -69,7 +70,7 @@ enum OpDraft<'a> {
     Txn(TxnRequest<'a>),
 }
 
-impl Reading {
+impl TxnDecoder {
     fn merge_txn<'a>(
         &mut self,
         txn: &mut TxnRequest<'a>,
@@ -103,7 +104,7 @@ impl Reading {
 
     /// Keeps an element of a list, up to the one that makes it too long.
     fn push<T>(&mut self, list: &mut Vec<T>, element: T) -> Result<(), Malformed> {
-        self.has_mark |= self.ops_max <= list.len();
+        self.has_deferred_error |= self.ops_max <= list.len();
         if self.ops_max < list.len() {
             return Ok(());
         }
@@ -166,7 +167,7 @@ impl Reading {
             OpDraft::DeleteRange(delete) => RequestOp::DeleteRange(delete),
             OpDraft::Txn(txn) => RequestOp::Txn(txn),
             OpDraft::Missing => {
-                self.has_mark = true;
+                self.has_deferred_error = true;
                 RequestOp::Range(check::mark::OP_MISSING)
             }
             // A range without a key is refused whatever else it says; made plain, it cannot be
@@ -175,7 +176,7 @@ impl Reading {
                 RequestOp::Range(api::RangeRequest::default())
             }
             OpDraft::Range(range) => RequestOp::Range(range.finish().unwrap_or_else(|| {
-                self.has_mark = true;
+                self.has_deferred_error = true;
                 check::mark::SORT_UNKNOWN
             })),
         }
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_too_deep_for_the_log_is_no_transaction() {
+    fn nesting_deeper_than_a_log_entry_allows_is_refused() {
         // As many levels as given, and an empty transaction in the last.
         let deepest = nested(1, TXN_DEPTH_MAX - 1);
         let txn = decode_txn(&deepest, 1 << 20).expect("as deep as an entry may be");
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_transactions_are_bounded_in_all() {
+    fn total_size_of_nested_transactions_is_bounded() {
         let wide = nested(64, 2);
         assert_eq!(decode_txn(&wide, 128).expect("4,160 operations").success.len(), 64);
         // Each level keeps etcd's limit; all together are 27,930 operations in 115 KiB.

@@ -50,22 +50,22 @@ fn kv_list(count_max: usize) -> impl Strategy<Value = KvList> {
     })
 }
 
-fn range_answer() -> impl Strategy<Value = api::RangeResponse> {
+fn range_response() -> impl Strategy<Value = api::RangeResponse> {
     (number(), kv_list(4), any::<bool>(), number())
         .prop_map(|(revision, kvs, more, count)| api::RangeResponse { revision, kvs, more, count })
 }
 
-fn put_answer() -> impl Strategy<Value = api::PutResponse> {
+fn put_response() -> impl Strategy<Value = api::PutResponse> {
     (number(), kv_list(1)).prop_map(|(revision, prev_kv)| api::PutResponse { revision, prev_kv })
 }
 
-fn delete_answer() -> impl Strategy<Value = api::DeleteRangeResponse> {
+fn delete_response() -> impl Strategy<Value = api::DeleteRangeResponse> {
     (number(), number(), kv_list(3)).prop_map(|(revision, deleted, prev_kvs)| {
         api::DeleteRangeResponse { revision, deleted, prev_kvs }
     })
 }
 
-fn txn_answer() -> impl Strategy<Value = api::TxnResponse> {
+fn txn_response() -> impl Strategy<Value = api::TxnResponse> {
     let leaf = (number(), any::<bool>()).prop_map(|(revision, succeeded)| api::TxnResponse {
         revision,
         succeeded,
@@ -73,9 +73,9 @@ fn txn_answer() -> impl Strategy<Value = api::TxnResponse> {
     });
     leaf.prop_recursive(4, 24, 4, |inner| {
         let op = prop_oneof![
-            range_answer().prop_map(api::ResponseOp::Range),
-            put_answer().prop_map(api::ResponseOp::Put),
-            delete_answer().prop_map(api::ResponseOp::DeleteRange),
+            range_response().prop_map(api::ResponseOp::Range),
+            put_response().prop_map(api::ResponseOp::Put),
+            delete_response().prop_map(api::ResponseOp::DeleteRange),
             inner.prop_map(api::ResponseOp::Txn),
         ];
         (number(), any::<bool>(), vec(op, 0..4)).prop_map(|(revision, succeeded, responses)| {
@@ -182,7 +182,7 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn ranges(answer in range_answer(), is_last in any::<bool>()) {
+    fn ranges(answer in range_response(), is_last in any::<bool>()) {
         let header = RESPONDER.at(answer.revision);
         let wanted = range_of(header, &answer);
         prop_assert_eq!(
@@ -199,7 +199,7 @@ proptest! {
     }
 
     #[test]
-    fn puts_and_deletions(put in put_answer(), delete in delete_answer()) {
+    fn puts_and_deletions(put in put_response(), delete in delete_response()) {
         let wanted = put_of(RESPONDER.at(put.revision), &put);
         prop_assert_eq!(
             written(|out| encode_put(out, &RESPONDER, &put)), wanted.encode_to_vec());
@@ -210,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn transactions(answer in txn_answer()) {
+    fn transactions(answer in txn_response()) {
         let wanted = txn_of(RESPONDER.at(answer.revision), &answer);
         prop_assert_eq!(
             written(|out| encode_txn(out, &RESPONDER, &answer)), wanted.encode_to_vec());
@@ -218,7 +218,7 @@ proptest! {
 
     #[test]
     fn answers_in_pieces(
-        range in range_answer(), delete in delete_answer(), txn in txn_answer(),
+        range in range_response(), delete in delete_response(), txn in txn_response(),
         piece_size_bytes in prop_oneof![1_usize..300, 1_usize..100_000],
     ) {
         let whole = [
@@ -227,9 +227,9 @@ proptest! {
             written(|out| encode_txn(out, &RESPONDER, &txn)),
         ];
         let pieces = [
-            AnswerPieces::of_range(&RESPONDER, range),
-            AnswerPieces::of_delete_range(&RESPONDER, delete),
-            AnswerPieces::of_txn(&RESPONDER, txn),
+            ResponsePieces::of_range(&RESPONDER, range),
+            ResponsePieces::of_delete_range(&RESPONDER, delete),
+            ResponsePieces::of_txn(&RESPONDER, txn),
         ];
         for (whole, mut pieces) in whole.iter().zip(pieces) {
             prop_assert_eq!(pieces.size_bytes(), whole.len());
@@ -376,7 +376,7 @@ proptest! {
 }
 
 #[test]
-fn headers_are_there_even_if_zero_and_left_out_where_etcd_leaves_them_out() {
+fn zero_headers_are_written_and_absent_headers_omitted() {
     assert_eq!(written(|out| encode_compaction(out, &Header::default())), [0x0a, 0]);
     assert!(written(|out| encode_header_only(out, None)).is_empty());
     let header = RESPONDER.at(5);
@@ -388,7 +388,7 @@ fn headers_are_there_even_if_zero_and_left_out_where_etcd_leaves_them_out() {
 }
 
 #[test]
-fn health_and_cold_answers() {
+fn health_and_generated_responses() {
     use health::health_check_response::ServingStatus;
     for (is_serving, status) in [(true, ServingStatus::Serving), (false, ServingStatus::NotServing)]
     {

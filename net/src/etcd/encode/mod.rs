@@ -27,7 +27,7 @@ pub use lease::{
     LeaseTimeToLive, encode_lease_grant, encode_lease_keep_alive, encode_lease_leases,
     encode_lease_revoke, encode_lease_time_to_live,
 };
-pub use pieces::AnswerPieces;
+pub use pieces::ResponsePieces;
 pub use txn::encode_txn;
 pub use watch::{WatchFragments, WatchHead, encode_events, encode_watch, encode_watch_events};
 
@@ -45,7 +45,7 @@ pub struct Ids {
     cluster_id: u64,
     member_id: u64,
     /// Both as fields of a header, and how much of it they take.
-    coded: [u8; IDS_SIZE_BYTES_MAX],
+    encoded: [u8; IDS_SIZE_BYTES_MAX],
     size_bytes: u8,
 }
 
@@ -55,7 +55,7 @@ impl Ids {
         let mut coded = [0; IDS_SIZE_BYTES_MAX];
         let size = put_uint64(&mut coded, 0, 1, cluster_id);
         let size = put_uint64(&mut coded, size, 2, member_id);
-        Ids { cluster_id, member_id, coded, size_bytes: size as u8 }
+        Ids { cluster_id, member_id, encoded: coded, size_bytes: size as u8 }
     }
 
     /// The cluster's id.
@@ -124,7 +124,7 @@ impl Header {
     fn encode(&self, out: &mut Vec<u8>) {
         // Every answer has one: it is put together here, so that the output grows once.
         let mut header = [0; HEADER_SIZE_BYTES_MAX];
-        header[2..2 + IDS_SIZE_BYTES_MAX].copy_from_slice(&self.ids.coded);
+        header[2..2 + IDS_SIZE_BYTES_MAX].copy_from_slice(&self.ids.encoded);
         let end = 2 + usize::from(self.ids.size_bytes);
         let end = put_uint64(&mut header, end, 3, self.revision.cast_unsigned());
         let end = put_uint64(&mut header, end, 4, self.raft_term);

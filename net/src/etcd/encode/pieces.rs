@@ -16,7 +16,7 @@ use crate::etcd::protobuf::writer;
 
 /// What is left to encode of an answer.
 #[derive(Debug, Default)]
-pub struct AnswerPieces {
+pub struct ResponsePieces {
     parts: VecDeque<Part>,
     size_bytes: usize,
 }
@@ -32,19 +32,19 @@ enum Part {
     },
 }
 
-impl AnswerPieces {
+impl ResponsePieces {
     /// An `etcdserverpb.RangeResponse`.
-    pub fn of_range(responder: &Responder, answer: RangeResponse) -> AnswerPieces {
+    pub fn of_range(responder: &Responder, answer: RangeResponse) -> ResponsePieces {
         range(&responder.at(answer.revision), answer)
     }
 
     /// An `etcdserverpb.DeleteRangeResponse`.
-    pub fn of_delete_range(responder: &Responder, answer: DeleteRangeResponse) -> AnswerPieces {
+    pub fn of_delete_range(responder: &Responder, answer: DeleteRangeResponse) -> ResponsePieces {
         delete_range(&responder.at(answer.revision), answer)
     }
 
     /// An `etcdserverpb.TxnResponse`.
-    pub fn of_txn(responder: &Responder, answer: TxnResponse) -> AnswerPieces {
+    pub fn of_txn(responder: &Responder, answer: TxnResponse) -> ResponsePieces {
         txn(&responder.at(answer.revision), answer)
     }
 
@@ -100,15 +100,15 @@ impl AnswerPieces {
     }
 
     /// Adds a message as a field.
-    fn message(&mut self, field: u32, mut message: AnswerPieces) {
+    fn message(&mut self, field: u32, mut message: ResponsePieces) {
         self.bytes(|out| writer::message_head(out, field, message.size_bytes));
         self.size_bytes += message.size_bytes;
         self.parts.append(&mut message.parts);
     }
 }
 
-fn range(header: &Header, answer: RangeResponse) -> AnswerPieces {
-    let mut pieces = AnswerPieces::default();
+fn range(header: &Header, answer: RangeResponse) -> ResponsePieces {
+    let mut pieces = ResponsePieces::default();
     pieces.bytes(|out| header.encode(out));
     pieces.key_values(2, answer.kvs);
     pieces.bytes(|out| {
@@ -118,16 +118,16 @@ fn range(header: &Header, answer: RangeResponse) -> AnswerPieces {
     pieces
 }
 
-fn delete_range(header: &Header, mut answer: DeleteRangeResponse) -> AnswerPieces {
+fn delete_range(header: &Header, mut answer: DeleteRangeResponse) -> ResponsePieces {
     let list = std::mem::take(&mut answer.prev_kvs);
-    let mut pieces = AnswerPieces::default();
+    let mut pieces = ResponsePieces::default();
     pieces.bytes(|out| delete_range_body(out, header, &answer));
     pieces.key_values(3, list);
     pieces
 }
 
-fn txn(header: &Header, answer: TxnResponse) -> AnswerPieces {
-    let mut pieces = AnswerPieces::default();
+fn txn(header: &Header, answer: TxnResponse) -> ResponsePieces {
+    let mut pieces = ResponsePieces::default();
     pieces.bytes(|out| {
         header.encode(out);
         writer::boolean(out, 2, answer.succeeded);
@@ -138,15 +138,15 @@ fn txn(header: &Header, answer: TxnResponse) -> AnswerPieces {
     pieces
 }
 
-fn response_op(op: ResponseOp) -> AnswerPieces {
-    let mut pieces = AnswerPieces::default();
+fn response_op(op: ResponseOp) -> ResponsePieces {
+    let mut pieces = ResponsePieces::default();
     match op {
         ResponseOp::Range(answer) => {
             let header = Header::inner(answer.revision);
             pieces.message(1, range(&header, answer));
         }
         ResponseOp::Put(answer) => {
-            let mut put = AnswerPieces::default();
+            let mut put = ResponsePieces::default();
             put.bytes(|out| put_body(out, &Header::inner(answer.revision), &answer));
             pieces.message(2, put);
         }

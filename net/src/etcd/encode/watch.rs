@@ -57,7 +57,7 @@ pub fn encode_watch_events<'a>(
     let start = out.len();
     encode_watch(out, header, &WatchHead { watch_id, ..WatchHead::default() });
     let mut count = 0;
-    for shown in events.into_iter().filter_map(|event| show(event, filters, prev_kv)) {
+    for shown in events.into_iter().filter_map(|event| apply_filters(event, filters, prev_kv)) {
         write_event(out, &shown);
         count += 1;
     }
@@ -104,14 +104,14 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
 
     /// Writes the next piece as an `etcdserverpb.WatchResponse`. Returns whether there was one.
     pub fn encode_next(&mut self, out: &mut Vec<u8>) -> bool {
-        if self.peek_shown().is_none() {
+        if self.peek_filtered().is_none() {
             return false;
         }
         let start = out.len();
         let head = WatchHead { watch_id: self.watch_id, ..WatchHead::default() };
         encode_watch(out, &self.header, &head);
         let mut count = 0;
-        while let Some(shown) = self.peek_shown() {
+        while let Some(shown) = self.peek_filtered() {
             let size = out.len() - start + event_field_size_bytes(&shown) + FRAGMENT_SIZE_BYTES;
             if 0 < count && self.size_max_bytes <= size {
                 writer::boolean(out, FRAGMENT_FIELD, true);
@@ -126,10 +126,10 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
     }
 
     /// The next event that passes the filters, left where it is.
-    fn peek_shown(&mut self) -> Option<Event<'a>> {
+    fn peek_filtered(&mut self) -> Option<Event<'a>> {
         loop {
             let event = *self.events.peek()?;
-            if let Some(shown) = show(event, self.filters, self.prev_kv) {
+            if let Some(shown) = apply_filters(event, self.filters, self.prev_kv) {
                 return Some(shown);
             }
             self.events.next();
@@ -138,7 +138,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
 }
 
 /// The event as a watch wants to see it.
-fn show<'a>(event: Event<'a>, filters: WatchFilters, prev_kv: bool) -> Option<Event<'a>> {
+fn apply_filters<'a>(event: Event<'a>, filters: WatchFilters, prev_kv: bool) -> Option<Event<'a>> {
     let is_left_out = match event.event_type {
         EventType::Put => filters.no_put,
         EventType::Delete => filters.no_delete,

@@ -43,7 +43,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
             object.integer("ID", *id);
             object.end();
         }),
-        Command::Of { command, .. } => return write_command(out, command),
+        Command::AsUser { command, .. } => return write_command(out, command),
         _ => return false,
     }
     true
@@ -95,7 +95,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    fn maybe_switch(&mut self, name: &str, condition: bool) {
+    fn maybe_bool(&mut self, name: &str, condition: bool) {
         if condition {
             self.name(name).extend_from_slice(b"true");
         }
@@ -133,9 +133,9 @@ fn write_put(out: &mut Vec<u8>, put: &PutRequest<'_>) {
     object.bytes("key", put.key);
     object.bytes("value", put.value);
     object.integer("lease", put.lease);
-    object.maybe_switch("prev_kv", put.prev_kv);
-    object.maybe_switch("ignore_value", put.ignore_value);
-    object.maybe_switch("ignore_lease", put.ignore_lease);
+    object.maybe_bool("prev_kv", put.prev_kv);
+    object.maybe_bool("ignore_value", put.ignore_value);
+    object.maybe_bool("ignore_lease", put.ignore_lease);
     object.end();
 }
 
@@ -143,7 +143,7 @@ fn write_delete_range(out: &mut Vec<u8>, delete: &DeleteRangeRequest<'_>) {
     let mut object = Object::begin(out);
     object.bytes("key", delete.key);
     object.maybe_bytes("range_end", delete.range_end);
-    object.maybe_switch("prev_kv", delete.prev_kv);
+    object.maybe_bool("prev_kv", delete.prev_kv);
     object.end();
 }
 
@@ -170,9 +170,9 @@ fn write_range(out: &mut Vec<u8>, range: &RangeRequest<'_>) {
             write_string(object.name(name), value);
         }
     }
-    object.maybe_switch("serializable", range.serializable);
-    object.maybe_switch("keys_only", range.keys_only);
-    object.maybe_switch("count_only", range.count_only);
+    object.maybe_bool("serializable", range.serializable);
+    object.maybe_bool("keys_only", range.keys_only);
+    object.maybe_bool("count_only", range.count_only);
     object.maybe_integer("min_mod_revision", range.min_mod_revision);
     object.maybe_integer("max_mod_revision", range.max_mod_revision);
     object.maybe_integer("min_create_revision", range.min_create_revision);

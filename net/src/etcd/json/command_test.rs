@@ -106,7 +106,7 @@ fn all_ops() -> Vec<RequestOp<'static>> {
 }
 
 #[test]
-fn the_lines_of_a_log_are_as_promised() {
+fn commands_have_the_documented_json() {
     for (command, expected) in [
         (Command::Put(put(b"foo")), r#"{"put":{"key":"Zm9v","value":"YmFy","lease":"0"}}"#),
         (
@@ -142,7 +142,7 @@ fn the_lines_of_a_log_are_as_promised() {
 }
 
 #[test]
-fn a_put_and_a_deletion_come_back() {
+fn puts_and_deletes_round_trip() {
     for flags in 0..8 {
         let put = PutRequest {
             lease: i64::from(flags) - 4,
@@ -164,7 +164,7 @@ fn a_put_and_a_deletion_come_back() {
 }
 
 #[test]
-fn every_form_of_a_transaction_comes_back() {
+fn every_form_of_transaction_round_trips() {
     let inner = TxnRequest { compare: all_compares(), ..TxnRequest::default() };
     let txn = TxnRequest {
         compare: all_compares(),
@@ -177,7 +177,7 @@ fn every_form_of_a_transaction_comes_back() {
 }
 
 #[test]
-fn compactions_and_leases_come_back() {
+fn compactions_and_leases_round_trip() {
     let compaction = text(&Command::Compact { revision: 77 }).unwrap();
     let compaction = message(&compaction, "compaction", Method::Compact);
     assert_eq!(decode_compaction(&compaction).unwrap().revision, 77);

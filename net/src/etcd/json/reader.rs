@@ -60,13 +60,13 @@ impl<'a> Reader<'a> {
 
     /// An error about what was read from `start` on, with its place in front.
     pub fn error_at(&self, start: usize, text: &str) -> Status {
-        let message = format!("proto: {}: {text}", self.place_of(start));
+        let message = format!("proto: {}: {text}", self.line_and_column(start));
         Status::new(Code::InvalidArgument, message)
     }
 
     /// The same for a text that is not what JSON or the schema has in that place.
     pub fn syntax_error_at(&self, start: usize, text: &str) -> Status {
-        let message = format!("proto: syntax error {}: {text}", self.place_of(start));
+        let message = format!("proto: syntax error {}: {text}", self.line_and_column(start));
         Status::new(Code::InvalidArgument, message)
     }
 
@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A place as etcd prints it, lines and columns from 1.
-    fn place_of(&self, at: usize) -> String {
+    fn line_and_column(&self, at: usize) -> String {
         let before = &self.text[..at];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let line_start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);

@@ -119,7 +119,7 @@ fn both_spellings_of_names_numbers_and_bytes_are_read() {
 }
 
 #[test]
-fn values_that_do_not_fit_are_refused_in_etcds_words() {
+fn invalid_values_get_etcds_error_texts() {
     assert_eq!(
         refusal(Method::Range, r#"{"key":"Zm9v","serializable":"true"}"#),
         "proto: (line 1:30): invalid value for bool field serializable: \"true\""
@@ -151,7 +151,7 @@ fn values_that_do_not_fit_are_refused_in_etcds_words() {
 }
 
 #[test]
-fn a_zero_counts_in_a_union() {
+fn zero_is_significant_in_a_oneof() {
     use pb::compare::TargetUnion;
     let txn: pb::TxnRequest =
         request(Method::Txn, r#"{"compare":[{"createRevision":"0"},{"value":""}]}"#).unwrap();
@@ -182,7 +182,7 @@ fn nesting_is_bounded_by_the_same_number_for_known_and_unknown_fields() {
 }
 
 #[test]
-fn answers_look_as_etcds_do() {
+fn responses_match_etcds_json() {
     let responder = Responder { ids: Ids::new(7, u64::MAX), raft_term: 2 };
     let mut message = Vec::new();
     encode::encode_lease_keep_alive(&mut message, &responder.at(4), 12345, 0);
@@ -272,7 +272,7 @@ fn a_stream_of_requests_is_read_one_by_one() {
 }
 
 #[test]
-fn every_method_but_healths_has_its_tables() {
+fn every_method_except_health_has_a_schema() {
     for method in Method::ALL.iter().copied() {
         let is_health = method.service() == "grpc.health.v1.Health";
         assert_eq!(messages_of(method).is_none(), is_health, "{method:?}");

@@ -142,14 +142,14 @@ impl<'a> Fields<'a> {
         let value = match wire_type {
             WIRE_VARINT => Value::Varint(self.varint()?),
             WIRE_LENGTH => Value::Length(self.length_delimited()?),
-            _ => self.pass_over(number, wire_type)?,
+            _ => self.skip_value(number, wire_type)?,
         };
         Ok(Some((number, value)))
     }
 
     /// Passes over a value of a kind that no field of the services has.
     #[cold]
-    fn pass_over(&mut self, number: u32, wire_type: u32) -> Result<Value<'a>, Malformed> {
+    fn skip_value(&mut self, number: u32, wire_type: u32) -> Result<Value<'a>, Malformed> {
         match wire_type {
             WIRE_FIXED64 => self.skip(8).map(|()| Value::Fixed64),
             WIRE_FIXED32 => self.skip(4).map(|()| Value::Fixed32),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wire_type_is_read_or_passed_over() {
+    fn every_wire_type_is_read_or_skipped() {
         let bytes = [
             &[0x08, 0x96, 0x01][..],
             &[0x12, 2, b'h', b'i'],

@@ -147,7 +147,7 @@ fn a_field_larger_than_the_table_empties_it() {
 }
 
 #[test]
-fn tags_and_coded_paths_come_back() {
+fn tags_and_encoded_paths_are_cached() {
     let mut all = decoder(HEADER_TABLE_SIZE_BYTES_MAX);
     let path = bytes("04 8c f1e3 c2e5 f23a 6ba0 ab90 f4ff");
     let first = [&[0x83, 0x40, 1, b'x', 1, b'y'], &path[..]].concat();

@@ -16,7 +16,7 @@ use engine::wal::writer::SegmentFile;
 
 use super::report::Report;
 use super::{Failure, WorkingStore};
-use crate::inspect::{Place, is_cut};
+use crate::inspect::{KeyspacePaths, is_truncated};
 use crate::segment_files::SegmentFiles;
 
 /// What the WAL holds of one keyspace.
@@ -24,13 +24,13 @@ use crate::segment_files::SegmentFiles;
 pub(super) struct Log {
     group: RecoveredGroup,
     /// Why there may have been entries after the last one that the WAL names.
-    end_doubt: Option<String>,
+    truncation_risk: Option<String>,
     has_read_errors: bool,
     has_torn_tail: bool,
 }
 
 impl Log {
-    pub(super) fn read(place: &Place) -> Log {
+    pub(super) fn read(place: &KeyspacePaths) -> Log {
         match place.wal() {
             Some((_, path)) => Log::recover(SegmentFiles::new(path), place.group()),
             None => Log::unknown(
@@ -41,11 +41,11 @@ impl Log {
     }
 
     fn unknown(reason: String) -> Log {
-        Log { end_doubt: Some(reason), ..Log::default() }
+        Log { truncation_risk: Some(reason), ..Log::default() }
     }
 
     fn recover(files: impl SegmentSource, group: GroupId) -> Log {
-        let source = NotingSource { files, unreadable: RefCell::default() };
+        let source = ErrorTrackingSource { files, unreadable: RefCell::default() };
         let recovered = recover_history(&source);
         let has_read_errors = !source.unreadable.borrow().is_empty();
         let mut recovered = match recovered {
@@ -54,11 +54,16 @@ impl Log {
             Err(error) => return Log::unknown(error.to_string()),
         };
         let group = recovered.groups.remove(&group).unwrap_or_default();
-        let end_doubt = source.end_doubt(&recovered).or_else(|| {
+        let end_doubt = source.truncation_risk(&recovered).or_else(|| {
             let reason = "a WAL frame is lost together with the record of what it held";
-            group.state.is_damaged.then(|| reason.to_owned())
+            group.state.is_corrupt.then(|| reason.to_owned())
         });
-        Log { group, end_doubt, has_read_errors, has_torn_tail: recovered.has_torn_tail }
+        Log {
+            group,
+            truncation_risk: end_doubt,
+            has_read_errors,
+            has_torn_tail: recovered.has_torn_tail,
+        }
     }
 
     /// A snapshot from the leader whose installation was not finished.
@@ -66,8 +71,8 @@ impl Log {
         self.group.state.install
     }
 
-    pub(super) fn end_doubt(&self) -> Option<&str> {
-        self.end_doubt.as_deref()
+    pub(super) fn truncation_risk(&self) -> Option<&str> {
+        self.truncation_risk.as_deref()
     }
 
     /// The last index that is reached without a gap from a store that has applied `index`.
@@ -93,7 +98,7 @@ impl Log {
     ) -> Result<(), Failure> {
         let engine = store.engine();
         // No member has this id, so no responses are built.
-        engine.answer_only(0, u64::MAX);
+        engine.respond_only_to(0, u64::MAX);
         let mut obstacle = None;
         for entry in self.entries_after(engine.applied_index()) {
             let engine = store.engine();
@@ -107,7 +112,7 @@ impl Log {
             }
             let mut budget = WorkBudget::unlimited();
             match engine.apply(entry.index, entry.term, &entry.data, &mut budget, None) {
-                Ok(Applied::Done(_)) => store.make_room()?,
+                Ok(Applied::Done(_)) => store.release_memory()?,
                 Ok(Applied::More) => unreachable!("an unlimited budget is never spent"),
                 Err(ApplyError::Corruption(corruption)) => return Err(corruption.into()),
                 Err(error) => {
@@ -150,7 +155,7 @@ impl Log {
             report.lose_entries(next, missing_end, reason);
             next = missing_end + 1;
         }
-        if let Some(reason) = &self.end_doubt {
+        if let Some(reason) = &self.truncation_risk {
             report.lose(format!("any log entries after {last}: {reason}"));
         } else if self.has_torn_tail {
             report.note("the WAL ends with an unfinished write, as a crash leaves it".to_owned());
@@ -159,14 +164,14 @@ impl Log {
 }
 
 /// Segments with a record of their read errors, which recovery cannot tell from unwritten blocks.
-struct NotingSource<S> {
+struct ErrorTrackingSource<S> {
     files: S,
     unreadable: RefCell<BTreeSet<WalPosition>>,
 }
 
-impl<S: SegmentSource> NotingSource<S> {
+impl<S: SegmentSource> ErrorTrackingSource<S> {
     /// Why the log may have continued beyond the end that recovery found.
-    fn end_doubt(&self, recovered: &Recovered) -> Option<String> {
+    fn truncation_risk(&self, recovered: &Recovered) -> Option<String> {
         let end = recovered.end;
         let may_hold_frame =
             |at: &&WalPosition| **at == end || at.offset_bytes() == 0 || recovered.has_torn_tail;
@@ -175,12 +180,12 @@ impl<S: SegmentSource> NotingSource<S> {
             return Some(format!("WAL segment {segment} has a read error at byte {offset}"));
         }
         let files = self.files.segments();
-        let cut = files.iter().find(|file| end.segment() <= file.id && is_cut(file))?;
+        let cut = files.iter().find(|file| end.segment() <= file.id && is_truncated(file))?;
         Some(format!("WAL segment {} is truncated to {} bytes", cut.id.0, cut.size_bytes))
     }
 }
 
-impl<S: SegmentSource> SegmentSource for NotingSource<S> {
+impl<S: SegmentSource> SegmentSource for ErrorTrackingSource<S> {
     /// The whole blocks of each file: recovery refuses any other size.
     fn segments(&self) -> Vec<SegmentFile> {
         let mut files = self.files.segments();

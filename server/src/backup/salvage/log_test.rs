@@ -42,7 +42,7 @@ fn disk() -> (Disk, Vec<u64>) {
         writer.append_entry(EntryRecord { group: GROUP, index, term: 1, kind: 1, data });
         let mut end = 0;
         while !writer.is_empty() {
-            let write = writer.seal().unwrap();
+            let write = writer.finish_frame().unwrap();
             let written = write.buffer.as_bytes();
             bytes[write.offset_bytes as usize..][..written.len()].copy_from_slice(written);
             end = write.end.offset_bytes();

@@ -90,7 +90,7 @@ trait WorkingStore {
     fn engine(&mut self) -> &mut Engine<Self::Map>;
 
     /// Frees memory; called between any two steps of work.
-    fn make_room(&mut self) -> Result<(), SnapshotError>;
+    fn release_memory(&mut self) -> Result<(), SnapshotError>;
 }
 
 /// A checkpoint of the member. What the log changes stays in memory.
@@ -101,7 +101,7 @@ impl<'a> WorkingStore for Engine<CopiedPages<'a>> {
         self
     }
 
-    fn make_room(&mut self) -> Result<(), SnapshotError> {
+    fn release_memory(&mut self) -> Result<(), SnapshotError> {
         self.store_mut().map_mut().trim();
         Ok(())
     }
@@ -114,8 +114,8 @@ impl WorkingStore for NewStore {
         &mut self.engine
     }
 
-    fn make_room(&mut self) -> Result<(), SnapshotError> {
-        NewStore::make_room(self)
+    fn release_memory(&mut self) -> Result<(), SnapshotError> {
+        NewStore::checkpoint_if_full(self)
     }
 }
 
@@ -138,7 +138,7 @@ fn salvage(arguments: &SalvageArguments) -> Result<Report, SnapshotError> {
     let source = Source::open(arguments)?;
     let directories = [Some(&*arguments.data_dir), arguments.wal_dir.as_deref()];
     let output = Output::new(&arguments.file, directories.into_iter().flatten())?;
-    let log = Log::read(&source.place);
+    let log = Log::read(&source.paths);
     let mut report = Report::default();
     let checkpoints = source.checkpoints(log.install(), &mut report)?;
     let newest = checkpoints.newest_first().next();
@@ -147,7 +147,7 @@ fn salvage(arguments: &SalvageArguments) -> Result<Report, SnapshotError> {
         let directory = arguments.data_dir.display();
         return Err(SnapshotError::Usage(format!(
             "nothing in {directory} can be salvaged: it has no readable checkpoint, and {}",
-            log.end_doubt().unwrap_or("the log's first entry is not in the WAL")
+            log.truncation_risk().unwrap_or("the log's first entry is not in the WAL")
         )));
     }
     let salvage = Salvage { log: &log, output: &output };
@@ -201,7 +201,7 @@ impl Salvage<'_> {
         let mut store = self.output.scratch_store()?;
         let mut rebuild = Rebuild::new(&pages, meta, &mut store.engine)?;
         while rebuild.step(&mut store.engine)? {
-            store.make_room()?;
+            store.checkpoint_if_full()?;
         }
         let losses = rebuild.finish(&mut store.engine)?;
         let revision = store.engine.revision();

@@ -77,14 +77,14 @@ impl Output {
 
     fn export(&self, store: &mut impl WorkingStore, file: &mut File) -> Result<(), Failure> {
         let mut export = Export::new(store.engine(), cluster_version(ETCD_VERSION))?;
-        while !export.is_over() {
+        while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
             if let Some(piece) = step.expect("nothing compacts the store meanwhile") {
                 let checksum = piece.checksum.as_ref().map_or(&[][..], |checksum| checksum);
                 let written = file.write_all(&piece.bytes).and_then(|()| file.write_all(checksum));
                 written.map_err(|error| self.failed(&error))?;
             }
-            store.make_room()?;
+            store.release_memory()?;
         }
         Ok(())
     }

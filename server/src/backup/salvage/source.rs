@@ -7,20 +7,20 @@ use std::path::Path;
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::Meta;
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::record::Install;
 use rustix::fs::{FlockOperation, flock};
 
 use super::report::Report;
 use super::{SalvageArguments, SnapshotError};
 use crate::data_directory::{IDENTITY_NAME, LOCK_NAME, read_identity};
-use crate::inspect::{PageReader, Place, Slot};
+use crate::inspect::{KeyspacePaths, PageReader, Slot};
 use crate::wal_base;
 
 /// One keyspace of a stopped member.
 #[derive(Debug)]
 pub(super) struct Source {
-    pub place: Place,
+    pub paths: KeyspacePaths,
     /// Keeps the member from starting meanwhile.
     _lock: Option<File>,
 }
@@ -37,7 +37,7 @@ impl Source {
     /// Refuses a running member, and the WAL directory of another one.
     pub(super) fn open(arguments: &SalvageArguments) -> Result<Source, SnapshotError> {
         let (data, wal) = (&arguments.data_dir, arguments.wal_dir.as_deref());
-        let place = Place::open(data, wal, &arguments.keyspace)
+        let place = KeyspacePaths::open(data, wal, &arguments.keyspace)
             .map_err(|error| SnapshotError::Usage(error.to_string()))?;
         let lock = share_lock(data)?;
         // A corrupt identity file does not keep the data from being read.
@@ -49,7 +49,7 @@ impl Source {
             let reason = format!("the WAL in {wal} belongs to another member than {data}");
             return Err(SnapshotError::Usage(reason));
         }
-        Ok(Source { place, _lock: lock })
+        Ok(Source { paths: place, _lock: lock })
     }
 
     /// Reads the meta pages. `install` names a snapshot from the leader that the member had not
@@ -59,22 +59,22 @@ impl Source {
         install: Option<Install>,
         report: &mut Report,
     ) -> Result<Checkpoints, SnapshotError> {
-        let path = self.place.page_file();
+        let path = self.paths.page_file();
         let reader = PageReader::open(path);
         let mut reader = reader.map_err(|error| SnapshotError::Usage(error.to_string()))?;
         let mut metas = Vec::new();
         for (number, slot) in reader.iter().flat_map(PageReader::slots).enumerate() {
             match slot {
                 Slot::Valid(meta) => metas.push(*meta),
-                Slot::Broken => report.note(format!("meta page {number} is corrupt")),
+                Slot::Corrupt => report.note(format!("meta page {number} is corrupt")),
                 Slot::Unreadable => report.note(format!("meta page {number} cannot be read")),
                 Slot::NeverWritten => {}
             }
         }
         if let Some(reader) = &mut reader
-            && let Some((side, meta)) = install.and_then(|install| open_side_file(path, install))
+            && let Some((side, meta)) = install.and_then(|install| open_staging_file(path, install))
         {
-            reader.add_side_file(side);
+            reader.add_staging_file(side);
             metas.push(meta);
         }
         metas.sort_by_key(|meta| std::cmp::Reverse((meta.applied_index, meta.interval)));
@@ -107,7 +107,7 @@ fn share_lock(data: &Path) -> Result<Option<File>, SnapshotError> {
 }
 
 /// The side file of `page_file` and the checkpoint in it, if that is the one `install` names.
-fn open_side_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
+fn open_staging_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
     let mut path = page_file.as_os_str().to_owned();
     path.push(".side");
     let side = File::open(path).ok()?;
@@ -115,13 +115,13 @@ fn open_side_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
         let offset = first.checked_mul(PAGE_SIZE_BYTES as u64);
         offset.is_some_and(|offset| side.read_exact_at(bytes, offset).is_ok())
     };
-    let meta = Directory::decode(install, &mut read)?.meta();
+    let meta = Manifest::decode(install, &mut read)?.meta();
     Some((side, meta))
 }
 
 #[cfg(test)]
 mod tests {
-    use api::{Command, Form, ProposalId, PutRequest};
+    use api::{Command, ProposalId, PutRequest, VersionLayout};
     use engine::engine::Engine;
     use engine::mvcc::budget::WorkBudget;
     use engine::page::heap::HeapPages;
@@ -138,8 +138,8 @@ mod tests {
             value_inline_bytes_max: 1_024,
             interval_pages_max: 100,
             interval_bytes_max: 1 << 20,
-            buried_keys_min: 0,
-            form: Form::NEWEST,
+            range_tombstone_keys_min: 0,
+            version_layout: VersionLayout::NEWEST,
         };
         let put = PutRequest { key: b"k", value: &[7; 5_000], ..PutRequest::default() };
         for (index, command) in [(1, genesis), (2, Command::Put(put))] {
@@ -164,7 +164,7 @@ mod tests {
             runs.extend(is_received.then_some((page.first.0, 1)));
         }
         let last = EntryId { index: 2, term: 1 };
-        let directory = Directory { last, meta_page: plan.meta.to_vec(), runs };
+        let directory = Manifest { last, meta_page: plan.meta.to_vec(), runs };
         directory.encode().iter().for_each(|(first, bytes)| write(&side, *first, bytes));
 
         let arguments = SalvageArguments {

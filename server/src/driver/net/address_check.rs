@@ -36,7 +36,7 @@ pub struct AddressChecks {
     /// the peer's next connection then finds the result here.
     matched: BTreeMap<AddressClaim, u64>,
     results: Receiver<(AddressClaim, bool)>,
-    result: Sender<(AddressClaim, bool)>,
+    result_sender: Sender<(AddressClaim, bool)>,
     resolve: fn(&AddressClaim) -> bool,
     waker: Waker,
 }
@@ -47,7 +47,7 @@ impl AddressChecks {
         let (result, results) = bounded(LOOKUPS_MAX);
         let (waiting, matched) = (BTreeMap::new(), BTreeMap::new());
         let resolve = AddressClaim::matches_by_dns;
-        AddressChecks { waiting, matched, results, result, resolve, waker }
+        AddressChecks { waiting, matched, results, result_sender: result, resolve, waker }
     }
 
     /// Returns the verdict if it needs no lookup; otherwise [`AddressChecks::finished`] has it later.
@@ -79,7 +79,8 @@ impl AddressChecks {
     }
 
     fn start_lookup(&self, claim: AddressClaim) -> bool {
-        let (result, waker, resolve) = (self.result.clone(), self.waker.clone(), self.resolve);
+        let (result, waker, resolve) =
+            (self.result_sender.clone(), self.waker.clone(), self.resolve);
         let look_up = move || {
             let is_match = resolve(&claim);
             // There is room for every lookup under way; this fails only when the core has ended.

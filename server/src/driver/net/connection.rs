@@ -14,14 +14,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg};
-use shard::input::{ConnectionId, DialFailure, Door, Input};
+use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
 use socket2::Socket;
 
 use super::address_check::Check;
 use super::dialer::Connected;
-use super::rejections::Rejected;
-use super::slots::Seat;
-use super::tls::{Acceptance, Seal, Tls, begins_sealed};
+use super::rejections::TlsFailure;
+use super::slots::ClientSlot;
+use super::tls::{ServerTls, TlsMode, TlsSession, is_tls_handshake};
 use crate::driver::mesh::Arrival;
 use crate::tls::{AddressClaim, AddressPolicy};
 
@@ -32,27 +32,27 @@ pub struct Connections {
     free: Vec<u32>,
     count: usize,
     /// Empty buffers to read into.
-    pool: Vec<Vec<u8>>,
+    receive_pool: Vec<Vec<u8>>,
     /// Buffers whose bytes were sent, empty.
-    emptied: Vec<Vec<u8>>,
+    sent_buffers: Vec<Vec<u8>>,
     /// Slots with something new to send or to end.
-    touched: Vec<u32>,
+    dirty: Vec<u32>,
     /// Slots of which the shard is not yet told what was sent.
-    untold: Vec<u32>,
+    unreported: Vec<u32>,
     /// Closing connections in the order of their deadlines.
     deadlines: VecDeque<(u64, ConnectionId)>,
     /// Those of them at the peers' door, the oldest first; some may be gone.
-    leaving_peers: VecDeque<ConnectionId>,
+    closing_peers: VecDeque<ConnectionId>,
     /// Inputs that the next step must see soon.
     pending: Vec<Input>,
     /// The next step is not to wait: something in `untold` may hold the shard up.
     is_urgent: bool,
     /// Placed connections that ended since last asked.
-    ended: u64,
+    closed_placed_count: u64,
     /// Those that their TLS ended, until they are asked for.
-    rejected: Vec<Rejected>,
+    tls_failures: Vec<TlsFailure>,
     /// Address checks that are to be begun.
-    unchecked: Vec<(Check, Option<AddressClaim>)>,
+    address_checks: Vec<(Check, Option<AddressClaim>)>,
 }
 
 #[derive(Debug, Default)]
@@ -66,10 +66,10 @@ struct Slot {
 struct Connection {
     socket: Socket,
     /// None if it was dialed.
-    door: Option<Door>,
-    tls: Option<Box<Tls>>,
+    listener: Option<ListenerKind>,
+    tls: Option<Box<TlsSession>>,
     /// Whether it is sealed is told by its first byte.
-    undecided: Option<Acceptance>,
+    optional_tls: Option<ServerTls>,
     /// While its address check runs: the plain bytes that the shard must not see yet. No more are read.
     held: Option<Vec<Vec<u8>>>,
     /// As the kernel gets them.
@@ -82,19 +82,19 @@ struct Connection {
     state: State,
     /// The other end said something since the last look at a closing connection, and how many looks there
     /// were.
-    is_heard: bool,
-    looks: u32,
+    has_new_input: bool,
+    linger_rounds: u32,
     /// Its TLS can seal nothing more. The shard hears of it when the connection has ended.
-    is_sealed_up: bool,
+    is_tls_exhausted: bool,
     is_paused: bool,
     /// It is paused until its client was answered, who may have said all it has to say.
-    is_awaited: bool,
-    is_touched: bool,
-    is_untold: bool,
+    allows_half_close: bool,
+    is_dirty: bool,
+    is_unreported: bool,
     /// It was counted where connections are spread over the cores.
     is_placed: bool,
     /// Free again once the socket is closed.
-    _seat: Option<Seat>,
+    _client_slot: Option<ClientSlot>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,16 +108,16 @@ enum State {
 
 /// A connection on its way from the core that accepted it to another one of the process.
 #[derive(Debug)]
-pub struct Moved {
+pub struct MovedConnection {
     connection: Connection,
-    door: Door,
+    listener: ListenerKind,
     /// What came by it so far.
     bytes: Vec<u8>,
 }
 
 /// What a read of one connection did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Read {
+enum ReadOutcome {
     Bytes(usize),
     Nothing,
     Ended,
@@ -130,17 +130,17 @@ impl Connections {
             slots: Vec::new(),
             free: Vec::new(),
             count: 0,
-            pool: Vec::new(),
-            emptied: Vec::new(),
-            touched: Vec::new(),
-            untold: Vec::new(),
+            receive_pool: Vec::new(),
+            sent_buffers: Vec::new(),
+            dirty: Vec::new(),
+            unreported: Vec::new(),
             deadlines: VecDeque::new(),
-            leaving_peers: VecDeque::new(),
+            closing_peers: VecDeque::new(),
             pending: Vec::new(),
             is_urgent: false,
-            ended: 0,
-            rejected: Vec::new(),
-            unchecked: Vec::new(),
+            closed_placed_count: 0,
+            tls_failures: Vec::new(),
+            address_checks: Vec::new(),
         }
     }
 
@@ -150,23 +150,23 @@ impl Connections {
     }
 
     /// How many may have something to send.
-    pub fn touched_count(&self) -> usize {
-        self.touched.len()
+    pub fn dirty_count(&self) -> usize {
+        self.dirty.len()
     }
 
     /// How many of those that were placed here ended since the last call.
-    pub fn take_ended(&mut self) -> u64 {
-        std::mem::take(&mut self.ended)
+    pub fn take_closed_placed_count(&mut self) -> u64 {
+        std::mem::take(&mut self.closed_placed_count)
     }
 
     /// The connections that their TLS ended since the last call.
-    pub fn take_rejected(&mut self) -> Vec<Rejected> {
-        std::mem::take(&mut self.rejected)
+    pub fn take_tls_failures(&mut self) -> Vec<TlsFailure> {
+        std::mem::take(&mut self.tls_failures)
     }
 
     /// The address checks that became due since the last call.
-    pub fn take_unchecked(&mut self) -> Vec<(Check, Option<AddressClaim>)> {
-        std::mem::take(&mut self.unchecked)
+    pub fn take_address_checks(&mut self) -> Vec<(Check, Option<AddressClaim>)> {
+        std::mem::take(&mut self.address_checks)
     }
 
     /// Delivers what a connection sent during its address check, or ends it. A connection that does
@@ -201,26 +201,26 @@ impl Connections {
 
     /// Takes a new connection over. Fails where the kernel's limit of watched files is reached.
     pub fn accept(&mut self, epoll: &OwnedFd, arrival: Arrival) -> io::Result<()> {
-        let Arrival { socket, door, is_placed, tls, seat } = arrival;
+        let Arrival { socket, listener: door, is_placed, tls, client_slot: seat } = arrival;
         let (tls, undecided) = match tls {
-            Some(Seal::Either(acceptance)) => (None, Some(acceptance)),
-            seal => (seal.map(Tls::new).transpose().map_err(io::Error::other)?, None),
+            Some(TlsMode::OptionalServer(acceptance)) => (None, Some(acceptance)),
+            seal => (seal.map(TlsSession::new).transpose().map_err(io::Error::other)?, None),
         };
-        let id = self.take_over(epoll, socket, Some(door), is_placed, tls, seat)?;
+        let id = self.add(epoll, socket, Some(door), is_placed, tls, seat)?;
         let connection = self.find(id).expect("it was taken over");
-        connection.undecided = undecided;
-        self.pending.push(Input::Accepted { connection: id, door });
+        connection.optional_tls = undecided;
+        self.pending.push(Input::Accepted { connection: id, listener: door });
         Ok(())
     }
 
     /// Takes a dialed connection over. Where it cannot be watched the dial has failed.
-    pub fn adopt(&mut self, epoll: &OwnedFd, connected: Connected) {
+    pub fn adopt_dialed(&mut self, epoll: &OwnedFd, connected: Connected) {
         let Connected { dial, socket, tls } = connected;
-        let tls = tls.map(Tls::new).transpose().map_err(io::Error::other);
-        let told = match tls.and_then(|tls| self.take_over(epoll, socket, None, false, tls, None)) {
+        let tls = tls.map(TlsSession::new).transpose().map_err(io::Error::other);
+        let told = match tls.and_then(|tls| self.add(epoll, socket, None, false, tls, None)) {
             Ok(connection) => {
                 // Its first words, where it is sealed.
-                self.touch(connection);
+                self.mark_dirty(connection);
                 Input::Dialed { dial, connection }
             }
             Err(_) => Input::DialFailed { dial, failure: DialFailure::Unreachable },
@@ -229,62 +229,67 @@ impl Connections {
     }
 
     /// Lets go of an accepted connection, to be served by another core; none if it is gone.
-    pub fn release(&mut self, epoll: &OwnedFd, id: ConnectionId, bytes: Vec<u8>) -> Option<Moved> {
+    pub fn release(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        bytes: Vec<u8>,
+    ) -> Option<MovedConnection> {
         self.find(id)?;
         let slot = slot_of(id);
         let mut connection = self.vacate(slot);
-        let door = connection.door.expect("only accepted ones are handed over");
+        let door = connection.listener.expect("only accepted ones are handed over");
         assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
-        (connection.is_touched, connection.is_untold) = (false, false);
+        (connection.is_dirty, connection.is_unreported) = (false, false);
         // One that cannot be let go of is of no use to anybody else: it is closed.
         epoll::delete(epoll, &connection.socket).ok()?;
-        Some(Moved { connection, door, bytes })
+        Some(MovedConnection { connection, listener: door, bytes })
     }
 
     /// Takes a connection over from another core: the shard hears of it as of a new one.
     ///
     /// # Errors
     /// The kernel's limit of watched files is reached: the connection is closed.
-    pub fn take_in(&mut self, epoll: &OwnedFd, moved: Moved) -> io::Result<()> {
-        let Moved { connection, door, bytes } = moved;
+    pub fn adopt_moved(&mut self, epoll: &OwnedFd, moved: MovedConnection) -> io::Result<()> {
+        let MovedConnection { connection, listener: door, bytes } = moved;
         let id = self.register(epoll, connection)?;
-        self.touch(id);
-        self.pending.push(Input::Accepted { connection: id, door });
+        self.mark_dirty(id);
+        self.pending.push(Input::Accepted { connection: id, listener: door });
         self.pending.push(Input::Received { connection: id, bytes });
         Ok(())
     }
 
-    fn take_over(
+    fn add(
         &mut self,
         epoll: &OwnedFd,
         socket: Socket,
-        door: Option<Door>,
+        door: Option<ListenerKind>,
         is_placed: bool,
-        tls: Option<Tls>,
-        seat: Option<Seat>,
+        tls: Option<TlsSession>,
+        seat: Option<ClientSlot>,
     ) -> io::Result<ConnectionId> {
         self.register(
             epoll,
             Connection {
                 socket,
-                door,
+                listener: door,
                 tls: tls.map(Box::new),
-                undecided: None,
+                optional_tls: None,
                 held: None,
                 unsent: VecDeque::new(),
                 head_sent_bytes: 0,
                 transmitted_bytes: 0,
                 interest: EventFlags::IN,
                 state: State::Open,
-                is_heard: false,
-                looks: 0,
-                is_sealed_up: false,
+                has_new_input: false,
+                linger_rounds: 0,
+                is_tls_exhausted: false,
                 is_paused: false,
-                is_awaited: false,
-                is_touched: false,
-                is_untold: false,
+                allows_half_close: false,
+                is_dirty: false,
+                is_unreported: false,
                 is_placed,
-                _seat: seat,
+                _client_slot: seat,
             },
         )
     }
@@ -313,11 +318,11 @@ impl Connections {
     pub fn take_inputs(&mut self, inputs: &mut Vec<Input>) {
         self.is_urgent = false;
         inputs.append(&mut self.pending);
-        for slot in self.untold.drain(..) {
+        for slot in self.unreported.drain(..) {
             let entry = &mut self.slots[slot as usize];
             let id = id_of(slot, entry.generation);
             let Some(connection) = &mut entry.connection else { continue };
-            connection.is_untold = false;
+            connection.is_unreported = false;
             let size_bytes = std::mem::take(&mut connection.transmitted_bytes);
             if 0 < size_bytes {
                 inputs.push(Input::Transmitted { connection: id, size_bytes });
@@ -338,7 +343,7 @@ impl Connections {
             return 0;
         }
         if ready.contains(EventFlags::OUT) {
-            self.touch(id);
+            self.mark_dirty(id);
         }
         if ready.contains(EventFlags::RDHUP) && !ready.contains(EventFlags::IN) {
             self.end(epoll, id, inputs);
@@ -351,11 +356,11 @@ impl Connections {
     fn receive(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) -> usize {
         let mut total = 0;
         while total < RECEIVE_PER_STEP_BYTES_MAX {
-            let mut buffer = self.pool.pop().unwrap_or_default();
+            let mut buffer = self.receive_pool.pop().unwrap_or_default();
             buffer.reserve_exact(RECEIVE_BUFFER_BYTES);
             let Some(connection) = self.find(id) else { break };
             if connection.held.is_some() {
-                self.give_back(buffer);
+                self.recycle_receive_buffer(buffer);
                 // It is not polled for input, so a new event means that the socket has failed.
                 if total == 0 {
                     self.end(epoll, id, inputs);
@@ -366,11 +371,11 @@ impl Connections {
             // A paused connection gets here only when the other end is gone.
             let read = read_into(&connection.socket, &mut buffer);
             match read {
-                Read::Bytes(size) if is_open => {
+                ReadOutcome::Bytes(size) if is_open => {
                     total += size;
-                    connection.decide(&buffer);
+                    connection.detect_tls(&buffer);
                     if connection.tls.is_some() {
-                        if !self.open_sealed(epoll, id, buffer, inputs) {
+                        if !self.decrypt_received(epoll, id, buffer, inputs) {
                             self.end(epoll, id, inputs);
                             break;
                         }
@@ -383,17 +388,17 @@ impl Connections {
                     }
                 }
                 // What comes after the shard asked for the end is dropped.
-                Read::Bytes(size) => {
+                ReadOutcome::Bytes(size) => {
                     total += size;
-                    connection.is_heard = true;
-                    self.give_back(buffer);
+                    connection.has_new_input = true;
+                    self.recycle_receive_buffer(buffer);
                 }
-                Read::Nothing => {
-                    self.give_back(buffer);
+                ReadOutcome::Nothing => {
+                    self.recycle_receive_buffer(buffer);
                     break;
                 }
-                Read::Ended => {
-                    self.give_back(buffer);
+                ReadOutcome::Ended => {
+                    self.recycle_receive_buffer(buffer);
                     self.end(epoll, id, inputs);
                     break;
                 }
@@ -404,7 +409,7 @@ impl Connections {
 
     /// Opens what came sealed; false if it ends the connection.
     #[inline(never)]
-    fn open_sealed(
+    fn decrypt_received(
         &mut self,
         epoll: &OwnedFd,
         id: ConnectionId,
@@ -415,17 +420,17 @@ impl Connections {
         let connection = self.slots[slot].connection.as_mut().expect("the caller found it");
         let tls = connection.tls.as_mut().expect("the caller looked at it");
         let mut opened = Vec::new();
-        let pool = &mut self.pool;
-        let result = tls.open(&sealed, || pool.pop().unwrap_or_default(), &mut opened);
+        let pool = &mut self.receive_pool;
+        let result = tls.decrypt(&sealed, || pool.pop().unwrap_or_default(), &mut opened);
         let user = if opened.is_empty() { None } else { tls.take_user() };
-        let own_words = tls.take_sealed();
+        let own_words = tls.take_ciphertext();
         connection.unsent.extend(own_words);
         let mut is_open = result.is_ok();
         if let Some((policy, certificate)) = tls.take_address_check() {
             let source = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
             // A socket without a peer address was reset.
             is_open &= source.is_some();
-            self.unchecked.extend(source.map(|source| {
+            self.address_checks.extend(source.map(|source| {
                 (
                     Check { connection: id, source, policy },
                     AddressClaim::new(source.ip(), certificate),
@@ -438,43 +443,43 @@ impl Connections {
         }
         if let Err(error) = result {
             // The alert, if there is room for it.
-            let _ = connection.send(&mut self.emptied);
+            let _ = connection.send(&mut self.sent_buffers);
             let address = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
-            self.rejected.push(Rejected { door: connection.door, address, error });
+            self.tls_failures.push(TlsFailure { listener: connection.listener, address, error });
         } else if !connection.unsent.is_empty() {
-            self.touch(id);
+            self.mark_dirty(id);
         }
         inputs.extend(user.map(|user| Input::Certified { connection: id, user }));
         let received = |bytes| Input::Received { connection: id, bytes };
         inputs.extend(opened.into_iter().map(received));
-        self.give_back(sealed);
+        self.recycle_receive_buffer(sealed);
         is_open
     }
 
     /// Takes an empty buffer back.
-    pub fn give_back(&mut self, mut buffer: Vec<u8>) {
-        if RECEIVE_BUFFER_BYTES <= buffer.capacity() && self.pool.len() < POOL_BUFFERS_MAX {
+    pub fn recycle_receive_buffer(&mut self, mut buffer: Vec<u8>) {
+        if RECEIVE_BUFFER_BYTES <= buffer.capacity() && self.receive_pool.len() < POOL_BUFFERS_MAX {
             buffer.clear();
-            self.pool.push(buffer);
+            self.receive_pool.push(buffer);
         }
     }
 
     /// Hands over small buffers whose bytes were sent, to be filled again.
-    pub fn take_emptied(&mut self, emptied: &mut Vec<Vec<u8>>) {
-        let room = EMPTIED_BUFFERS_MAX.saturating_sub(emptied.len());
-        emptied.extend(self.emptied.drain(..).take(room));
+    pub fn take_sent_buffers(&mut self, emptied: &mut Vec<Vec<u8>>) {
+        let room = SENT_BUFFERS_MAX.saturating_sub(emptied.len());
+        emptied.extend(self.sent_buffers.drain(..).take(room));
     }
 
     /// Whether a client has it, not another member.
-    pub fn is_of_client(&mut self, id: ConnectionId) -> bool {
-        self.find(id).is_some_and(|connection| connection.is_of_client())
+    pub fn is_client(&mut self, id: ConnectionId) -> bool {
+        self.find(id).is_some_and(|connection| connection.is_client())
     }
 
     /// Whether it was accepted and still shakes hands, or may be about to begin.
-    pub fn is_shaking_hands(&mut self, id: ConnectionId) -> bool {
+    pub fn is_handshaking(&mut self, id: ConnectionId) -> bool {
         self.find(id).is_some_and(|connection| {
-            let is_sealed = connection.tls.as_ref().is_some_and(|tls| tls.is_shaking_hands());
-            connection.door.is_some() && (is_sealed || connection.undecided.is_some())
+            let is_sealed = connection.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
+            connection.listener.is_some() && (is_sealed || connection.optional_tls.is_some())
         })
     }
 
@@ -483,20 +488,20 @@ impl Connections {
     pub fn transmit(&mut self, epoll: &OwnedFd, id: ConnectionId, bytes: Vec<u8>, now_us: u64) {
         assert!(!bytes.is_empty());
         let Some(connection) = self.find(id) else { return };
-        if connection.is_sealed_up {
+        if connection.is_tls_exhausted {
             return;
         }
         assert!(connection.state == State::Open, "nothing is sent after Close");
         let sealed = match &mut connection.tls {
-            Some(tls) => tls.seal(&bytes),
+            Some(tls) => tls.encrypt(&bytes),
             None => Ok(Some(bytes)),
         };
         let Ok(sealed) = sealed else {
-            connection.is_sealed_up = true;
+            connection.is_tls_exhausted = true;
             return self.close(epoll, id, now_us);
         };
         connection.unsent.extend(sealed);
-        self.touch(id);
+        self.mark_dirty(id);
     }
 
     /// Stops reading. The end of what the client sends is not looked for while it `is_awaited`.
@@ -511,7 +516,7 @@ impl Connections {
 
     fn set_paused(&mut self, epoll: &OwnedFd, id: ConnectionId, is_paused: bool, is_awaited: bool) {
         if let Some(connection) = self.find(id) {
-            (connection.is_paused, connection.is_awaited) = (is_paused, is_awaited);
+            (connection.is_paused, connection.allows_half_close) = (is_paused, is_awaited);
             connection.update_interest(epoll, id);
         }
     }
@@ -524,24 +529,24 @@ impl Connections {
         }
         connection.state = State::Closing;
         connection.is_paused = false;
-        let goodbye = connection.tls.as_mut().and_then(|tls| tls.say_goodbye());
+        let goodbye = connection.tls.as_mut().and_then(|tls| tls.close_notify());
         connection.unsent.extend(goodbye);
         connection.update_interest(epoll, id);
-        let is_of_peers = connection.door == Some(Door::Peer);
+        let is_of_peers = connection.listener == Some(ListenerKind::Peer);
         self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
-        self.touch(id);
+        self.mark_dirty(id);
         if is_of_peers {
-            self.leave_peers_door(epoll, id);
+            self.limit_closing_peers(epoll, id);
         }
     }
 
     /// Connections at the peers' door have no seats, so only so many of them may take their time to go.
     #[cold]
     #[inline(never)]
-    fn leave_peers_door(&mut self, epoll: &OwnedFd, id: ConnectionId) {
-        self.leaving_peers.push_back(id);
-        if PEERS_LEAVING_MAX < self.leaving_peers.len()
-            && let Some(oldest) = self.leaving_peers.pop_front()
+    fn limit_closing_peers(&mut self, epoll: &OwnedFd, id: ConnectionId) {
+        self.closing_peers.push_back(id);
+        if CLOSING_PEERS_MAX < self.closing_peers.len()
+            && let Some(oldest) = self.closing_peers.pop_front()
         {
             let mut pending = std::mem::take(&mut self.pending);
             self.end(epoll, oldest, &mut pending);
@@ -551,7 +556,7 @@ impl Connections {
 
     /// Sends what the step queued, one call a connection.
     pub fn flush(&mut self, epoll: &OwnedFd) {
-        let mut touched = std::mem::take(&mut self.touched);
+        let mut touched = std::mem::take(&mut self.dirty);
         for slot in touched.drain(..) {
             let id = id_of(slot, self.slots[slot as usize].generation);
             if self.flush_one(epoll, slot, id).is_err() {
@@ -560,24 +565,24 @@ impl Connections {
                 self.pending = pending;
             }
         }
-        self.touched = touched;
+        self.dirty = touched;
     }
 
     fn flush_one(&mut self, epoll: &OwnedFd, slot: u32, id: ConnectionId) -> Result<(), Errno> {
         let Some(connection) = &mut self.slots[slot as usize].connection else { return Ok(()) };
-        connection.is_touched = false;
-        let own_words = connection.tls.as_mut().and_then(|tls| tls.take_sealed());
+        connection.is_dirty = false;
+        let own_words = connection.tls.as_mut().and_then(|tls| tls.take_ciphertext());
         connection.unsent.extend(own_words);
         let was_blocked = connection.interest.contains(EventFlags::OUT);
-        let sent = connection.send(&mut self.emptied)?;
+        let sent = connection.send(&mut self.sent_buffers)?;
         connection.transmitted_bytes += sent;
         connection.update_interest(epoll, id);
-        if 0 < connection.transmitted_bytes && !connection.is_untold {
-            connection.is_untold = true;
-            self.untold.push(slot);
+        if 0 < connection.transmitted_bytes && !connection.is_unreported {
+            connection.is_unreported = true;
+            self.unreported.push(slot);
         }
         // A shard that waits for room must hear of it; otherwise the next step is soon enough.
-        if (was_blocked && 0 < sent) || TOLD_LATE_BYTES_MAX <= connection.transmitted_bytes {
+        if (was_blocked && 0 < sent) || UNREPORTED_BYTES_MAX <= connection.transmitted_bytes {
             self.is_urgent = true;
         }
         if connection.state == State::Closing && connection.unsent.is_empty() {
@@ -596,7 +601,7 @@ impl Connections {
                 break;
             }
             self.deadlines.pop_front();
-            if self.find(id).is_some_and(Connection::is_still_reading) {
+            if self.find(id).is_some_and(Connection::extend_linger) {
                 self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
             } else {
                 self.end(epoll, id, inputs);
@@ -611,7 +616,7 @@ impl Connections {
         let connection = self.vacate(slot_of(id));
         // Closing the socket would do it too, unless something else still held it.
         let _ = epoll::delete(epoll, &connection.socket);
-        self.ended += u64::from(connection.is_placed);
+        self.closed_placed_count += u64::from(connection.is_placed);
         inputs.push(Input::Closed { connection: id });
     }
 
@@ -631,11 +636,11 @@ impl Connections {
         entry.connection.as_mut()
     }
 
-    fn touch(&mut self, id: ConnectionId) {
+    fn mark_dirty(&mut self, id: ConnectionId) {
         let Some(connection) = self.find(id) else { return };
-        if !connection.is_touched {
-            connection.is_touched = true;
-            self.touched.push(slot_of(id));
+        if !connection.is_dirty {
+            connection.is_dirty = true;
+            self.dirty.push(slot_of(id));
         }
     }
 }
@@ -647,23 +652,23 @@ impl Default for Connections {
 }
 
 impl Connection {
-    fn is_of_client(&self) -> bool {
-        self.door.is_some_and(|door| door != Door::Peer)
+    fn is_client(&self) -> bool {
+        self.listener.is_some_and(|door| door != ListenerKind::Peer)
     }
 
     /// Its first words may say that it is sealed.
-    fn decide(&mut self, first: &[u8]) {
-        let Some(acceptance) = self.undecided.take() else { return };
-        if begins_sealed(first[0]) {
+    fn detect_tls(&mut self, first: &[u8]) {
+        let Some(acceptance) = self.optional_tls.take() else { return };
+        if is_tls_handshake(first[0]) {
             // Who cannot be answered in TLS is answered as who speaks nonsense.
-            self.tls = Tls::new(Seal::Accepted(acceptance)).ok().map(Box::new);
+            self.tls = TlsSession::new(TlsMode::Server(acceptance)).ok().map(Box::new);
         }
     }
 
     /// Whether a closing connection gets another second.
-    fn is_still_reading(&mut self) -> bool {
-        self.looks += 1;
-        std::mem::take(&mut self.is_heard) && self.looks < CLOSING_LOOKS_MAX
+    fn extend_linger(&mut self) -> bool {
+        self.linger_rounds += 1;
+        std::mem::take(&mut self.has_new_input) && self.linger_rounds < LINGER_ROUNDS_MAX
     }
 
     /// Sends until the kernel takes no more; returns how much of the shard's bytes is gone. The
@@ -673,8 +678,8 @@ impl Connection {
         while let Some(head) = self.unsent.front() {
             // One is the rule, and the kernel's way for it is shorter.
             let offer = match self.unsent.len() {
-                1 => self.offer_one(&head[self.head_sent_bytes..]),
-                _ => self.offer_several(),
+                1 => self.send_one(&head[self.head_sent_bytes..]),
+                _ => self.send_vectored(),
             };
             let (sent, offered) = match offer {
                 Ok(offer) => offer,
@@ -692,13 +697,13 @@ impl Connection {
     }
 
     /// Offers the kernel a buffer; answers how much of it went, and how much it was.
-    fn offer_one(&self, bytes: &[u8]) -> Result<(usize, usize), Errno> {
+    fn send_one(&self, bytes: &[u8]) -> Result<(usize, usize), Errno> {
         Ok((send(&self.socket, bytes, SEND_FLAGS)?, bytes.len()))
     }
 
     /// The same for all that is unsent, as far as one call takes it.
     #[inline(never)]
-    fn offer_several(&self) -> Result<(usize, usize), Errno> {
+    fn send_vectored(&self) -> Result<(usize, usize), Errno> {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let mut offered = 0;
         let mut count = 0;
@@ -726,8 +731,7 @@ impl Connection {
             self.head_sent_bytes = 0;
             let mut buffer = self.unsent.pop_front().expect("it was looked at above");
             plain += self.tls.as_mut().map_or(0, |tls| tls.on_sent());
-            if buffer.capacity() <= EMPTIED_BUFFER_BYTES_MAX && emptied.len() < EMPTIED_BUFFERS_MAX
-            {
+            if buffer.capacity() <= SENT_BUFFER_BYTES_MAX && emptied.len() < SENT_BUFFERS_MAX {
                 buffer.clear();
                 emptied.push(buffer);
             }
@@ -739,7 +743,7 @@ impl Connection {
         let mut interest = EventFlags::empty();
         interest.set(EventFlags::IN, !self.is_paused && self.held.is_none());
         // Who is not listened to is still to be missed.
-        interest.set(EventFlags::RDHUP, self.is_paused && !self.is_awaited);
+        interest.set(EventFlags::RDHUP, self.is_paused && !self.allows_half_close);
         interest.set(EventFlags::OUT, !self.unsent.is_empty());
         if interest != self.interest {
             self.interest = interest;
@@ -750,16 +754,16 @@ impl Connection {
     }
 }
 
-fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> Read {
+fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> ReadOutcome {
     assert!(buffer.is_empty());
     loop {
         let room = rustix::buffer::spare_capacity(buffer);
         return match recv(socket.as_fd(), room, RecvFlags::DONTWAIT) {
-            Ok((0, _)) => Read::Ended,
-            Ok((size, _)) => Read::Bytes(size),
+            Ok((0, _)) => ReadOutcome::Ended,
+            Ok((size, _)) => ReadOutcome::Bytes(size),
             Err(Errno::INTR) => continue,
-            Err(Errno::AGAIN) => Read::Nothing,
-            Err(_) => Read::Ended,
+            Err(Errno::AGAIN) => ReadOutcome::Nothing,
+            Err(_) => ReadOutcome::Ended,
         };
     }
 }
@@ -779,19 +783,19 @@ const RECEIVE_PER_STEP_BYTES_MAX: usize = 256 << 10;
 const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
 const POOL_BUFFERS_MAX: usize = 256;
 /// Buffers that wait to be filled again, and the largest of them.
-const EMPTIED_BUFFERS_MAX: usize = 64;
-const EMPTIED_BUFFER_BYTES_MAX: usize = 4 << 10;
+const SENT_BUFFERS_MAX: usize = 64;
+const SENT_BUFFER_BYTES_MAX: usize = 4 << 10;
 /// Nobody waits, and a closed socket is an error like others.
 const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
 /// Buffers of one gathered send.
 const SLICES_MAX: usize = 64;
 /// As much may be sent without a step of its own to tell it; shard waits for more than this only.
-pub const TOLD_LATE_BYTES_MAX: usize = 32 << 10;
+pub const UNREPORTED_BYTES_MAX: usize = 32 << 10;
 const CLOSE_WAIT_US_MAX: u64 = 1_000_000;
 /// Closing connections at the peers' door.
-const PEERS_LEAVING_MAX: usize = 32;
+const CLOSING_PEERS_MAX: usize = 32;
 /// So often a closing connection may be found reading.
-const CLOSING_LOOKS_MAX: u32 = 20;
+const LINGER_ROUNDS_MAX: u32 = 20;
 
 #[cfg(test)]
 #[path = "connection_test.rs"]

@@ -12,7 +12,7 @@ use rustls::{
     CipherSuiteCommon, ClientConfig, ClientConnection, RootCertStore, ServerConfig,
     SupportedCipherSuite, Tls12CipherSuite,
 };
-use shard::input::Door;
+use shard::input::ListenerKind;
 use socket2::{Domain, Type};
 
 use super::*;
@@ -22,7 +22,13 @@ fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
     let mut connections = Connections::new();
     let (socket, peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
-    let arrival = Arrival { socket, door: Door::Client, is_placed: false, tls: None, seat: None };
+    let arrival = Arrival {
+        socket,
+        listener: ListenerKind::Client,
+        is_placed: false,
+        tls: None,
+        client_slot: None,
+    };
     connections.accept(&epoll, arrival).unwrap();
     let mut inputs = Vec::new();
     connections.take_inputs(&mut inputs);
@@ -31,28 +37,28 @@ fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
 }
 
 #[test]
-fn buffers_that_were_sent_come_back_empty_few_and_small() {
+fn sent_buffers_are_recycled_within_count_and_size_limits() {
     let (epoll, mut connections, connection, mut peer) = accepted();
 
     let mut emptied = Vec::new();
     let mut sent = Vec::new();
-    for number in 0..2 * EMPTIED_BUFFERS_MAX {
+    for number in 0..2 * SENT_BUFFERS_MAX {
         let bytes = vec![number as u8; 10];
         sent.extend_from_slice(&bytes);
         connections.transmit(&epoll, connection, bytes, 0);
     }
-    let large = vec![7; EMPTIED_BUFFER_BYTES_MAX + 1];
+    let large = vec![7; SENT_BUFFER_BYTES_MAX + 1];
     sent.extend_from_slice(&large);
     connections.transmit(&epoll, connection, large, 0);
-    connections.take_emptied(&mut emptied);
+    connections.take_sent_buffers(&mut emptied);
     assert!(emptied.is_empty(), "nothing was sent yet");
     connections.flush(&epoll);
     for _ in 0..2 {
-        connections.take_emptied(&mut emptied);
-        assert_eq!(emptied.len(), EMPTIED_BUFFERS_MAX);
+        connections.take_sent_buffers(&mut emptied);
+        assert_eq!(emptied.len(), SENT_BUFFERS_MAX);
     }
     let is_fit = |buffer: &Vec<u8>| {
-        buffer.is_empty() && (1..=EMPTIED_BUFFER_BYTES_MAX).contains(&buffer.capacity())
+        buffer.is_empty() && (1..=SENT_BUFFER_BYTES_MAX).contains(&buffer.capacity())
     };
     assert!(emptied.iter().all(is_fit));
     let mut read = vec![0; sent.len()];
@@ -62,7 +68,7 @@ fn buffers_that_were_sent_come_back_empty_few_and_small() {
 
 /// A server and a client who may seal this many records with the keys of a connection. Others may seal
 /// sixteen million.
-fn with_weak_keys(records_max: u64) -> (Acceptance, ClientConnection) {
+fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection) {
     let SupportedCipherSuite::Tls12(strong) = TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256 else {
         panic!("it is a suite of TLS 1.2");
     };
@@ -94,16 +100,16 @@ fn with_weak_keys(records_max: u64) -> (Acceptance, ClientConnection) {
         .with_root_certificates(trusted)
         .with_no_client_auth();
     let name = "localhost".try_into().unwrap();
-    let acceptance = Acceptance {
+    let acceptance = ServerTls {
         config: Arc::new(config),
-        is_naming_users: false,
+        authenticates_users: false,
         address_policy: crate::tls::AddressPolicy::Skip,
     };
     (acceptance, ClientConnection::new(Arc::new(client), name).unwrap())
 }
 
 /// Takes what has come; whether the other end has said goodbye.
-fn listen(client: &mut ClientConnection, peer: &mut Socket) -> bool {
+fn read_close_notify(client: &mut ClientConnection, peer: &mut Socket) -> bool {
     while client.read_tls(peer).is_ok_and(|size| 0 < size) {
         client.process_new_packets().unwrap();
     }
@@ -111,36 +117,42 @@ fn listen(client: &mut ClientConnection, peer: &mut Socket) -> bool {
 }
 
 #[test]
-fn a_connection_that_has_sealed_all_it_may_says_goodbye_and_ends() {
+fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
     const RECORDS_MAX: u64 = 8;
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
     let mut connections = Connections::new();
     let (socket, mut peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
     peer.set_nonblocking(true).unwrap();
-    let (acceptance, mut client) = with_weak_keys(RECORDS_MAX);
-    let tls = Some(Seal::Accepted(acceptance));
-    let arrival = Arrival { socket, door: Door::Client, is_placed: false, tls, seat: None };
+    let (acceptance, mut client) = tls_pair_with_record_limit(RECORDS_MAX);
+    let tls = Some(TlsMode::Server(acceptance));
+    let arrival = Arrival {
+        socket,
+        listener: ListenerKind::Client,
+        is_placed: false,
+        tls,
+        client_slot: None,
+    };
     connections.accept(&epoll, arrival).unwrap();
     let mut inputs = Vec::new();
     connections.take_inputs(&mut inputs);
     let [Input::Accepted { connection, .. }] = inputs[..] else { panic!("{inputs:?}") };
     while client.is_handshaking() {
-        assert!(connections.is_shaking_hands(connection));
+        assert!(connections.is_handshaking(connection));
         while client.wants_write() {
             client.write_tls(&mut peer).unwrap();
         }
         connections.on_ready(&epoll, connection, EventFlags::IN, &mut inputs);
         connections.flush(&epoll);
-        assert!(!listen(&mut client, &mut peer));
+        assert!(!read_close_notify(&mut client, &mut peer));
     }
-    assert!(!connections.is_shaking_hands(connection));
+    assert!(!connections.is_handshaking(connection));
 
     // The handshake took one. What the shard sends before it hears of the end goes nowhere.
     for number in 0..RECORDS_MAX as u8 + 3 {
         connections.transmit(&epoll, connection, vec![number], 0);
         connections.flush(&epoll);
     }
-    assert!(listen(&mut client, &mut peer), "it has said goodbye");
+    assert!(read_close_notify(&mut client, &mut peer), "it has said goodbye");
     let mut read = Vec::new();
     client.reader().read_to_end(&mut read).unwrap();
     assert_eq!(read, [0, 1, 2, 3, 4, 5, 6]);
@@ -151,7 +163,7 @@ fn a_connection_that_has_sealed_all_it_may_says_goodbye_and_ends() {
 }
 
 #[test]
-fn who_still_talks_after_the_end_gets_time_to_read() {
+fn a_closing_connection_lingers_while_the_remote_end_keeps_sending() {
     let (epoll, mut connections, connection, mut peer) = accepted();
     let mut inputs = Vec::new();
 

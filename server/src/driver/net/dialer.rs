@@ -22,8 +22,8 @@ use shard::input::{DialFailure, DialId, Input};
 use shard::limits::DIAL_TIMEOUT_US;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::listener::miss_silent_peer;
-use super::tls::Seal;
+use super::listener::set_peer_timeouts;
+use super::tls::TlsMode;
 use crate::driver::affinity::spawn_worker;
 use crate::driver::waker::Waker;
 
@@ -35,8 +35,8 @@ pub struct Dialer {
     sockets: u64,
     /// Names that a thread is resolving.
     lookups: BTreeSet<(String, u16)>,
-    answers: Receiver<Lookup>,
-    answer: Sender<Lookup>,
+    lookup_results: Receiver<Lookup>,
+    lookup_sender: Sender<Lookup>,
     waker: Waker,
     /// To be told at the next step.
     failed: Vec<Input>,
@@ -50,11 +50,11 @@ struct Dial {
     id: DialId,
     deadline_us: u64,
     stage: Stage,
-    tls: Option<Seal>,
+    tls: Option<TlsMode>,
     /// One of its addresses refused.
     was_refused: bool,
     /// One of its addresses gave no answer, or cannot be reached.
-    was_silent: bool,
+    was_unreachable: bool,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ pub struct Connected {
     /// Not blocking, in no event loop.
     pub socket: Socket,
     /// What it is to be sealed with.
-    pub tls: Option<Seal>,
+    pub tls: Option<TlsMode>,
 }
 
 impl Dialer {
@@ -108,8 +108,8 @@ impl Dialer {
             dials: Vec::new(),
             sockets: 0,
             lookups: BTreeSet::new(),
-            answers,
-            answer,
+            lookup_results: answers,
+            lookup_sender: answer,
             waker,
             failed: Vec::new(),
             tls,
@@ -124,12 +124,13 @@ impl Dialer {
         url: &str,
         now_us: u64,
     ) -> Option<Connected> {
-        let tls = self.seal_of(url);
+        let tls = self.tls_mode_for(url);
         let is_dialable = self.dials.len() < DIALS_MAX && tls.is_some() == url.starts_with(HTTPS);
         let target = target_of(url).filter(|_| is_dialable);
         let deadline_us = now_us + DIAL_TIMEOUT_US;
         let (was_refused, was_silent) = (false, false);
-        let begun = |stage| Dial { id, deadline_us, stage, tls, was_refused, was_silent };
+        let begun =
+            |stage| Dial { id, deadline_us, stage, tls, was_refused, was_unreachable: was_silent };
         match target {
             Some(Target::Addresses(addresses)) => {
                 let mut dial = begun(Stage::Exhausted);
@@ -152,9 +153,9 @@ impl Dialer {
     }
 
     /// What a connection to an https URL is sealed with.
-    fn seal_of(&self, url: &str) -> Option<Seal> {
+    fn tls_mode_for(&self, url: &str) -> Option<TlsMode> {
         let name = server_name_of(url)?;
-        self.tls.clone().map(|config| Seal::Dialed(config, name))
+        self.tls.clone().map(|config| TlsMode::Client(config, name))
     }
 
     /// Keeps a dial that has something under way, or tells that it failed.
@@ -168,7 +169,7 @@ impl Dialer {
     fn fail(&mut self, dial: &Dial) {
         // A refusal counts only when nothing else may still listen there: an address that gave no
         // answer may be the one of a living process.
-        let failure = if dial.was_refused && !dial.was_silent {
+        let failure = if dial.was_refused && !dial.was_unreachable {
             DialFailure::Refused
         } else {
             DialFailure::Unreachable
@@ -184,7 +185,7 @@ impl Dialer {
         if LOOKUPS_MAX <= self.lookups.len() {
             return false;
         }
-        let (answer, waker, asked) = (self.answer.clone(), self.waker.clone(), name.clone());
+        let (answer, waker, asked) = (self.lookup_sender.clone(), self.waker.clone(), name.clone());
         let started = spawn_worker("lookup", move || {
             let addresses = addresses_of(&asked.0, asked.1);
             // Room for each lookup under way; without the core nobody wants the answer.
@@ -214,7 +215,7 @@ impl Dialer {
 
     /// Goes on with what has been looked up and gives up what took too long; failures become
     /// inputs.
-    pub fn gather(
+    pub fn poll(
         &mut self,
         epoll: &OwnedFd,
         now_us: u64,
@@ -224,38 +225,38 @@ impl Dialer {
         if self.dials.is_empty() && self.failed.is_empty() && self.lookups.is_empty() {
             return connected;
         }
-        while let Ok(lookup) = self.answers.try_recv() {
+        while let Ok(lookup) = self.lookup_results.try_recv() {
             self.lookups.remove(&lookup.name);
             for slot in (0..self.dials.len()).rev() {
                 let Stage::Resolving(name) = &self.dials[slot].stage else { continue };
                 if *name == lookup.name {
                     let addresses = lookup.addresses.iter().cloned().collect();
-                    connected.extend(self.go_on(epoll, slot, addresses, now_us));
+                    connected.extend(self.advance(epoll, slot, addresses, now_us));
                 }
             }
         }
         if self.deadline_us().is_some_and(|at_us| at_us <= now_us) {
-            connected.append(&mut self.give_up(epoll, now_us));
+            connected.append(&mut self.expire(epoll, now_us));
         }
         inputs.append(&mut self.failed);
         connected
     }
 
-    fn give_up(&mut self, epoll: &OwnedFd, now_us: u64) -> Vec<Connected> {
+    fn expire(&mut self, epoll: &OwnedFd, now_us: u64) -> Vec<Connected> {
         let mut connected = Vec::new();
         for slot in (0..self.dials.len()).rev() {
             let dial = &mut self.dials[slot];
             if dial.deadline_us <= now_us {
                 let mut dial = self.dials.remove(slot);
-                dial.was_silent = true;
+                dial.was_unreachable = true;
                 self.fail(&dial);
                 continue;
             }
             let Stage::Connecting(attempt) = &mut dial.stage else { continue };
             if attempt.until_us <= now_us {
                 let rest = std::mem::take(&mut attempt.rest);
-                dial.was_silent = true;
-                connected.extend(self.go_on(epoll, slot, rest, now_us));
+                dial.was_unreachable = true;
+                connected.extend(self.advance(epoll, slot, rest, now_us));
             }
         }
         connected
@@ -271,7 +272,7 @@ impl Dialer {
         let Stage::Connecting(attempt) = &mut dial.stage else { return None };
         let outcome = attempt.socket.take_error().and_then(|error| match error {
             Some(error) => Err(error),
-            None => check_other_end(&attempt.socket),
+            None => reject_self_connection(&attempt.socket),
         });
         let rest = std::mem::take(&mut attempt.rest);
         match outcome {
@@ -283,14 +284,14 @@ impl Dialer {
                 Some(Connected { dial: dial.id, socket: attempt.socket, tls: dial.tls })
             }
             Err(error) => {
-                note(dial, &error);
-                self.go_on(epoll, slot, rest, now_us)
+                record_failure(dial, &error);
+                self.advance(epoll, slot, rest, now_us)
             }
         }
     }
 
     /// Tries the next of the addresses for the dial in this slot.
-    fn go_on(
+    fn advance(
         &mut self,
         epoll: &OwnedFd,
         slot: usize,
@@ -319,7 +320,7 @@ impl Dialer {
         while let Some(address) = addresses.pop_front() {
             let left_us = dial.deadline_us.saturating_sub(now_us);
             let share_us = left_us / (addresses.len() as u64 + 1);
-            let begun = begin(&address).and_then(|(socket, is_connected)| {
+            let begun = start_connect(&address).and_then(|(socket, is_connected)| {
                 self.sockets += 1;
                 let key = KEY_FIRST + self.sockets;
                 if !is_connected {
@@ -338,7 +339,7 @@ impl Dialer {
                         Stage::Connecting(Attempt { key, socket, until_us, rest: addresses });
                     return None;
                 }
-                Err(error) => note(dial, &error),
+                Err(error) => record_failure(dial, &error),
             }
         }
         None
@@ -346,28 +347,28 @@ impl Dialer {
 }
 
 /// Remembers why an address came to nothing.
-fn note(dial: &mut Dial, error: &io::Error) {
+fn record_failure(dial: &mut Dial, error: &io::Error) {
     match error.raw_os_error() {
         // A socket file without a listener refuses, and one that is gone has none either.
         Some(libc::ECONNREFUSED) => dial.was_refused = true,
         Some(libc::ENOENT) => dial.was_refused = true,
         // This machine has no such kind of address: nobody can listen there.
         Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {}
-        _ => dial.was_silent = true,
+        _ => dial.was_unreachable = true,
     }
 }
 
 /// Begins to connect; says whether it is done already.
-fn begin(address: &SockAddr) -> io::Result<(Socket, bool)> {
+fn start_connect(address: &SockAddr) -> io::Result<(Socket, bool)> {
     let domain = Domain::from(i32::from(address.family()));
     let socket = Socket::new(domain, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     if domain != Domain::UNIX {
         socket.set_tcp_nodelay(true)?;
-        miss_silent_peer(&socket);
+        set_peer_timeouts(&socket);
     }
     match socket.connect(address) {
-        Ok(()) => check_other_end(&socket).map(|()| (socket, true)),
+        Ok(()) => reject_self_connection(&socket).map(|()| (socket, true)),
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => Ok((socket, false)),
         Err(error) => Err(error),
     }
@@ -375,7 +376,7 @@ fn begin(address: &SockAddr) -> io::Result<(Socket, bool)> {
 
 /// A port of this machine on which nobody listens may be the very one the kernel chose for our
 /// end; TCP then connects the socket to itself. That is nobody's listener.
-fn check_other_end(socket: &Socket) -> io::Result<()> {
+fn reject_self_connection(socket: &Socket) -> io::Result<()> {
     let (here, there) = (socket.local_addr()?, socket.peer_addr()?);
     if here.as_socket().is_some() && here.as_socket() == there.as_socket() {
         return Err(io::Error::from_raw_os_error(libc::ECONNREFUSED));
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_lead_to_addresses_or_names() {
+    fn urls_parse_into_addresses_or_names() {
         assert_eq!(addresses("http://10.0.0.1:2380"), ["10.0.0.1:2380"]);
         assert_eq!(addresses("http://[::1]:2380/"), ["[::1]:2380"]);
         assert_eq!(addresses("http://localhost:1"), ["127.0.0.1:1", "[::1]:1"]);
@@ -460,12 +461,12 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_silent_is_given_up_within_seconds() {
+    fn dialed_sockets_get_the_peer_timeout() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (socket, _) = begin(&SockAddr::from(listener.local_addr().unwrap())).unwrap();
+        let (socket, _) = start_connect(&SockAddr::from(listener.local_addr().unwrap())).unwrap();
         assert_eq!(
             socket.tcp_user_timeout().unwrap(),
-            Some(crate::driver::net::listener::PEER_SILENCE_MAX)
+            Some(crate::driver::net::listener::PEER_TCP_USER_TIMEOUT)
         );
         assert!(socket.keepalive().unwrap());
     }
@@ -494,7 +495,7 @@ mod tests {
         dialer.dial(&epoll, DialId(1000), "http://m0.invalid:1", 0);
         assert!(dialer.has_inputs());
         // All are answered by the deadline, each once.
-        dialer.gather(&epoll, DIAL_TIMEOUT_US, &mut inputs);
+        dialer.poll(&epoll, DIAL_TIMEOUT_US, &mut inputs);
         assert_eq!(inputs.len(), DIALS_MAX + 1);
         assert_eq!(dialer.deadline_us(), None);
     }

@@ -9,20 +9,23 @@ use shard::input::ConnectionId;
 
 /// Connections, one turn after the other.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct FairPolling {
     /// Handshakes in this turn.
     handshakes: usize,
     /// The first that found no room.
-    left_over: Option<ConnectionId>,
+    first_skipped: Option<ConnectionId>,
 }
 
-impl Turns {
+impl FairPolling {
     /// Begins a turn, and puts its events into their order: that of the kernel, from the first on that
     /// found no room in the last turn.
-    pub fn order<'a>(&mut self, events: &'a [Event]) -> impl Iterator<Item = &'a Event> + use<'a> {
+    pub fn begin_turn<'a>(
+        &mut self,
+        events: &'a [Event],
+    ) -> impl Iterator<Item = &'a Event> + use<'a> {
         self.handshakes = 0;
         let start = self
-            .left_over
+            .first_skipped
             .take()
             .and_then(|id| events.iter().position(|event| event.data.u64() == id.0));
         let (later, first) = events.split_at(start.unwrap_or(0));
@@ -30,14 +33,14 @@ impl Turns {
     }
 
     /// There was no room for a connection.
-    pub fn pass_over(&mut self, id: ConnectionId) {
-        self.left_over.get_or_insert(id);
+    pub fn skip(&mut self, id: ConnectionId) {
+        self.first_skipped.get_or_insert(id);
     }
 
     /// Whether there is room for one more handshake, on this connection.
-    pub fn has_room_for(&mut self, id: ConnectionId) -> bool {
+    pub fn admit_handshake(&mut self, id: ConnectionId) -> bool {
         if self.handshakes == HANDSHAKES_PER_TURN_MAX {
-            self.pass_over(id);
+            self.skip(id);
             return false;
         }
         self.handshakes += 1;
@@ -55,16 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_get_their_turn_though_the_same_are_always_ready() {
+    fn always_ready_connections_are_served_round_robin() {
         let count = 3 * HANDSHAKES_PER_TURN_MAX as u64 + 5;
         let event = |id| Event { flags: EventFlags::IN, data: EventData::new_u64(id) };
         let events: Vec<_> = (0..count).map(event).collect();
-        let mut turns = Turns::default();
+        let mut turns = FairPolling::default();
         let mut heard = Vec::new();
         for _ in 0..4 {
-            for event in turns.order(&events) {
+            for event in turns.begin_turn(&events) {
                 let id = event.data.u64();
-                if turns.has_room_for(ConnectionId(id)) {
+                if turns.admit_handshake(ConnectionId(id)) {
                     heard.push(id);
                 }
             }

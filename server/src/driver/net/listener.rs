@@ -15,25 +15,25 @@ use std::time::Duration;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
 use serde_json::json;
-use shard::input::{CoreId, Door};
+use shard::input::{CoreId, ListenerKind};
 use shard::placement::Placement;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
-use super::slots::Seat;
-use super::tls::{Acceptance, Seal};
+use super::slots::ClientSlot;
+use super::tls::{ServerTls, TlsMode};
 use crate::config::url::ListenAddress;
 use crate::driver::mesh::{Arrival, Mesh};
 use crate::log::Logger;
 
 /// A bound socket that does not listen yet.
 #[derive(Debug)]
-pub struct Listener {
+pub struct ListenSocket {
     socket: Socket,
-    door: Door,
+    kind: ListenerKind,
     is_tcp: bool,
     /// Plain words are taken as well.
-    is_either: bool,
-    tls: Option<Acceptance>,
+    is_tls_optional: bool,
+    tls: Option<ServerTls>,
 }
 
 /// Options of all listeners.
@@ -42,16 +42,16 @@ pub struct ListenOptions {
     /// SO_REUSEPORT.
     pub reuse_port: bool,
     /// For addresses whose URL says https.
-    pub tls: Option<Acceptance>,
+    pub tls: Option<ServerTls>,
 }
 
-impl Listener {
+impl ListenSocket {
     /// Binds.
     pub fn bind(
         address: &ListenAddress,
-        door: Door,
+        door: ListenerKind,
         options: &ListenOptions,
-    ) -> io::Result<Listener> {
+    ) -> io::Result<ListenSocket> {
         let (domain, target) = match address {
             ListenAddress::Tcp(address)
             | ListenAddress::Tls(address)
@@ -79,20 +79,22 @@ impl Listener {
         // A port that the kernel chose is nobody else's, and would be given back with the claim.
         let is_chosen = target.as_socket().is_some_and(|address| address.port() == 0);
         if is_tcp && !options.reuse_port && !is_chosen {
-            claim(&socket)?;
+            reserve_port(&socket)?;
         }
-        let tls = options.tls.as_ref().filter(|_| address.is_sealed());
+        let tls = options.tls.as_ref().filter(|_| address.accepts_tls());
         // HTTP/2 is spoken to clients only: whoever is offered it elsewhere would take it.
         let tls =
-            tls.map(|tls| if door == Door::Client { tls.clone() } else { tls.without_http2() });
-        assert!(!address.is_sealed() || tls.is_some(), "https without certificates is refused");
+            tls.map(
+                |tls| if door == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
+            );
+        assert!(!address.accepts_tls() || tls.is_some(), "https without certificates is refused");
         let is_either = matches!(address, ListenAddress::Either(_));
-        Ok(Listener { socket, door, is_tcp, is_either, tls })
+        Ok(ListenSocket { socket, kind: door, is_tcp, is_tls_optional: is_either, tls })
     }
 
     /// Whose it is.
-    pub fn door(&self) -> Door {
-        self.door
+    pub fn kind(&self) -> ListenerKind {
+        self.kind
     }
 
     /// Where it is bound, also when port 0 was asked for.
@@ -104,7 +106,7 @@ impl Listener {
 /// Makes a port this socket's alone before it listens for good. Sockets that may take over a port whose
 /// connections time out may also share it for as long as none of them listens, and members that start
 /// together would learn only when they serve that one of them has it.
-fn claim(socket: &Socket) -> io::Result<()> {
+fn reserve_port(socket: &Socket) -> io::Result<()> {
     socket.listen(0)?;
     socket.set_reuse_address(false)?;
     socket.shutdown(Shutdown::Read)
@@ -113,7 +115,7 @@ fn claim(socket: &Socket) -> io::Result<()> {
 /// Accepts for all cores that serve a keyspace, on the one that owns it.
 #[derive(Debug)]
 pub struct Acceptor {
-    listeners: Vec<Listener>,
+    listeners: Vec<ListenSocket>,
     cores: Vec<CoreId>,
     placement: Placement,
     is_open: bool,
@@ -121,14 +123,14 @@ pub struct Acceptor {
     /// Accepting goes on at this time: the process ran out of files.
     paused_until_us: Option<u64>,
     /// Clients that found no seat since the log last told.
-    turned_away: u64,
+    rejected_count: u64,
     /// The log is not told again before this time.
-    told_until_us: u64,
+    next_log_us: u64,
 }
 
 impl Acceptor {
     /// With the doors closed; the owner is the first of the cores.
-    pub fn new(listeners: Vec<Listener>, cores: Vec<CoreId>) -> Acceptor {
+    pub fn new(listeners: Vec<ListenSocket>, cores: Vec<CoreId>) -> Acceptor {
         let count = u16::try_from(cores.len()).expect("there are few cores");
         let placement = Placement::new(count);
         Acceptor {
@@ -138,8 +140,8 @@ impl Acceptor {
             is_open: false,
             is_open_to_clients: false,
             paused_until_us: None,
-            turned_away: 0,
-            told_until_us: 0,
+            rejected_count: 0,
+            next_log_us: 0,
         }
     }
 
@@ -157,8 +159,8 @@ impl Acceptor {
         self.open(epoll, |door| !is_open_at_start(door))
     }
 
-    fn open(&self, epoll: &OwnedFd, is_meant: impl Fn(Door) -> bool) -> io::Result<()> {
-        for listener in self.listeners.iter().filter(|listener| is_meant(listener.door)) {
+    fn open(&self, epoll: &OwnedFd, is_meant: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
+        for listener in self.listeners.iter().filter(|listener| is_meant(listener.kind)) {
             if listener.is_tcp {
                 // `claim` took it away; the next run is to find the port free.
                 listener.socket.set_reuse_address(true)?;
@@ -195,9 +197,9 @@ impl Acceptor {
         }
     }
 
-    fn watch(&self, epoll: &OwnedFd, is_meant: impl Fn(Door) -> bool) -> io::Result<()> {
+    fn watch(&self, epoll: &OwnedFd, is_meant: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
         let listeners = self.listeners.iter().enumerate();
-        for (slot, listener) in listeners.filter(|(_, listener)| is_meant(listener.door)) {
+        for (slot, listener) in listeners.filter(|(_, listener)| is_meant(listener.kind)) {
             let data = EventData::new_u64(KEY_FIRST + slot as u64);
             epoll::add(epoll, &listener.socket, data, EventFlags::IN)?;
         }
@@ -216,7 +218,7 @@ impl Acceptor {
     ) -> Vec<Arrival> {
         let mut arrivals = Vec::new();
         let slot = usize::try_from(key - KEY_FIRST).expect("a key that was given out");
-        self.count_departures(mesh);
+        self.release_closed_placements(mesh);
         for _ in 0..ACCEPTS_PER_STEP_MAX {
             let Some(listener) = self.listeners.get(slot) else { break };
             let socket = match listener.socket.accept() {
@@ -226,17 +228,17 @@ impl Acceptor {
                     break;
                 }
                 // The one who connected may be gone already: the next one is not.
-                Err(error) if is_of_one_connection(&error) => continue,
+                Err(error) if is_per_connection_error(&error) => continue,
                 Err(_) => break,
             };
             // Closed at once rather than left to wait: who is told can go to another member.
-            let seat = match listener.door {
-                Door::Peer => None,
-                Door::Metrics => mesh.seats().take_for_probe(),
-                Door::Client | Door::Binary => mesh.seats().take(),
+            let seat = match listener.kind {
+                ListenerKind::Peer => None,
+                ListenerKind::Metrics => mesh.client_slots().take_for_probe(),
+                ListenerKind::Client | ListenerKind::Binary => mesh.client_slots().take(),
             };
-            if listener.door != Door::Peer && seat.is_none() {
-                self.turned_away += 1;
+            if listener.kind != ListenerKind::Peer && seat.is_none() {
+                self.rejected_count += 1;
                 continue;
             }
             if socket.set_nonblocking(true).is_err() {
@@ -250,13 +252,13 @@ impl Acceptor {
                 // Who vanished without a word is missed, as by Go's servers; without it nothing else
                 // suffers.
                 let _ = socket.set_tcp_keepalive(&KEEPALIVE);
-                if listener.door == Door::Peer {
-                    miss_silent_peer(&socket);
+                if listener.kind == ListenerKind::Peer {
+                    set_peer_timeouts(&socket);
                 }
             }
             arrivals.extend(self.place(socket, seat, here, mesh, slot));
         }
-        self.tell_turned_away(mesh.seats().count(), now_us, logger);
+        self.log_rejected_clients(mesh.client_slots().count(), now_us, logger);
         arrivals
     }
 
@@ -264,21 +266,28 @@ impl Acceptor {
     fn place(
         &mut self,
         socket: Socket,
-        seat: Option<Seat>,
+        seat: Option<ClientSlot>,
         here: CoreId,
         mesh: &Arc<Mesh>,
         slot: usize,
     ) -> Option<Arrival> {
-        let Listener { door, is_either, ref tls, .. } = self.listeners[slot];
-        let seal = if is_either { Seal::Either } else { Seal::Accepted };
+        let ListenSocket { kind: door, is_tls_optional: is_either, ref tls, .. } =
+            self.listeners[slot];
+        let seal = if is_either { TlsMode::OptionalServer } else { TlsMode::Server };
         let tls = tls.clone().map(seal);
-        if door == Door::Peer {
+        if door == ListenerKind::Peer {
             assert!(here == PEERS_CORE, "the core that accepts is that of the peers");
-            return Some(Arrival { socket, door, is_placed: false, tls, seat });
+            return Some(Arrival {
+                socket,
+                listener: door,
+                is_placed: false,
+                tls,
+                client_slot: seat,
+            });
         }
         let place = self.placement.place();
         let core = self.cores[usize::from(place.0)];
-        let arrival = Arrival { socket, door, is_placed: true, tls, seat };
+        let arrival = Arrival { socket, listener: door, is_placed: true, tls, client_slot: seat };
         if core == here {
             return Some(arrival);
         }
@@ -288,7 +297,7 @@ impl Acceptor {
         Some(Arrival { is_placed: false, ..arrival })
     }
 
-    fn count_departures(&mut self, mesh: &Arc<Mesh>) {
+    fn release_closed_placements(&mut self, mesh: &Arc<Mesh>) {
         for (place, core) in (0..).map(CoreId).zip(&self.cores) {
             for _ in 0..mesh.take_departures(*core) {
                 self.placement.release(place);
@@ -296,15 +305,15 @@ impl Acceptor {
         }
     }
 
-    fn tell_turned_away(&mut self, clients_max: u64, now_us: u64, logger: &Logger) {
-        if self.turned_away == 0 || now_us < self.told_until_us {
+    fn log_rejected_clients(&mut self, clients_max: u64, now_us: u64, logger: &Logger) {
+        if self.rejected_count == 0 || now_us < self.next_log_us {
             return;
         }
-        let turned_away = std::mem::take(&mut self.turned_away);
+        let turned_away = std::mem::take(&mut self.rejected_count);
         let fields = [("turned-away", json!(turned_away)), ("clients-max", json!(clients_max))];
         let message = "clients are turned away: the limit of open files has no room for more";
         logger.warn(message, &fields);
-        self.told_until_us = now_us + TURNED_AWAY_DISTANCE_US;
+        self.next_log_us = now_us + REJECTION_LOG_INTERVAL_US;
     }
 
     fn pause(&mut self, epoll: &OwnedFd, now_us: u64, error: &io::Error, logger: &Logger) {
@@ -318,8 +327,8 @@ impl Acceptor {
     }
 }
 
-fn is_open_at_start(door: Door) -> bool {
-    matches!(door, Door::Peer | Door::Metrics)
+fn is_open_at_start(door: ListenerKind) -> bool {
+    matches!(door, ListenerKind::Peer | ListenerKind::Metrics)
 }
 
 fn is_out_of_files(error: &io::Error) -> bool {
@@ -327,7 +336,7 @@ fn is_out_of_files(error: &io::Error) -> bool {
     matches!(code, Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
 
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_per_connection_error(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR))
 }
@@ -335,10 +344,10 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 /// A peer whose machine or way is gone is given up within seconds, at either end of a connection: the kernel
 /// would send what is unacknowledged again for a quarter of an hour, at ever longer distances, while a new
 /// connection might get through at once.
-pub fn miss_silent_peer(socket: &Socket) {
+pub fn set_peer_timeouts(socket: &Socket) {
     // Where the kernel has no such thing it takes longer, and nothing else suffers.
     let _ = socket.set_tcp_keepalive(&PEER_KEEPALIVE);
-    let _ = socket.set_tcp_user_timeout(Some(PEER_SILENCE_MAX));
+    let _ = socket.set_tcp_user_timeout(Some(PEER_TCP_USER_TIMEOUT));
 }
 
 /// The core of peers' connections.
@@ -350,13 +359,13 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
 /// What a peer was sent is to be acknowledged within this time.
-pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
+pub const PEER_TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 const PEER_KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(2)).with_interval(Duration::from_secs(1));
 const ACCEPTS_PER_STEP_MAX: usize = 64;
 const ACCEPT_PAUSE_US: u64 = 1_000_000;
 /// Between two lines of the log about clients that found no seat.
-const TURNED_AWAY_DISTANCE_US: u64 = 10_000_000;
+const REJECTION_LOG_INTERVAL_US: u64 = 10_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -366,10 +375,10 @@ mod tests {
     use crate::driver::waker::Waker;
 
     #[test]
-    fn peers_that_come_are_given_up_as_those_that_are_dialed() {
+    fn accepted_peer_sockets_get_the_peer_timeout() {
         let options = ListenOptions::default();
         let any = ListenAddress::Tcp("127.0.0.1:0".parse().unwrap());
-        let listener = Listener::bind(&any, Door::Peer, &options).unwrap();
+        let listener = ListenSocket::bind(&any, ListenerKind::Peer, &options).unwrap();
         let address = listener.socket.local_addr().unwrap().as_socket().unwrap();
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
         let mut acceptor = Acceptor::new(vec![listener], vec![CoreId(0)]);
@@ -379,14 +388,14 @@ mod tests {
         let logger = Logger::start("error", true, &["default".to_owned()]).unwrap();
         let arrivals = acceptor.accept(&epoll, KEY_FIRST, CoreId(0), &mesh, 0, &logger);
         let timeouts = arrivals.iter().map(|arrival| arrival.socket.tcp_user_timeout().unwrap());
-        assert_eq!(timeouts.collect::<Vec<_>>(), [Some(PEER_SILENCE_MAX)]);
+        assert_eq!(timeouts.collect::<Vec<_>>(), [Some(PEER_TCP_USER_TIMEOUT)]);
     }
 
     #[test]
-    fn a_port_is_one_members_before_anybody_listens() {
+    fn binding_reserves_the_port_before_listening() {
         let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let options = ListenOptions::default();
-        let bind = || Listener::bind(&ListenAddress::Tcp(free), Door::Binary, &options);
+        let bind = || ListenSocket::bind(&ListenAddress::Tcp(free), ListenerKind::Binary, &options);
         let first = bind().unwrap();
         assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
         assert_eq!(TcpStream::connect(free).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);

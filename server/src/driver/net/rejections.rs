@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use rustls::{AlertDescription, CertificateError, Error};
 use serde_json::json;
-use shard::input::Door;
-use shard::line_budget::LineBudget;
+use shard::input::ListenerKind;
+use shard::line_budget::LogLimiter;
 
 use super::address_check::Check;
 use crate::log::Logger;
@@ -13,9 +13,9 @@ use crate::tls::AddressPolicy;
 
 /// A connection that its TLS ended.
 #[derive(Debug)]
-pub struct Rejected {
+pub struct TlsFailure {
     /// The door it came in by; none where this member dialed.
-    pub door: Option<Door>,
+    pub listener: Option<ListenerKind>,
     /// The other end, if the socket still knows it.
     pub address: Option<SocketAddr>,
     /// Why.
@@ -24,21 +24,22 @@ pub struct Rejected {
 
 /// Writes them down, not too often.
 #[derive(Debug, Default)]
-pub struct Rejections {
-    budget: LineBudget,
+pub struct RejectionLog {
+    budget: LogLimiter,
 }
 
-impl Rejections {
+impl RejectionLog {
     /// Logs one, if there is room for it.
-    pub fn tell(&mut self, rejected: &Rejected, now_us: u64, logger: &Logger) {
+    pub fn log_tls_failure(&mut self, rejected: &TlsFailure, now_us: u64, logger: &Logger) {
         let Some(left_out) = self.budget.take(now_us) else { return };
-        let message = match rejected.door {
-            Some(Door::Peer) => "rejected connection on peer endpoint",
+        let message = match rejected.listener {
+            Some(ListenerKind::Peer) => "rejected connection on peer endpoint",
             Some(_) => "rejected connection on client endpoint",
             None => "a connection to a peer failed in its TLS",
         };
         let address = rejected.address.map(|address| address.to_string()).unwrap_or_default();
-        let mut fields = vec![("remote-addr", json!(address)), ("error", json!(text_of(rejected)))];
+        let mut fields =
+            vec![("remote-addr", json!(address)), ("error", json!(error_text(rejected)))];
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
         }
@@ -74,9 +75,11 @@ impl Rejections {
 }
 
 /// Told as etcd tells it where it does: that is what is searched for.
-fn text_of(rejected: &Rejected) -> String {
+fn error_text(rejected: &TlsFailure) -> String {
     let alert = match &rejected.error {
-        Error::InvalidCertificate(CertificateError::NotValidForName) if rejected.door.is_some() => {
+        Error::InvalidCertificate(CertificateError::NotValidForName)
+            if rejected.listener.is_some() =>
+        {
             return "client certificate authentication failed".to_owned();
         }
         Error::InvalidCertificate(CertificateError::Other(error)) => return error.to_string(),
@@ -102,18 +105,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_knocks_often_fills_no_log() {
+    fn repeated_failures_are_rate_limited() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().to_str().unwrap().to_owned();
         let logger = Logger::start("info", true, &[path]).unwrap();
-        let mut rejections = Rejections::default();
-        let rejected = Rejected {
-            door: Some(Door::Peer),
+        let mut rejections = RejectionLog::default();
+        let rejected = TlsFailure {
+            listener: Some(ListenerKind::Peer),
             address: Some(([127, 0, 0, 1], 1).into()),
             error: Error::AlertReceived(AlertDescription::BadCertificate),
         };
-        (0..15).for_each(|_| rejections.tell(&rejected, 1_900_000, &logger));
-        rejections.tell(&rejected, 2_000_000, &logger);
+        (0..15).for_each(|_| rejections.log_tls_failure(&rejected, 1_900_000, &logger));
+        rejections.log_tls_failure(&rejected, 2_000_000, &logger);
         logger.flush();
         let text = std::fs::read_to_string(file.path()).unwrap();
         let lines: Vec<_> = text.lines().collect();

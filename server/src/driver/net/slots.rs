@@ -11,24 +11,24 @@ use crate::machine;
 
 /// The seats of a process, taken by the clients of all its cores.
 #[derive(Debug)]
-pub struct Seats {
+pub struct ClientSlots {
     count: u64,
     taken: AtomicU64,
 }
 
 /// One of them, free again when it is dropped.
 #[derive(Debug)]
-pub struct Seat(Arc<Seats>);
+pub struct ClientSlot(Arc<ClientSlots>);
 
-impl Seats {
+impl ClientSlots {
     /// As many as there are.
-    pub fn new(count: u64) -> Arc<Seats> {
-        Arc::new(Seats { count, taken: AtomicU64::new(0) })
+    pub fn new(count: u64) -> Arc<ClientSlots> {
+        Arc::new(ClientSlots { count, taken: AtomicU64::new(0) })
     }
 
     /// What the limit of open files leaves for clients of a process with so many cores.
-    pub fn of_process(cores: usize) -> Arc<Seats> {
-        Seats::new(seats_within(machine::file_limit(), cores as u64))
+    pub fn of_process(cores: usize) -> Arc<ClientSlots> {
+        ClientSlots::new(slots_within(machine::file_limit(), cores as u64))
     }
 
     /// How many there are, taken or not.
@@ -37,38 +37,38 @@ impl Seats {
     }
 
     /// Takes one, if one is free.
-    pub fn take(self: &Arc<Seats>) -> Option<Seat> {
-        self.take_of(self.count)
+    pub fn take(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
+        self.take_up_to(self.count)
     }
 
     /// The same for who looks whether the member is well: clients that took all seats must not make it look
     /// dead.
-    pub fn take_for_probe(self: &Arc<Seats>) -> Option<Seat> {
-        self.take_of(self.count.saturating_add(PROBES_MAX))
+    pub fn take_for_probe(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
+        self.take_up_to(self.count.saturating_add(PROBES_MAX))
     }
 
-    fn take_of(self: &Arc<Seats>, count: u64) -> Option<Seat> {
+    fn take_up_to(self: &Arc<ClientSlots>, count: u64) -> Option<ClientSlot> {
         let taken = self.taken.fetch_add(1, Ordering::Relaxed);
         // Who finds none gives back what it added by dropping it.
-        let seat = Seat(Arc::clone(self));
+        let seat = ClientSlot(Arc::clone(self));
         (taken < count).then_some(seat)
     }
 }
 
-impl Drop for Seat {
+impl Drop for ClientSlot {
     fn drop(&mut self) {
         self.0.taken.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-fn seats_within(files_max: u64, cores: u64) -> u64 {
-    let own = FILES_HELD_BACK.max(cores * FILES_PER_CORE);
+fn slots_within(files_max: u64, cores: u64) -> u64 {
+    let own = FILES_RESERVED.max(cores * FILES_PER_CORE);
     // Under a tiny limit clients get half of it rather than nothing.
     files_max - own.min(files_max / 2)
 }
 
 /// As many as etcd keeps.
-const FILES_HELD_BACK: u64 = 150;
+const FILES_RESERVED: u64 = 150;
 /// Some of them are for probes.
 const PROBES_MAX: u64 = 16;
 /// A core that owns a keyspace has its files, listeners and connections to peers.
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seat_is_free_again_when_it_was_left() {
-        let seats = Seats::new(2);
+    fn dropping_a_slot_frees_it() {
+        let seats = ClientSlots::new(2);
         let first = seats.take().unwrap();
         let _second = seats.take().unwrap();
         for _ in 0..3 {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_keeps_files_for_itself() {
+    fn file_descriptors_are_reserved_for_the_process() {
         for (files_max, cores, seats) in [
             (1024, 4, 874),
             (1024, 10, 704),
@@ -102,7 +102,7 @@ mod tests {
             (1, 1, 1),
             (u64::MAX, 1, u64::MAX - 150),
         ] {
-            assert_eq!(seats_within(files_max, cores), seats);
+            assert_eq!(slots_within(files_max, cores), seats);
         }
     }
 }

@@ -18,102 +18,110 @@ use crate::tls::{AddressPolicy, TlsFiles, common_name_of};
 
 /// What a connection is sealed with, and which end of it this is.
 #[derive(Clone, Debug)]
-pub enum Seal {
+pub enum TlsMode {
     /// It was accepted.
-    Accepted(Acceptance),
+    Server(ServerTls),
     /// It was accepted, and may be plain: the first byte tells.
-    Either(Acceptance),
+    OptionalServer(ServerTls),
     /// It was dialed, and who answers is to prove this name.
-    Dialed(Arc<ClientConfig>, ServerName<'static>),
+    Client(Arc<ClientConfig>, ServerName<'static>),
 }
 
 /// How connections are accepted.
 #[derive(Clone, Debug)]
-pub struct Acceptance {
+pub struct ServerTls {
     /// Certificates and all that.
     pub config: Arc<ServerConfig>,
     /// Whether a certificate stands for the user that it names.
-    pub is_naming_users: bool,
+    pub authenticates_users: bool,
     /// Whether a certificate must match the address that its connection comes from.
     pub address_policy: AddressPolicy,
 }
 
-impl Acceptance {
+impl ServerTls {
     /// Reads the files. Unless a flag decides, a cluster that was founded without the address check
     /// only warns, because its certificates may never have matched.
     ///
     /// # Errors
     /// With the file and what is wrong with it.
-    pub fn load(files: &TlsFiles, identity: &Identity) -> Result<Acceptance, ConfigError> {
+    pub fn load(files: &TlsFiles, identity: &Identity) -> Result<ServerTls, ConfigError> {
         let of_cluster = if identity.checks_peer_addresses {
             AddressPolicy::Enforce
         } else {
             AddressPolicy::Warn
         };
-        Ok(Acceptance {
+        Ok(ServerTls {
             config: files.load()?,
-            is_naming_users: files.is_naming_users,
+            authenticates_users: files.authenticates_users,
             address_policy: files.address_policy.unwrap_or(of_cluster),
         })
     }
 
     /// The same for a door where HTTP/2 is not spoken.
-    pub fn without_http2(&self) -> Acceptance {
+    pub fn without_http2(&self) -> ServerTls {
         let mut config = ServerConfig::clone(&self.config);
         config.alpn_protocols.retain(|name| name != b"h2");
-        Acceptance { config: Arc::new(config), ..*self }
+        ServerTls { config: Arc::new(config), ..*self }
     }
 }
 
 /// Whether a connection's first byte is one of TLS: the record type of a handshake.
-pub fn begins_sealed(first: u8) -> bool {
+pub fn is_tls_handshake(first: u8) -> bool {
     first == 0x16
 }
 
 /// The TLS side of one connection.
 #[derive(Debug)]
-pub struct Tls {
+pub struct TlsSession {
     session: Connection,
     /// The other end's certificate is still to be asked for a user.
-    is_user_awaited: bool,
+    is_user_pending: bool,
     /// `Skip` once the certificate was handed out for its check.
     address_policy: AddressPolicy,
     /// Plain bytes in each sealed buffer that is not sent yet.
     plain_sizes: VecDeque<usize>,
     /// Plain bytes that wait for the end of the handshake.
-    early_size_bytes: usize,
+    queued_plain_bytes: usize,
 }
 
-impl Tls {
+impl TlsSession {
     /// Before the first words of either end.
     ///
     /// # Errors
     /// The configuration does not fit.
-    pub fn new(seal: Seal) -> Result<Tls, rustls::Error> {
-        let is_user_awaited = matches!(&seal, Seal::Accepted(it) if it.is_naming_users);
+    pub fn new(seal: TlsMode) -> Result<TlsSession, rustls::Error> {
+        let is_user_awaited = matches!(&seal, TlsMode::Server(it) if it.authenticates_users);
         let address_policy = match &seal {
-            Seal::Accepted(acceptance) => acceptance.address_policy,
-            Seal::Either(_) | Seal::Dialed(..) => AddressPolicy::Skip,
+            TlsMode::Server(acceptance) => acceptance.address_policy,
+            TlsMode::OptionalServer(_) | TlsMode::Client(..) => AddressPolicy::Skip,
         };
         let mut session = match seal {
-            Seal::Accepted(Acceptance { config, .. }) => {
+            TlsMode::Server(ServerTls { config, .. }) => {
                 Connection::Server(ServerConnection::new(config)?)
             }
-            Seal::Either(_) => unreachable!("its first byte is looked at before"),
-            Seal::Dialed(config, name) => Connection::Client(ClientConnection::new(config, name)?),
+            TlsMode::OptionalServer(_) => unreachable!("its first byte is looked at before"),
+            TlsMode::Client(config, name) => {
+                Connection::Client(ClientConnection::new(config, name)?)
+            }
         };
         // The shard bounds what is unsent.
         session.set_buffer_limit(None);
         let plain_sizes = VecDeque::new();
-        Ok(Tls { session, is_user_awaited, address_policy, plain_sizes, early_size_bytes: 0 })
+        Ok(TlsSession {
+            session,
+            is_user_pending: is_user_awaited,
+            address_policy,
+            plain_sizes,
+            queued_plain_bytes: 0,
+        })
     }
 
     /// Whom the other end's certificate names, once, before its first plain bytes.
     pub fn take_user(&mut self) -> Option<String> {
-        if !self.is_user_awaited || self.session.is_handshaking() {
+        if !self.is_user_pending || self.session.is_handshaking() {
             return None;
         }
-        self.is_user_awaited = false;
+        self.is_user_pending = false;
         common_name_of(self.session.peer_certificates()?.first()?)
     }
 
@@ -130,7 +138,7 @@ impl Tls {
     ///
     /// # Errors
     /// They are no TLS, or of somebody who may not come in; an alert is to be sent.
-    pub fn open(
+    pub fn decrypt(
         &mut self,
         mut sealed: &[u8],
         mut take_buffer: impl FnMut() -> Vec<u8>,
@@ -159,7 +167,7 @@ impl Tls {
     }
 
     /// Whether either end still has to say something before plain bytes can come.
-    pub fn is_shaking_hands(&self) -> bool {
+    pub fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }
 
@@ -168,17 +176,17 @@ impl Tls {
     /// # Errors
     /// The keys have sealed as much as is safe, and TLS 1.2 cannot change them: the connection ends after
     /// its goodbye, and the other end makes a new one.
-    pub fn seal(&mut self, plain: &[u8]) -> Result<Option<Vec<u8>>, rustls::Error> {
+    pub fn encrypt(&mut self, plain: &[u8]) -> Result<Option<Vec<u8>>, rustls::Error> {
         let written = self.session.writer().write_all(plain);
         written.map_err(|_| rustls::Error::EncryptError)?;
-        self.early_size_bytes += plain.len();
-        Ok(self.take_sealed())
+        self.queued_plain_bytes += plain.len();
+        Ok(self.take_ciphertext())
     }
 
     /// The last words: nothing follows.
-    pub fn say_goodbye(&mut self) -> Option<Vec<u8>> {
+    pub fn close_notify(&mut self) -> Option<Vec<u8>> {
         self.session.send_close_notify();
-        self.take_sealed()
+        self.take_ciphertext()
     }
 
     /// A sealed buffer is gone: so many plain bytes were in it.
@@ -187,13 +195,13 @@ impl Tls {
     }
 
     /// What there is to be sent: the handshake's words, and what was sealed.
-    pub fn take_sealed(&mut self) -> Option<Vec<u8>> {
+    pub fn take_ciphertext(&mut self) -> Option<Vec<u8>> {
         if !self.session.wants_write() {
             return None;
         }
         let is_early = self.session.is_handshaking();
         let plain_size_bytes =
-            if is_early { 0 } else { std::mem::take(&mut self.early_size_bytes) };
+            if is_early { 0 } else { std::mem::take(&mut self.queued_plain_bytes) };
         let mut sealed = Vec::with_capacity(plain_size_bytes + RECORD_SLACK_BYTES);
         while self.session.wants_write() {
             let written = self.session.write_tls(&mut sealed);

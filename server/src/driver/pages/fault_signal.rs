@@ -15,7 +15,7 @@ static MAPS: [[AtomicUsize; 2]; MAPS_MAX] =
 const MAPS_MAX: usize = 128;
 
 /// Faults within this map are named from now on.
-pub fn watch(base: *const u8, size_bytes: usize) {
+pub fn register_map(base: *const u8, size_bytes: usize) {
     for [begin, size] in &MAPS {
         let order = Ordering::SeqCst;
         if begin.compare_exchange(0, base.addr(), order, order).is_ok() {
@@ -33,7 +33,7 @@ pub fn watch(base: *const u8, size_bytes: usize) {
 }
 
 /// The map is about to go.
-pub fn forget(base: *const u8) {
+pub fn unregister_map(base: *const u8) {
     for [begin, size] in &MAPS {
         if begin.load(Ordering::SeqCst) == base.addr() {
             size.store(0, Ordering::SeqCst);
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_words_name_the_page() {
+    fn the_fatal_log_line_names_the_page() {
         let mut line = [0; 128];
         let size = render_fault(&mut line, Some(1_234_567_890));
         let value: serde_json::Value = serde_json::from_slice(&line[..size]).unwrap();

@@ -25,17 +25,17 @@ pub enum Exchange {
     #[default]
     None,
     /// It became the page file: the map takes it.
-    Coming(MappedFile),
+    Incoming(MappedFile),
     /// It was the page file before: the worker ends it, since the end of a large file and of a
     /// large map takes its time.
-    Going(MappedFile),
+    Retired(MappedFile),
 }
 
 impl Exchange {
     /// What is to be ended, if there is something.
-    pub fn take_going(&mut self) -> Option<MappedFile> {
+    pub fn take_retired(&mut self) -> Option<MappedFile> {
         match std::mem::take(self) {
-            Exchange::Going(mapped) => Some(mapped),
+            Exchange::Retired(mapped) => Some(mapped),
             other => {
                 *self = other;
                 None

@@ -38,8 +38,8 @@ use rustix::fs::{Advice, fadvise};
 use super::checked_read::checksum_mapped;
 use super::fault_signal;
 use super::mapped_file::{Exchange, Installs, MappedFile};
-use super::space_reserve::{SpaceReserve, with_room};
-use super::staging_file::{Placed, Received, SideFile};
+use super::space_reserve::{SpaceReserve, retry_if_full};
+use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
 use crate::driver::workers::thread::Worker;
 use crate::error::Fault;
@@ -49,8 +49,8 @@ use crate::error::Fault;
 pub type Opened = (PageFileMap, PageWorker, [Option<Vec<u8>>; 2]);
 
 /// Whether an earlier process left a side file behind.
-pub fn has_side_file(path: &Path) -> bool {
-    SideFile::beside(path).exists()
+pub fn has_staging_file(path: &Path) -> bool {
+    StagingFile::for_page_file(path).exists()
 }
 
 /// Does what a crash left undone of an install (see [`SideFile::finish`]), and says whether there
@@ -60,9 +60,9 @@ pub fn finish_install(
     install: Option<Install>,
     reserve: Option<Arc<SpaceReserve>>,
 ) -> Result<bool, Fault> {
-    let pages = with_room(reserve.as_ref(), || open_or_create(path))
+    let pages = retry_if_full(reserve.as_ref(), || open_or_create(path))
         .map_err(|error| Fault::Pages { what: "open", first: 0, error })?;
-    SideFile::beside(path).with_reserve(reserve).finish(&pages, install)
+    StagingFile::for_page_file(path).with_reserve(reserve).resume_install(&pages, install)
 }
 
 fn open_or_create(path: &Path) -> io::Result<File> {
@@ -71,7 +71,7 @@ fn open_or_create(path: &Path) -> io::Result<File> {
 
 /// Opens the page file and reads its two meta pages.
 pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opened> {
-    let file = with_room(reserve.as_ref(), || open_or_create(path))?;
+    let file = retry_if_full(reserve.as_ref(), || open_or_create(path))?;
     if let Some(parent) = path.parent() {
         crate::data_directory::sync_directory(parent)?;
     }
@@ -91,7 +91,7 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
     if let Ok(Some(newest)) = choose_meta(slot_0, slot_1) {
         let bytes = meta[newest.slot() as usize].as_ref().expect("it is valid");
         let offset = newest.slot() * PAGE_SIZE_BYTES as u64;
-        with_room(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
+        retry_if_full(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
     }
     file.sync_data()?;
     let installs = Arc::new(Installs::default());
@@ -99,9 +99,9 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
         file: file.try_clone()?,
         length_pages: Arc::clone(&length_pages),
         installs: Arc::clone(&installs),
-        side: SideFile::beside(path).with_reserve(reserve.clone()),
+        staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
         reserve,
-        is_punching_told: false,
+        is_punch_failure_reported: false,
         write_back: WriteBack::default(),
     };
     Ok((PageFileMap::new(file, length_pages, installs)?, worker, meta))
@@ -124,7 +124,7 @@ impl PageFileMap {
         installs: Arc<Installs>,
     ) -> io::Result<PageFileMap> {
         let mapped = MappedFile::new(file)?;
-        fault_signal::watch(mapped.map.as_ptr(), mapped.map.len());
+        fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
         Ok(PageFileMap { mapped, length_pages, installs })
     }
 
@@ -180,7 +180,7 @@ impl PageMap for PageFileMap {
         }
     }
 
-    fn copy_for_other(
+    fn read_copy(
         &self,
         first: PageNumber,
         count: u32,
@@ -220,12 +220,12 @@ impl PageMap for PageFileMap {
     fn refresh(&mut self) {
         let mut exchange = self.installs.exchange.lock().expect("a panic ends the process");
         *exchange = match std::mem::take(&mut *exchange) {
-            Exchange::Coming(mapped) => {
+            Exchange::Incoming(mapped) => {
                 self.length_pages.store(mapped.length_pages, Ordering::Release);
-                fault_signal::forget(self.mapped.map.as_ptr());
-                fault_signal::watch(mapped.map.as_ptr(), mapped.map.len());
+                fault_signal::unregister_map(self.mapped.map.as_ptr());
+                fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
                 // No reference into the old map lives: `self` is borrowed for this alone.
-                Exchange::Going(std::mem::replace(&mut self.mapped, mapped))
+                Exchange::Retired(std::mem::replace(&mut self.mapped, mapped))
             }
             other => other,
         };
@@ -234,13 +234,13 @@ impl PageMap for PageFileMap {
 
 impl Drop for PageFileMap {
     fn drop(&mut self) {
-        fault_signal::forget(self.mapped.map.as_ptr());
+        fault_signal::unregister_map(self.mapped.map.as_ptr());
     }
 }
 
 /// What the page thread is told. Done in this order, so that a sync covers the writes before it.
 #[derive(Debug)]
-pub enum PageOrder {
+pub enum PageJob {
     /// Write pages to their places: first page and whole pages of each.
     Write {
         /// In the order given.
@@ -268,7 +268,7 @@ pub enum PageOrder {
         runs: Vec<(u64, u64)>,
     },
     /// Write pages of a transfer into the side file.
-    SideWrite {
+    StagingWrite {
         /// First page.
         first: u64,
         /// Whole pages.
@@ -277,26 +277,26 @@ pub enum PageOrder {
         is_urgent: bool,
     },
     /// Sync the side file.
-    SideSync {
+    StagingSync {
         /// Number of the sync.
         number: u64,
     },
     /// Look whether the disk has room for an install of this.
-    LookForRoom {
+    CheckSpace {
         /// First page and count of each, ascending.
         runs: Vec<(u64, u64)>,
         /// As in `Install`.
-        whole_pages: Option<u64>,
+        snapshot_pages: Option<u64>,
     },
     /// Put runs of pages from the side file into their places, durably.
     Install {
         /// First page and count of each, ascending.
         runs: Vec<(u64, u64)>,
         /// Pages of the checkpoint that is in the side file, if that has all that belongs to one.
-        whole_pages: Option<u64>,
+        snapshot_pages: Option<u64>,
     },
     /// Delete the side file.
-    SideDiscard,
+    StagingDiscard,
 }
 
 /// What it reports.
@@ -313,19 +313,19 @@ pub enum PageReport {
         interval: u64,
     },
     /// What was written into the side file before is durable.
-    SideSynced {
+    StagingSynced {
         /// Number of the sync.
         number: u64,
     },
     /// The same sync, but the disk had no room for something before it.
-    SideShort {
+    StagingOutOfSpace {
         /// Number of the sync.
         number: u64,
     },
     /// The runs lie in their places and are durable there.
     Installed,
     /// Space could not be given back. Told once.
-    NotPunched {
+    PunchFailed {
         /// Why.
         error: String,
     },
@@ -337,10 +337,10 @@ pub struct PageWorker {
     file: File,
     length_pages: Arc<AtomicU64>,
     installs: Arc<Installs>,
-    side: SideFile,
+    staging: StagingFile,
     reserve: Option<Arc<SpaceReserve>>,
     /// It was told that space could not be given back.
-    is_punching_told: bool,
+    is_punch_failure_reported: bool,
     write_back: WriteBack,
 }
 
@@ -348,7 +348,7 @@ impl PageWorker {
     fn write(&self, first: u64, bytes: &[u8]) -> Result<(), Fault> {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         let offset = first * PAGE_SIZE_BYTES as u64;
-        with_room(self.reserve.as_ref(), || self.file.write_all_at(bytes, offset))
+        retry_if_full(self.reserve.as_ref(), || self.file.write_all_at(bytes, offset))
             .map_err(|error| Fault::Pages { what: "write", first, error })?;
         let end = first + (bytes.len() / PAGE_SIZE_BYTES) as u64;
         self.length_pages.fetch_max(end, Ordering::Release);
@@ -356,7 +356,7 @@ impl PageWorker {
     }
 
     /// Writes pages, those that lie side by side in one call.
-    fn write_neighbours(&mut self, pages: &[(u64, PageBytes)]) -> Result<(), Fault> {
+    fn write_runs(&mut self, pages: &[(u64, PageBytes)]) -> Result<(), Fault> {
         let pages_of = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u64;
         let mut rest = pages;
         while let Some(((first, bytes), _)) = rest.split_first() {
@@ -365,7 +365,7 @@ impl PageWorker {
             let mut count = 1;
             while let Some((next, bytes)) = rest.get(count)
                 && *next == end
-                && count < NEIGHBOURS_MAX
+                && count < BUFFERS_PER_WRITE_MAX
             {
                 end += pages_of(bytes);
                 count += 1;
@@ -374,7 +374,7 @@ impl PageWorker {
             self.write_group(*first, group)?;
             rest = behind;
         }
-        let begun = self.write_back.end_piece(&self.file);
+        let begun = self.write_back.start_remainder(&self.file);
         begun.map_err(|error| Fault::Pages { what: "write back", first: 2, error })
     }
 
@@ -409,13 +409,13 @@ impl PageWorker {
         self.file.sync_data().map_err(|error| Fault::Pages { what: "sync", first, error })
     }
 
-    fn install(&mut self, received: Received<'_>) -> Result<(), Fault> {
-        match self.side.install(&self.file, received)? {
-            Placed::Copied { end } if received.runs.is_empty() => assert!(end == 2),
-            Placed::Copied { end } => {
+    fn install(&mut self, received: StagedPages<'_>) -> Result<(), Fault> {
+        match self.staging.install(&self.file, received)? {
+            InstallOutcome::Copied { end } if received.runs.is_empty() => assert!(end == 2),
+            InstallOutcome::Copied { end } => {
                 self.length_pages.fetch_max(end, Ordering::Release);
             }
-            Placed::Renamed(file) => {
+            InstallOutcome::Renamed(file) => {
                 let mapped = file.try_clone().and_then(MappedFile::new);
                 let mapped = mapped.map_err(|error| {
                     let what = "map of what was received";
@@ -423,7 +423,7 @@ impl PageWorker {
                 })?;
                 self.file = file;
                 // The map takes it when the store is opened again.
-                *self.exchange() = Exchange::Coming(mapped);
+                *self.exchange() = Exchange::Incoming(mapped);
             }
         }
         Ok(())
@@ -434,8 +434,8 @@ impl PageWorker {
     }
 
     /// Ends what was the page file before another one took its place, on this thread.
-    fn end_old_file(&self) {
-        let old = self.exchange().take_going();
+    fn drop_retired_file(&self) {
+        let old = self.exchange().take_retired();
         drop(old);
     }
 
@@ -454,21 +454,21 @@ impl PageWorker {
                 .err()
                 .filter(|error| ![Errno::OPNOTSUPP, Errno::NOSYS].contains(error)));
         }
-        let error = failure.filter(|_| !self.is_punching_told)?.to_string();
-        self.is_punching_told = true;
-        Some(PageReport::NotPunched { error })
+        let error = failure.filter(|_| !self.is_punch_failure_reported)?.to_string();
+        self.is_punch_failure_reported = true;
+        Some(PageReport::PunchFailed { error })
     }
 }
 
 impl Worker for PageWorker {
-    type Order = PageOrder;
+    type Job = PageJob;
     type Report = PageReport;
     const NAME: &'static str = "pages";
 
     /// Free pages may lie in any number of runs, and they are given back faster than a disk takes it.
-    fn merge(waiting: &mut PageOrder, next: PageOrder) -> Option<PageOrder> {
+    fn merge(waiting: &mut PageJob, next: PageJob) -> Option<PageJob> {
         match (waiting, next) {
-            (PageOrder::Punch { runs }, PageOrder::Punch { runs: more }) => {
+            (PageJob::Punch { runs }, PageJob::Punch { runs: more }) => {
                 runs.extend(more);
                 None
             }
@@ -478,7 +478,7 @@ impl Worker for PageWorker {
 
     /// After a checkpoint the arena's memory is free: the store has come to rest, so it is given
     /// back to the system.
-    fn rest(&mut self) {
+    fn on_idle(&mut self) {
         #[cfg(target_env = "gnu")]
         // SAFETY: the call has no precondition and touches free memory only.
         unsafe {
@@ -486,50 +486,53 @@ impl Worker for PageWorker {
         }
     }
 
-    fn work(&mut self, order: PageOrder) -> Result<Option<PageReport>, Fault> {
+    fn work(&mut self, order: PageJob) -> Result<Option<PageReport>, Fault> {
         Ok(match order {
-            PageOrder::Write { pages } => {
-                self.write_neighbours(&pages)?;
+            PageJob::Write { pages } => {
+                self.write_runs(&pages)?;
                 None
             }
-            PageOrder::Sync { interval } => {
+            PageJob::Sync { interval } => {
                 self.sync(2)?;
                 Some(PageReport::Synced { interval })
             }
-            PageOrder::Meta { interval, slot, bytes } => {
+            PageJob::Meta { interval, slot, bytes } => {
                 assert!(slot < 2);
                 assert!(bytes.len() == PAGE_SIZE_BYTES);
                 self.write(slot, &bytes)?;
                 self.sync(slot)?;
                 Some(PageReport::MetaSynced { interval })
             }
-            PageOrder::Punch { runs } => self.punch(&runs),
-            PageOrder::RestoreReserve => {
+            PageJob::Punch { runs } => self.punch(&runs),
+            PageJob::RestoreReserve => {
                 if let Some(reserve) = &self.reserve {
                     let fault = |error| Fault::Pages { what: "reserve", first: 0, error };
                     reserve.restore().map_err(fault)?;
                 }
                 None
             }
-            PageOrder::SideWrite { first, bytes, is_urgent } => {
-                self.side.write(first, &bytes, is_urgent)?;
+            PageJob::StagingWrite { first, bytes, is_urgent } => {
+                self.staging.write(first, &bytes, is_urgent)?;
                 None
             }
-            PageOrder::SideSync { number } => Some(match self.side.sync()? {
-                true => PageReport::SideSynced { number },
-                false => PageReport::SideShort { number },
+            PageJob::StagingSync { number } => Some(match self.staging.sync()? {
+                true => PageReport::StagingSynced { number },
+                false => PageReport::StagingOutOfSpace { number },
             }),
-            PageOrder::LookForRoom { runs, whole_pages } => {
-                self.side.look_for_room(&self.file, Received { runs: &runs, whole_pages })?;
+            PageJob::CheckSpace { runs, snapshot_pages: whole_pages } => {
+                self.staging.check_space(
+                    &self.file,
+                    StagedPages { runs: &runs, snapshot_pages: whole_pages },
+                )?;
                 None
             }
-            PageOrder::Install { runs, whole_pages } => {
-                self.install(Received { runs: &runs, whole_pages })?;
+            PageJob::Install { runs, snapshot_pages: whole_pages } => {
+                self.install(StagedPages { runs: &runs, snapshot_pages: whole_pages })?;
                 Some(PageReport::Installed)
             }
-            PageOrder::SideDiscard => {
-                self.side.discard()?;
-                self.end_old_file();
+            PageJob::StagingDiscard => {
+                self.staging.discard()?;
+                self.drop_retired_file();
                 None
             }
         })
@@ -537,7 +540,7 @@ impl Worker for PageWorker {
 }
 
 /// Pages and runs written in one call: within what the kernel takes.
-const NEIGHBOURS_MAX: usize = 256;
+const BUFFERS_PER_WRITE_MAX: usize = 256;
 
 #[cfg(test)]
 #[path = "page_file_test.rs"]

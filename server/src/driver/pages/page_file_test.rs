@@ -20,13 +20,13 @@ fn page(fill: u8, count: usize) -> PageBytes {
 }
 
 #[test]
-fn what_is_written_is_read_through_the_map_after_it_was_verified() {
+fn written_pages_are_verified_and_read_through_the_map() {
     let mut file = opened();
     assert_eq!(file.meta, [Some(Vec::new()), Some(Vec::new())]);
     let bytes = page(7, 3);
-    let order = PageOrder::Write { pages: vec![(10, bytes.clone())] };
+    let order = PageJob::Write { pages: vec![(10, bytes.clone())] };
     assert_eq!(file.worker.work(order).unwrap(), None);
-    let synced = file.worker.work(PageOrder::Sync { interval: 4 }).unwrap();
+    let synced = file.worker.work(PageJob::Sync { interval: 4 }).unwrap();
     assert_eq!(synced, Some(PageReport::Synced { interval: 4 }));
     let read = file.map.pages(PageNumber(10), 3, checksum(&bytes)).unwrap();
     assert_eq!(read, &bytes[..]);
@@ -38,7 +38,7 @@ fn what_is_written_is_read_through_the_map_after_it_was_verified() {
 fn a_page_altered_on_disk_is_an_error_before_its_first_use() {
     let mut file = opened();
     let bytes = page(1, 1);
-    file.worker.work(PageOrder::Write { pages: vec![(2, bytes.clone())] }).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, bytes.clone())] }).unwrap();
     let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
     raw.write_all_at(&[9], 2 * PAGE_SIZE_BYTES as u64 + 100).unwrap();
     let error = file.map.pages(PageNumber(2), 1, checksum(&bytes)).unwrap_err();
@@ -52,7 +52,7 @@ fn a_page_or_run_that_changes_after_it_was_read_is_an_error() {
     let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
     for (first, count) in [(2, 1), (3, 40)] {
         let bytes = page(1, count as usize);
-        file.worker.work(PageOrder::Write { pages: vec![(first, bytes.clone())] }).unwrap();
+        file.worker.work(PageJob::Write { pages: vec![(first, bytes.clone())] }).unwrap();
         file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap();
         raw.write_all_at(&[9], (first + u64::from(count)) * PAGE_SIZE_BYTES as u64 - 1).unwrap();
         let error = file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap_err();
@@ -67,7 +67,7 @@ fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
     // Zeros would match the checksum if the failed read went unnoticed.
     for (fill, readable_pages) in [(1, 0), (2, 17), (0, 0)] {
         let bytes = page(fill, 40);
-        file.worker.work(PageOrder::Write { pages: vec![(32, bytes.clone())] }).unwrap();
+        file.worker.work(PageJob::Write { pages: vec![(32, bytes.clone())] }).unwrap();
         assert_eq!(file.map.pages(PageNumber(32), 40, checksum(&bytes)).unwrap(), &bytes[..]);
         // Truncation raises the same signal as a read error of the disk.
         raw.set_len((32 + readable_pages) * PAGE_SIZE_BYTES as u64).unwrap();
@@ -77,25 +77,25 @@ fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
 }
 
 #[test]
-fn what_another_member_asks_for_is_not_verified_for_the_own_tree() {
+fn copying_pages_for_a_peer_does_not_mark_them_verified() {
     let mut file = opened();
     // The write that was to follow this one is lost.
     let (old, new) = (page(1, 2), page(2, 2));
-    file.worker.work(PageOrder::Write { pages: vec![(2, old.clone())] }).unwrap();
-    let asked = file.map.copy_for_other(PageNumber(2), 2, checksum(&old)).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, old.clone())] }).unwrap();
+    let asked = file.map.read_copy(PageNumber(2), 2, checksum(&old)).unwrap();
     assert_eq!(asked, &old[..]);
     let error = file.map.pages(PageNumber(2), 2, checksum(&new)).unwrap_err();
     assert_eq!(error.found, Some(checksum(&old)));
     // Nor does the own tree's content count as what another one asks for.
     file.map.pages(PageNumber(2), 2, checksum(&old)).unwrap();
-    file.map.copy_for_other(PageNumber(2), 2, checksum(&new)).unwrap_err();
-    file.map.copy_for_other(PageNumber(3), 2, checksum(&old)).unwrap_err();
+    file.map.read_copy(PageNumber(2), 2, checksum(&new)).unwrap_err();
+    file.map.read_copy(PageNumber(3), 2, checksum(&old)).unwrap_err();
 }
 
 #[test]
-fn what_lies_beyond_the_file_is_an_error_not_a_signal() {
+fn reading_beyond_the_file_is_an_error_not_a_signal() {
     let mut file = opened();
-    file.worker.work(PageOrder::Write { pages: vec![(2, page(1, 1))] }).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, page(1, 1))] }).unwrap();
     for (first, count) in [(3, 1), (2, 2), (u64::MAX, 1), (1 << 40, 1)] {
         let error = file.map.pages(PageNumber(first), count, Checksum(0)).unwrap_err();
         assert_eq!(error.found, None);
@@ -105,7 +105,7 @@ fn what_lies_beyond_the_file_is_an_error_not_a_signal() {
 #[test]
 fn meta_pages_are_found_again() {
     let mut file = opened();
-    let order = PageOrder::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
+    let order = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::MetaSynced { interval: 9 }));
     let (_, _, meta) = open(&file.path, None).unwrap();
     assert_eq!(meta[0].as_deref(), Some(&page(0, 1)[..]));
@@ -116,47 +116,45 @@ fn meta_pages_are_found_again() {
 fn punched_pages_take_no_space_and_keep_the_length() {
     use std::os::unix::fs::MetadataExt;
     let mut file = opened();
-    file.worker.work(PageOrder::Write { pages: vec![(2, page(1, 64))] }).unwrap();
-    file.worker.work(PageOrder::Sync { interval: 1 }).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, page(1, 64))] }).unwrap();
+    file.worker.work(PageJob::Sync { interval: 1 }).unwrap();
     let before = std::fs::metadata(&file.path).unwrap();
-    file.worker.work(PageOrder::Punch { runs: vec![(16, 32)] }).unwrap();
+    file.worker.work(PageJob::Punch { runs: vec![(16, 32)] }).unwrap();
     let after = std::fs::metadata(&file.path).unwrap();
     assert_eq!(before.len(), after.len());
     assert!(after.blocks() < before.blocks());
 }
 
 #[test]
-fn space_that_cannot_be_given_back_is_told_once_and_ends_nothing() {
+fn a_failed_hole_punch_is_reported_once_and_is_not_fatal() {
     let mut file = opened();
     // A file that is open for reading only refuses it, as a full disk may.
     file.worker.file = File::open(&file.path).unwrap();
-    let punch = || PageOrder::Punch { runs: vec![(16, 32), (64, 32)] };
+    let punch = || PageJob::Punch { runs: vec![(16, 32), (64, 32)] };
     let told = file.worker.work(punch()).unwrap();
-    assert!(matches!(told, Some(PageReport::NotPunched { .. })), "{told:?}");
+    assert!(matches!(told, Some(PageReport::PunchFailed { .. })), "{told:?}");
     assert_eq!(file.worker.work(punch()).unwrap(), None);
 }
 
 #[test]
-fn installed_pages_are_shown_and_verified_anew() {
+fn installed_pages_are_visible_and_verified_again() {
     let mut file = opened();
     let (old, new) = (page(1, 4), page(2, 4));
     // More stays than comes, so that what comes is copied.
-    file.worker
-        .work(PageOrder::Write { pages: vec![(2, old.clone()), (30, page(1, 20))] })
-        .unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, old.clone()), (30, page(1, 20))] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
     for first in [2, 20] {
         let bytes = new.clone();
         assert_eq!(
-            file.worker.work(PageOrder::SideWrite { first, bytes, is_urgent: false }).unwrap(),
+            file.worker.work(PageJob::StagingWrite { first, bytes, is_urgent: false }).unwrap(),
             None
         );
     }
-    let synced = file.worker.work(PageOrder::SideSync { number: 8 }).unwrap();
-    assert_eq!(synced, Some(PageReport::SideSynced { number: 8 }));
+    let synced = file.worker.work(PageJob::StagingSync { number: 8 }).unwrap();
+    assert_eq!(synced, Some(PageReport::StagingSynced { number: 8 }));
     // The old pages serve until the order to install.
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
-    let order = PageOrder::Install { runs: vec![(2, 4), (20, 4)], whole_pages: Some(50) };
+    let order = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
     let error = file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap_err();
     assert_eq!(error.found, Some(checksum(&new)));
@@ -164,7 +162,7 @@ fn installed_pages_are_shown_and_verified_anew() {
         let read = file.map.pages(PageNumber(first), 4, checksum(&new)).unwrap();
         assert_eq!(read, &new[..]);
     }
-    assert_eq!(file.worker.work(PageOrder::SideDiscard).unwrap(), None);
+    assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     let mut side = file.path.clone().into_os_string();
     side.push(".side");
     assert!(!std::path::Path::new(&side).exists());
@@ -175,42 +173,42 @@ fn a_repaired_page_is_read_again() {
     let mut file = opened();
     let (whole, lost) = (page(1, 4), page(2, 1));
     let pages = vec![(2, whole.clone()), (9, page(3, 1))];
-    file.worker.work(PageOrder::Write { pages }).unwrap();
+    file.worker.work(PageJob::Write { pages }).unwrap();
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &whole[..]);
     file.map.pages(PageNumber(9), 1, checksum(&lost)).unwrap_err();
     file.worker
-        .work(PageOrder::SideWrite { first: 9, bytes: lost.clone(), is_urgent: false })
+        .work(PageJob::StagingWrite { first: 9, bytes: lost.clone(), is_urgent: false })
         .unwrap();
-    let order = PageOrder::Install { runs: vec![(9, 1)], whole_pages: None };
+    let order = PageJob::Install { runs: vec![(9, 1)], snapshot_pages: None };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
     assert_eq!(file.map.pages(PageNumber(9), 1, checksum(&lost)).unwrap(), &lost[..]);
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &whole[..]);
 }
 
 #[test]
-fn a_whole_state_is_shown_through_a_map_of_its_own_once_the_store_is_opened_again() {
+fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     let mut file = opened();
     let (old, new) = (page(1, 30), page(2, 20));
-    file.worker.work(PageOrder::Write { pages: vec![(2, old.clone())] }).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(2, old.clone())] }).unwrap();
     // 22 pages in all, a directory behind them.
     for (first, bytes) in [(2, new.clone()), (22, page(0, 1))] {
-        file.worker.work(PageOrder::SideWrite { first, bytes, is_urgent: false }).unwrap();
+        file.worker.work(PageJob::StagingWrite { first, bytes, is_urgent: false }).unwrap();
     }
-    file.worker.work(PageOrder::SideSync { number: 1 }).unwrap();
-    let order = PageOrder::Install { runs: vec![(2, 20)], whole_pages: Some(22) };
+    file.worker.work(PageJob::StagingSync { number: 1 }).unwrap();
+    let order = PageJob::Install { runs: vec![(2, 20)], snapshot_pages: Some(22) };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
-    let meta = PageOrder::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
+    let meta = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
     file.worker.work(meta).unwrap();
     // Discarded before the map took it, it would be lost.
-    assert_eq!(file.worker.work(PageOrder::SideDiscard).unwrap(), None);
+    assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     assert!(file.map.is_within(2, 30), "the old one is still there, and its length");
     file.map.refresh();
     assert_eq!(file.map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);
     assert!(!file.map.is_within(2, 30));
-    assert_eq!(file.worker.work(PageOrder::SideDiscard).unwrap(), None);
+    assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     assert!(matches!(*file.worker.exchange(), Exchange::None), "the old one has ended");
     // It grows as any page file does, and a start finds it.
-    file.worker.work(PageOrder::Write { pages: vec![(22, old.clone())] }).unwrap();
+    file.worker.work(PageJob::Write { pages: vec![(22, old.clone())] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(22), 30, checksum(&old)).unwrap(), &old[..]);
     file.map.refresh();
     assert_eq!(file.map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);

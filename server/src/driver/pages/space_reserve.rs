@@ -42,20 +42,20 @@ pub struct SpaceReserve {
     size_bytes: u64,
     held_bytes: Mutex<u64>,
     /// Pieces that were ever given up.
-    given_count: AtomicU64,
-    is_short: AtomicBool,
+    released_count: AtomicU64,
+    is_depleted: AtomicBool,
 }
 
 /// Does what needs space, with a reserve where there is one.
 ///
 /// # Errors
 /// Those of `work`; see [`SpaceReserve::with_room`].
-pub fn with_room<T>(
+pub fn retry_if_full<T>(
     reserve: Option<&Arc<SpaceReserve>>,
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     match reserve {
-        Some(reserve) => reserve.with_room(work),
+        Some(reserve) => reserve.retry_if_full(work),
         None => work(),
     }
 }
@@ -79,8 +79,8 @@ impl SpaceReserve {
             // Truncating inside a block rewrites that block, which needs space on btrfs.
             size_bytes: size_bytes.unwrap_or(usual_bytes).next_multiple_of(disk.f_frsize.max(1)),
             held_bytes: Mutex::new(0),
-            given_count: AtomicU64::new(0),
-            is_short: AtomicBool::new(false),
+            released_count: AtomicU64::new(0),
+            is_depleted: AtomicBool::new(false),
             file,
         };
         let found = reserve.file.metadata()?;
@@ -92,7 +92,7 @@ impl SpaceReserve {
             Ok(()) => *reserve.held() = reserve.size_bytes,
             Err(error) if is_disk_full(&error) => {
                 *reserve.held() = held_bytes;
-                reserve.is_short.store(true, Ordering::Release);
+                reserve.is_depleted.store(true, Ordering::Release);
             }
             Err(_) => {
                 // The file system has no such thing: what is full ends the process, as ever.
@@ -104,26 +104,26 @@ impl SpaceReserve {
     }
 
     /// The reserve for what lies at `path`: none where that takes its space from another disk.
-    pub fn of_disk(self: &Arc<SpaceReserve>, path: &Path) -> Option<Arc<SpaceReserve>> {
+    pub fn if_same_disk(self: &Arc<SpaceReserve>, path: &Path) -> Option<Arc<SpaceReserve>> {
         let device = |found: io::Result<std::fs::Metadata>| found.ok().map(|found| found.dev());
         let is_one_disk = device(std::fs::metadata(path)) == device(self.file.metadata());
         is_one_disk.then(|| Arc::clone(self))
     }
 
     /// Whether something of it was given up, or never had.
-    pub fn is_short(&self) -> bool {
-        self.is_short.load(Ordering::Acquire)
+    pub fn is_depleted(&self) -> bool {
+        self.is_depleted.load(Ordering::Acquire)
     }
 
     /// Does what needs space; while the disk is full, gives up pieces of the reserve for it.
     ///
     /// # Errors
     /// Those of `work`; that the disk is full only when nothing is left to give up.
-    pub fn with_room<T>(&self, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub fn retry_if_full<T>(&self, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
-            let given_count = self.given_count.load(Ordering::Acquire);
+            let given_count = self.released_count.load(Ordering::Acquire);
             match work() {
-                Err(error) if is_disk_full(&error) && self.give_up(given_count) => {}
+                Err(error) if is_disk_full(&error) && self.release_piece(given_count) => {}
                 outcome => return outcome,
             }
         }
@@ -138,13 +138,13 @@ impl SpaceReserve {
         let missing_bytes = self.size_bytes - *held_bytes;
         let disk = fstatvfs(&self.file)?;
         let free_bytes = disk.f_bavail * disk.f_frsize;
-        if !self.is_short() || free_bytes < missing_bytes + self.size_bytes / 8 * SLACK_EIGHTHS {
+        if !self.is_depleted() || free_bytes < missing_bytes + self.size_bytes / 8 * SLACK_EIGHTHS {
             return Ok(());
         }
         match self.extend(*held_bytes) {
             Ok(()) => {
                 *held_bytes = self.size_bytes;
-                self.is_short.store(false, Ordering::Release);
+                self.is_depleted.store(false, Ordering::Release);
                 Ok(())
             }
             Err(error) if is_disk_full(&error) => Ok(()),
@@ -154,9 +154,9 @@ impl SpaceReserve {
 
     /// A piece less; false when nothing is left. Who saw `given_count` before it found the disk full may
     /// have room by what another thread gave up since.
-    fn give_up(&self, given_count: u64) -> bool {
+    fn release_piece(&self, given_count: u64) -> bool {
         let mut held_bytes = self.held();
-        if self.given_count.load(Ordering::Acquire) != given_count {
+        if self.released_count.load(Ordering::Acquire) != given_count {
             return true;
         }
         if *held_bytes == 0 {
@@ -167,8 +167,8 @@ impl SpaceReserve {
         let given = self.file.set_len(left_bytes).and_then(|()| self.file.sync_all());
         if given.is_ok() {
             *held_bytes = left_bytes;
-            self.given_count.fetch_add(1, Ordering::Release);
-            self.is_short.store(true, Ordering::Release);
+            self.released_count.fetch_add(1, Ordering::Release);
+            self.is_depleted.store(true, Ordering::Release);
         }
         given.is_ok()
     }
@@ -199,40 +199,40 @@ impl SpaceReserve {
 
 /// What a core knows of the reserve, and has told its program.
 #[derive(Debug)]
-pub struct SpaceWatch {
+pub struct ReserveMonitor {
     reserve: Option<Arc<SpaceReserve>>,
-    is_told_short: bool,
+    is_reported_depleted: bool,
     next_restore_us: u64,
 }
 
-impl SpaceWatch {
+impl ReserveMonitor {
     /// Nothing was told yet.
-    pub fn new(reserve: Option<Arc<SpaceReserve>>) -> SpaceWatch {
-        SpaceWatch { reserve, is_told_short: false, next_restore_us: 0 }
+    pub fn new(reserve: Option<Arc<SpaceReserve>>) -> ReserveMonitor {
+        ReserveMonitor { reserve, is_reported_depleted: false, next_restore_us: 0 }
     }
 
     /// What is to be told, if that has changed.
-    pub fn news(&mut self) -> Option<Input> {
-        let is_short = self.reserve.as_ref().is_some_and(|reserve| reserve.is_short());
-        if is_short == self.is_told_short {
+    pub fn take_change(&mut self) -> Option<Input> {
+        let is_short = self.reserve.as_ref().is_some_and(|reserve| reserve.is_depleted());
+        if is_short == self.is_reported_depleted {
             return None;
         }
-        self.is_told_short = is_short;
-        Some(Input::SpaceShort { is_short })
+        self.is_reported_depleted = is_short;
+        Some(Input::DiskSpaceLow { is_low: is_short })
     }
 
     /// Whether it is time to try to make the reserve whole.
     pub fn wants_restore(&mut self, now_us: u64) -> bool {
-        if !self.is_told_short || now_us < self.next_restore_us {
+        if !self.is_reported_depleted || now_us < self.next_restore_us {
             return false;
         }
-        self.next_restore_us = now_us + RESTORE_DISTANCE_US;
+        self.next_restore_us = now_us + RESTORE_INTERVAL_US;
         true
     }
 }
 
 /// Distance of the attempts to make it whole again.
-const RESTORE_DISTANCE_US: u64 = 2_000_000;
+const RESTORE_INTERVAL_US: u64 = 2_000_000;
 /// What `st_blocks` counts in (stat(2)).
 const BLOCK_SIZE_BYTES: u64 = 512;
 
@@ -245,22 +245,22 @@ mod tests {
     }
 
     #[test]
-    fn work_that_finds_the_disk_full_goes_on_with_the_reserve_until_that_is_gone() {
+    fn a_full_disk_is_retried_until_the_reserve_is_used_up() {
         let directory = tempfile::tempdir().unwrap();
         let size_bytes = 2 * PIECE_SIZE_BYTES + 4096;
         let reserve = SpaceReserve::open(directory.path(), Some(size_bytes)).unwrap();
         assert_eq!(allocated_bytes(directory.path()), size_bytes);
-        assert!(!reserve.is_short());
+        assert!(!reserve.is_depleted());
         let full = || Err::<(), _>(io::Error::from(io::ErrorKind::StorageFull));
         let mut tries = 0;
-        let outcome = reserve.with_room(|| {
+        let outcome = reserve.retry_if_full(|| {
             tries += 1;
             if tries == 3 { Ok(()) } else { full() }
         });
-        assert!(outcome.is_ok() && reserve.is_short());
+        assert!(outcome.is_ok() && reserve.is_depleted());
         assert_eq!(allocated_bytes(directory.path()), 4096);
         let mut tries = 0;
-        let outcome = reserve.with_room(|| {
+        let outcome = reserve.retry_if_full(|| {
             tries += 1;
             full()
         });
@@ -268,12 +268,12 @@ mod tests {
         assert!(is_disk_full(&outcome.unwrap_err()));
         assert_eq!(allocated_bytes(directory.path()), 0);
         reserve.restore().unwrap();
-        assert!(!reserve.is_short(), "this disk is not full");
+        assert!(!reserve.is_depleted(), "this disk is not full");
         assert_eq!(allocated_bytes(directory.path()), size_bytes);
     }
 
     #[test]
-    fn who_finds_the_disk_full_beside_another_has_the_last_piece_too() {
+    fn concurrent_writers_both_retry_after_the_last_piece_is_released() {
         let directory = tempfile::tempdir().unwrap();
         let reserve = SpaceReserve::open(directory.path(), Some(PIECE_SIZE_BYTES)).unwrap();
         // As if each thread met the full disk before the other one asked for room.
@@ -282,10 +282,10 @@ mod tests {
             _ => Ok(()),
         };
         let (mut tries, mut other_tries) = (0, 0);
-        let outcome = reserve.with_room(|| {
+        let outcome = reserve.retry_if_full(|| {
             tries += 1;
             if tries == 1 {
-                let other = reserve.with_room(|| {
+                let other = reserve.retry_if_full(|| {
                     other_tries += 1;
                     full_once(other_tries)
                 });
@@ -298,23 +298,23 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_are_none_of_its_business() {
+    fn other_errors_are_not_retried() {
         let directory = tempfile::tempdir().unwrap();
         let reserve = SpaceReserve::open(directory.path(), Some(PIECE_SIZE_BYTES)).unwrap();
         let mut tries = 0;
-        let outcome = reserve.with_room(|| {
+        let outcome = reserve.retry_if_full(|| {
             tries += 1;
             Err::<(), _>(io::Error::from(io::ErrorKind::PermissionDenied))
         });
-        assert!(outcome.is_err() && tries == 1 && !reserve.is_short());
+        assert!(outcome.is_err() && tries == 1 && !reserve.is_depleted());
     }
 
     #[test]
-    fn a_reserve_is_found_again_grown_shrunk_and_left_out() {
+    fn reopening_grows_shrinks_or_disables_the_reserve() {
         let directory = tempfile::tempdir().unwrap();
         for size_bytes in [4096, 1 << 20, 8192, 0] {
             let reserve = SpaceReserve::open(directory.path(), Some(size_bytes)).unwrap();
-            assert!(!reserve.is_short());
+            assert!(!reserve.is_depleted());
             assert_eq!(allocated_bytes(directory.path()), size_bytes);
         }
         // A hole of the right length holds nothing.

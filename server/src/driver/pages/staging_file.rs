@@ -18,19 +18,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine::page::map::PAGE_SIZE_BYTES;
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::record::Install;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, fstatvfs, seek};
 use rustix::io::Errno;
 
-use super::space_reserve::{SpaceReserve, with_room};
+use super::space_reserve::{SpaceReserve, retry_if_full};
 use super::write_back::WriteBack;
 use crate::data_directory::sync_directory;
 use crate::error::{Fault, is_disk_full};
 
 /// The file beside a page file; there may be none on the disk.
 #[derive(Debug)]
-pub struct SideFile {
+pub struct StagingFile {
     pages_path: PathBuf,
     path: PathBuf,
     file: Option<File>,
@@ -42,12 +42,12 @@ pub struct SideFile {
     /// Held back on the disk, for what has to be written.
     reserve: Option<Arc<SpaceReserve>>,
     /// The disk had no room for something: what is here is of no use.
-    is_short: bool,
+    is_out_of_space: bool,
 }
 
 /// How what was received came into the page file; it is durable there.
 #[derive(Debug)]
-pub enum Placed {
+pub enum InstallOutcome {
     /// By a copy; the page file has at least so many pages.
     Copied {
         /// First page number behind them.
@@ -59,19 +59,19 @@ pub enum Placed {
 
 /// What an install is made of.
 #[derive(Clone, Copy, Debug)]
-pub struct Received<'a> {
+pub struct StagedPages<'a> {
     /// Runs of pages that were received, `(first, count)` ascending.
     pub runs: &'a [(u64, u64)],
     /// Pages of the checkpoint, if the side file has its meta page and directory.
-    pub whole_pages: Option<u64>,
+    pub snapshot_pages: Option<u64>,
 }
 
-impl SideFile {
+impl StagingFile {
     /// Names the one beside a page file; touches nothing.
-    pub fn beside(pages_path: &Path) -> SideFile {
+    pub fn for_page_file(pages_path: &Path) -> StagingFile {
         let mut path = pages_path.as_os_str().to_owned();
-        path.push(SIDE_SUFFIX);
-        SideFile {
+        path.push(STAGING_SUFFIX);
+        StagingFile {
             pages_path: pages_path.to_path_buf(),
             path: path.into(),
             file: None,
@@ -79,13 +79,13 @@ impl SideFile {
             is_name_synced: false,
             chunk: Vec::new(),
             reserve: None,
-            is_short: false,
+            is_out_of_space: false,
         }
     }
 
     /// The same with space that is held back.
-    pub fn with_reserve(self, reserve: Option<Arc<SpaceReserve>>) -> SideFile {
-        SideFile { reserve, ..self }
+    pub fn with_reserve(self, reserve: Option<Arc<SpaceReserve>>) -> StagingFile {
+        StagingFile { reserve, ..self }
     }
 
     /// Whether there is one on the disk.
@@ -106,18 +106,18 @@ impl SideFile {
     /// the first page on for which the disk has no room: [`SideFile::sync`] tells.
     pub fn write(&mut self, first: u64, bytes: &[u8], is_urgent: bool) -> Result<(), Fault> {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
-        if self.is_short && !is_urgent {
+        if self.is_out_of_space && !is_urgent {
             return Ok(());
         }
         let offset = first * PAGE_SIZE_BYTES as u64;
-        let write = |side: &mut SideFile| {
+        let write = |side: &mut StagingFile| {
             let reserve = side.reserve.clone().filter(|_| is_urgent);
-            with_room(reserve.as_ref(), || side.open(true)?.write_all_at(bytes, offset))?;
+            retry_if_full(reserve.as_ref(), || side.open(true)?.write_all_at(bytes, offset))?;
             let file = side.file.as_ref().expect("just written");
             side.write_back.wrote(file, bytes.len()).map(|_| ())
         };
         match write(self) {
-            Err(error) if is_disk_full(&error) && !is_urgent => self.is_short = true,
+            Err(error) if is_disk_full(&error) && !is_urgent => self.is_out_of_space = true,
             written => written.map_err(|error| {
                 let what = "write into the side file";
                 Fault::Pages { what, first, error }
@@ -128,10 +128,10 @@ impl SideFile {
 
     /// Makes everything written durable, and the file's name. False if the disk had no room for all.
     pub fn sync(&mut self) -> Result<bool, Fault> {
-        if self.is_short {
+        if self.is_out_of_space {
             return Ok(false);
         }
-        let sync = |side: &mut SideFile| {
+        let sync = |side: &mut StagingFile| {
             side.open(true)?.sync_data()?;
             if !side.is_name_synced {
                 sync_directory(side.path.parent().expect("it lies in the data directory"))?;
@@ -140,30 +140,30 @@ impl SideFile {
             Ok(())
         };
         match sync(self) {
-            Err(error) if is_disk_full(&error) => self.is_short = true,
+            Err(error) if is_disk_full(&error) => self.is_out_of_space = true,
             synced => synced.map_err(|error| {
                 let what = "sync of the side file";
                 Fault::Pages { what, first: 2, error }
             })?,
         }
-        Ok(!self.is_short)
+        Ok(!self.is_out_of_space)
     }
 
     /// Looks whether the disk has room for an install, before anything depends on it:
     /// [`SideFile::sync`] tells.
-    pub fn look_for_room(&mut self, pages: &File, received: Received<'_>) -> Result<(), Fault> {
-        if self.is_short {
+    pub fn check_space(&mut self, pages: &File, received: StagedPages<'_>) -> Result<(), Fault> {
+        if self.is_out_of_space {
             return Ok(());
         }
-        let way = self.cheaper_way(pages, received);
+        let way = self.plan_install(pages, received);
         let way = way.map_err(|error| Fault::Pages { what: "look for room", first: 2, error })?;
-        self.is_short = !way.has_room;
+        self.is_out_of_space = !way.fits;
         Ok(())
     }
 
     /// Which way writes less, or takes less room if that one has none.
-    fn cheaper_way(&mut self, pages: &File, received: Received<'_>) -> io::Result<Way> {
-        let Received { runs, whole_pages } = received;
+    fn plan_install(&mut self, pages: &File, received: StagedPages<'_>) -> io::Result<InstallPlan> {
+        let StagedPages { runs, snapshot_pages: whole_pages } = received;
         let side = self.open(false)?;
         let disk = fstatvfs(side)?;
         let free_pages = disk.f_bavail * disk.f_frsize / PAGE_SIZE_BYTES as u64;
@@ -171,7 +171,7 @@ impl SideFile {
         let copied: u64 = runs.clone().map(|run| holes_in(pages, run)).sum();
         let length = pages.metadata()?.len() / PAGE_SIZE_BYTES as u64;
         let Some(whole_pages) = whole_pages else {
-            return Ok(Way { is_rename: false, has_room: copied <= free_pages });
+            return Ok(InstallPlan { is_rename: false, fits: copied <= free_pages });
         };
         let kept = gaps_of(received.runs, length.min(whole_pages));
         let old = kept.iter().flat_map(|gap| data_in(pages, gap.clone()));
@@ -180,21 +180,25 @@ impl SideFile {
         let is_less = kept.into_iter().map(count).sum::<u64>() <= runs.map(count).sum();
         let has_room = if is_less { added } else { copied } <= free_pages;
         let is_rename = if has_room { is_less } else { added <= copied };
-        Ok(Way { is_rename, has_room: added.min(copied) <= free_pages })
+        Ok(InstallPlan { is_rename, fits: added.min(copied) <= free_pages })
     }
 
     /// Puts what was received into its places in the page file, `pages`, durably.
-    pub fn install(&mut self, pages: &File, received: Received<'_>) -> Result<Placed, Fault> {
-        let Received { runs, whole_pages } = received;
+    pub fn install(
+        &mut self,
+        pages: &File,
+        received: StagedPages<'_>,
+    ) -> Result<InstallOutcome, Fault> {
+        let StagedPages { runs, snapshot_pages: whole_pages } = received;
         if let Some(whole_pages) = whole_pages
-            && let Some(file) = self.maybe_take_place(pages, runs, whole_pages)?
+            && let Some(file) = self.try_install_by_rename(pages, runs, whole_pages)?
         {
-            return Ok(Placed::Renamed(file));
+            return Ok(InstallOutcome::Renamed(file));
         }
         let end = self.copy_to(pages, runs)?;
         let synced = pages.sync_data();
         synced.map_err(|error| Fault::Pages { what: "sync", first: 2, error })?;
-        Ok(Placed::Copied { end })
+        Ok(InstallOutcome::Copied { end })
     }
 
     /// Copies runs of pages to their places in `pages`; returns the first page number behind them.
@@ -211,12 +215,12 @@ impl SideFile {
                 Ok(side) => {
                     copy_pages(side, pages, first..end, &mut chunk, &mut write_back, reserve)
                 }
-                Err(error) => Err(NotCopied::Read(error)),
+                Err(error) => Err(CopyError::Read(error)),
             };
             self.chunk = chunk;
             copied.map_err(|failed| match failed {
-                NotCopied::Read(error) => Fault::SideFile { first, error },
-                NotCopied::Write(error) => {
+                CopyError::Read(error) => Fault::StagingFile { first, error },
+                CopyError::Write(error) => {
                     Fault::Pages { what: "copy from the side file", first, error }
                 }
             })?;
@@ -226,7 +230,7 @@ impl SideFile {
 
     /// The side file becomes the page file, if that is the cheaper way: what `pages` has outside of
     /// `runs` is added to it first. `None` if it is not done; nothing has changed then.
-    fn maybe_take_place(
+    fn try_install_by_rename(
         &mut self,
         pages: &File,
         runs: &[(u64, u64)],
@@ -234,8 +238,8 @@ impl SideFile {
     ) -> Result<Option<File>, Fault> {
         let fault = |what: &'static str| move |error| Fault::Pages { what, first: 2, error };
         let length = pages.metadata().map_err(fault("length"))?.len() / PAGE_SIZE_BYTES as u64;
-        let received = Received { runs, whole_pages: Some(whole_pages) };
-        if !self.cheaper_way(pages, received).map_err(fault("look for room"))?.is_rename {
+        let received = StagedPages { runs, snapshot_pages: Some(whole_pages) };
+        if !self.plan_install(pages, received).map_err(fault("look for room"))?.is_rename {
             return Ok(None);
         }
         // What was received has to be there before the old pages are given up.
@@ -252,53 +256,59 @@ impl SideFile {
         let mut write_back = WriteBack::default();
         for gap in gaps_of(runs, length.min(whole_pages)) {
             let first = gap.start;
-            match keep_pages(pages, side, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
+            match copy_sparse(pages, side, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
                 Ok(()) => {}
                 // What cannot be read may be what nobody needs any more: copied in the other
                 // direction it is not looked at.
-                Err(NotCopied::Read(_)) => return Ok(None),
-                Err(NotCopied::Write(error)) => {
+                Err(CopyError::Read(_)) => return Ok(None),
+                Err(CopyError::Write(error)) => {
                     return Err(Fault::Pages { what: "copy into the side file", first, error });
                 }
             }
         }
         side.sync_data().map_err(fault("sync of the side file"))?;
-        with_room(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
+        retry_if_full(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
             .map_err(fault("rename of the side file"))?;
         let parent = self.path.parent().expect("it lies in the data directory");
         sync_directory(parent).map_err(fault("sync of the directory"))?;
         let file = self.file.take();
-        self.forget();
+        self.reset();
         Ok(Some(file.expect("it was open")))
     }
 
     /// What a start does with the side file of an earlier process: if the WAL says that a state is
     /// being installed (`install`), and this is it, that is done from the beginning, the meta page
     /// last; then nothing is left to do, and the file is removed. Says whether it was done.
-    pub fn finish(&mut self, pages: &File, install: Option<Install>) -> Result<bool, Fault> {
+    pub fn resume_install(
+        &mut self,
+        pages: &File,
+        install: Option<Install>,
+    ) -> Result<bool, Fault> {
         let Some(install) = install else { return self.discard().map(|()| false) };
         let Ok(side) = self.open(false) else { return Ok(false) };
         let mut read = |first: u64, bytes: &mut [u8]| {
             let offset = first.checked_mul(PAGE_SIZE_BYTES as u64);
             offset.is_some_and(|offset| side.read_exact_at(bytes, offset).is_ok())
         };
-        let Some(directory) = Directory::decode(install, &mut read) else {
+        let Some(directory) = Manifest::decode(install, &mut read) else {
             // Not the one: it stays for who wants to look at it, and the start is refused.
             return Ok(false);
         };
         let meta = directory.meta();
-        let received = Received { runs: &directory.runs, whole_pages: Some(meta.page_count) };
+        let received = StagedPages { runs: &directory.runs, snapshot_pages: Some(meta.page_count) };
         match self.install(pages, received) {
-            Ok(Placed::Renamed(_)) => return Ok(true),
-            Ok(Placed::Copied { .. }) => {}
+            Ok(InstallOutcome::Renamed(_)) => return Ok(true),
+            Ok(InstallOutcome::Copied { .. }) => {}
             // It would not be read the next time either: the start goes on as if it were gone.
-            Err(Fault::SideFile { .. }) => return Ok(false),
+            Err(Fault::StagingFile { .. }) => return Ok(false),
             Err(fault) => return Err(fault),
         }
         let slot = meta.slot();
         let write_meta = || {
             let offset = slot * PAGE_SIZE_BYTES as u64;
-            with_room(self.reserve.as_ref(), || pages.write_all_at(&directory.meta_page, offset))?;
+            retry_if_full(self.reserve.as_ref(), || {
+                pages.write_all_at(&directory.meta_page, offset)
+            })?;
             pages.sync_data()
         };
         let written = write_meta();
@@ -308,7 +318,7 @@ impl SideFile {
 
     /// Deletes it, if it is there.
     pub fn discard(&mut self) -> Result<(), Fault> {
-        self.forget();
+        self.reset();
         match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(Fault::Pages { what: "removal of the side file", first: 2, error })
@@ -317,22 +327,22 @@ impl SideFile {
         }
     }
 
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.file = None;
         self.write_back = WriteBack::default();
         self.is_name_synced = false;
         self.chunk = Vec::new();
-        self.is_short = false;
+        self.is_out_of_space = false;
     }
 }
 
 /// How an install is to be done.
 #[derive(Clone, Copy, Debug)]
-struct Way {
+struct InstallPlan {
     /// The side file becomes the page file.
     is_rename: bool,
     /// The disk has room for it.
-    has_room: bool,
+    fits: bool,
 }
 
 /// What lies between runs, from page 2 to `end`.
@@ -351,7 +361,7 @@ fn gaps_of(runs: &[(u64, u64)], end: u64) -> Vec<Range<u64>> {
 
 /// Why pages were not copied.
 #[derive(Debug)]
-enum NotCopied {
+enum CopyError {
     /// They cannot be read.
     Read(io::Error),
     /// They cannot be written.
@@ -366,30 +376,30 @@ fn copy_pages(
     chunk: &mut Vec<u8>,
     write_back: &mut WriteBack,
     reserve: Option<&Arc<SpaceReserve>>,
-) -> Result<(), NotCopied> {
+) -> Result<(), CopyError> {
     chunk.resize(COPY_CHUNK_PAGES * PAGE_SIZE_BYTES, 0);
     let mut page = pages.start;
     while page < pages.end {
         let left = usize::try_from(pages.end - page).unwrap_or(usize::MAX);
         let bytes = &mut chunk[..left.min(COPY_CHUNK_PAGES) * PAGE_SIZE_BYTES];
         let offset = page * PAGE_SIZE_BYTES as u64;
-        from.read_exact_at(bytes, offset).map_err(NotCopied::Read)?;
-        with_room(reserve, || to.write_all_at(bytes, offset)).map_err(NotCopied::Write)?;
-        write_back.wrote(to, bytes.len()).map_err(NotCopied::Write)?;
+        from.read_exact_at(bytes, offset).map_err(CopyError::Read)?;
+        retry_if_full(reserve, || to.write_all_at(bytes, offset)).map_err(CopyError::Write)?;
+        write_back.wrote(to, bytes.len()).map_err(CopyError::Write)?;
         page += (bytes.len() / PAGE_SIZE_BYTES) as u64;
     }
     Ok(())
 }
 
 /// As [`copy_pages`], and holes stay holes: free pages whose space was given back.
-fn keep_pages(
+fn copy_sparse(
     from: &File,
     to: &File,
     pages: Range<u64>,
     chunk: &mut Vec<u8>,
     write_back: &mut WriteBack,
     reserve: Option<&Arc<SpaceReserve>>,
-) -> Result<(), NotCopied> {
+) -> Result<(), CopyError> {
     let size = PAGE_SIZE_BYTES as u64;
     let mut page = pages.start;
     let end = pages.end;
@@ -439,7 +449,7 @@ fn holes_in(file: &File, pages: Range<u64>) -> u64 {
 }
 
 /// The side file is called as the page file with this at the end.
-const SIDE_SUFFIX: &str = ".side";
+const STAGING_SUFFIX: &str = ".side";
 const COPY_CHUNK_PAGES: usize = 16;
 
 #[cfg(test)]

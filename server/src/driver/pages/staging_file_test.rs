@@ -11,9 +11,9 @@ fn page(fill: u8, count: usize) -> Vec<u8> {
     vec![fill; count * PAGE_SIZE_BYTES]
 }
 
-fn opened() -> (SideFile, File, tempfile::TempDir) {
+fn opened() -> (StagingFile, File, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let side = SideFile::beside(&directory.path().join("default.pages"));
+    let side = StagingFile::for_page_file(&directory.path().join("default.pages"));
     let pages = OpenOptions::new()
         .read(true)
         .write(true)
@@ -45,7 +45,7 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
         assert_eq!(fills, [1, 2, 2, 1, 2, 2, 1, 3, 3].map(Some));
         assert_eq!(fill_of(&pages, 502), None);
         // Another process finds what this one synced.
-        side = SideFile::beside(&directory.path().join("default.pages"));
+        side = StagingFile::for_page_file(&directory.path().join("default.pages"));
     }
     side.discard().unwrap();
     side.discard().unwrap();
@@ -53,7 +53,7 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
 }
 
 #[test]
-fn what_was_never_written_is_a_fault_not_zeros() {
+fn copying_an_unwritten_page_is_a_fault() {
     let (mut side, pages, _directory) = opened();
     let fault = side.copy_to(&pages, &[(2, 1)]).unwrap_err();
     assert!(fault.to_string().contains("side file: page 2"), "{fault}");
@@ -65,23 +65,23 @@ fn what_was_never_written_is_a_fault_not_zeros() {
 }
 
 /// Meta page of a checkpoint of 40 pages, its last entry, and the runs that were received.
-fn directory_of(runs: &[(u64, u64)]) -> Directory {
+fn directory_of(runs: &[(u64, u64)]) -> Manifest {
     let meta = Meta {
         group: 1,
         interval: 5,
         applied_index: 70,
         page_count: 40,
         trees: Default::default(),
-        buried: Vec::new(),
+        range_tombstones: Vec::new(),
         state: Vec::new(),
         pending: PageRef::NONE,
         indexes: [PageRef::NONE; META_INDEXES_MAX],
     };
     let last = EntryId { index: 70, term: 3 };
-    Directory { last, meta_page: meta.encode(), runs: runs.to_vec() }
+    Manifest { last, meta_page: meta.encode(), runs: runs.to_vec() }
 }
 
-fn receive(side: &mut SideFile, directory: &Directory) {
+fn receive(side: &mut StagingFile, directory: &Manifest) {
     for (n, (first, count)) in directory.runs.iter().enumerate() {
         side.write(*first, &page(2 + n as u8, *count as usize), false).unwrap();
     }
@@ -98,7 +98,7 @@ fn meta_of(pages: &File) -> Option<Meta> {
 }
 
 #[test]
-fn an_install_whose_pages_cannot_be_read_any_more_is_as_good_as_gone() {
+fn an_unreadable_staging_file_is_not_installed() {
     // The last run lies where the file has ended.
     let directory = directory_of(&[(4, 2), (50, 2)]);
     let (mut side, pages, opened) = opened();
@@ -109,14 +109,14 @@ fn an_install_whose_pages_cannot_be_read_any_more_is_as_good_as_gone() {
     }
     assert!(side.sync().unwrap());
     for _ in 0..2 {
-        let mut next = SideFile::beside(&opened.path().join("default.pages"));
-        assert!(!next.finish(&pages, Some(directory.install())).unwrap());
+        let mut next = StagingFile::for_page_file(&opened.path().join("default.pages"));
+        assert!(!next.resume_install(&pages, Some(directory.install())).unwrap());
         assert!(next.exists() && meta_of(&pages).is_none(), "nothing counts of it");
     }
     // A page file that cannot be written is another matter.
     let path = opened.path().join("default.pages");
     let read_only = File::open(&path).unwrap();
-    let fault = side.finish(&read_only, Some(directory.install())).unwrap_err();
+    let fault = side.resume_install(&read_only, Some(directory.install())).unwrap_err();
     assert!(matches!(fault, Fault::Pages { .. }), "{fault}");
 }
 
@@ -131,29 +131,29 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
     // As far as a crash may have let it come, and not at all.
     for copied in [0, 1, 2] {
         side.copy_to(&pages, &directory.runs[..copied]).unwrap();
-        let mut next = SideFile::beside(&path);
+        let mut next = StagingFile::for_page_file(&path);
         let kept = std::fs::read(&side_path).unwrap();
-        assert!(next.finish(&pages, Some(directory.install())).unwrap());
+        assert!(next.resume_install(&pages, Some(directory.install())).unwrap());
         let fills = [3, 4, 5, 6, 30, 38, 39].map(|number| fill_of(&pages, number));
         assert_eq!(fills, [1, 2, 2, 1, 3, 3, 1].map(Some));
         assert_eq!(meta_of(&pages), Some(directory.meta()));
         assert!(!next.exists(), "nothing is left to do");
         std::fs::write(&side_path, kept).unwrap();
         pages.write_all_at(&page(1, 40), 0).unwrap();
-        side = SideFile::beside(&path);
+        side = StagingFile::for_page_file(&path);
     }
     // Another state than the WAL speaks of: nothing is touched, and the start is refused later.
     let install = directory.install();
     let other = Install { checksum: install.checksum ^ 1, ..install };
-    assert!(!SideFile::beside(&path).finish(&pages, Some(other)).unwrap());
+    assert!(!StagingFile::for_page_file(&path).resume_install(&pages, Some(other)).unwrap());
     assert!(side.exists() && fill_of(&pages, 4) == Some(1));
     // A transfer that never came to its install.
-    assert!(!SideFile::beside(&path).finish(&pages, None).unwrap());
+    assert!(!StagingFile::for_page_file(&path).resume_install(&pages, None).unwrap());
     assert!(!side.exists() && fill_of(&pages, 4) == Some(1));
 }
 
 #[test]
-fn where_most_of_a_state_was_received_it_takes_the_page_files_place() {
+fn a_mostly_complete_snapshot_is_installed_by_rename() {
     let directory = directory_of(&[(4, 2), (10, 28)]);
     let expected = [2, 3, 4, 5, 6, 9, 10, 37, 38, 39];
     // How far a crash let an install come before: gaps that were added.
@@ -166,14 +166,14 @@ fn where_most_of_a_state_was_received_it_takes_the_page_files_place() {
             for (first, count) in [(2, 2), (6, 4), (38, 2)].into_iter().take(added) {
                 side.write(first, &page(1, count), false).unwrap();
             }
-            let mut side = SideFile::beside(&path);
+            let mut side = StagingFile::for_page_file(&path);
             if is_start {
-                assert!(side.finish(&pages, Some(directory.install())).unwrap());
+                assert!(side.resume_install(&pages, Some(directory.install())).unwrap());
             } else {
                 let runs = &directory.runs;
-                let received = Received { runs, whole_pages: Some(40) };
+                let received = StagedPages { runs, snapshot_pages: Some(40) };
                 let placed = side.install(&pages, received).unwrap();
-                assert!(matches!(placed, Placed::Renamed(_)), "{placed:?}");
+                assert!(matches!(placed, InstallOutcome::Renamed(_)), "{placed:?}");
             }
             assert!(!side.exists());
             let pages = File::open(&path).unwrap();
@@ -188,7 +188,7 @@ fn where_most_of_a_state_was_received_it_takes_the_page_files_place() {
 }
 
 #[test]
-fn free_pages_without_space_have_none_afterwards() {
+fn an_install_by_rename_preserves_holes() {
     use std::os::unix::fs::MetadataExt;
     let directory = directory_of(&[(2, 10), (25, 15)]);
     let (mut side, pages, opened) = opened();
@@ -199,9 +199,9 @@ fn free_pages_without_space_have_none_afterwards() {
     side.write(16, &page(9, 2), false).unwrap();
     receive(&mut side, &directory);
     let blocks_before = side.open(false).unwrap().metadata().unwrap().blocks();
-    let received = Received { runs: &directory.runs, whole_pages: Some(40) };
+    let received = StagedPages { runs: &directory.runs, snapshot_pages: Some(40) };
     let placed = side.install(&pages, received).unwrap();
-    assert!(matches!(placed, Placed::Renamed(_)), "{placed:?}");
+    assert!(matches!(placed, InstallOutcome::Renamed(_)), "{placed:?}");
     let pages = File::open(opened.path().join("default.pages")).unwrap();
     let fills = [11, 12, 13, 14, 16, 21, 22, 24, 25].map(|number| fill_of(&pages, number));
     assert_eq!(fills, [2, 1, 1, 0, 0, 0, 1, 1, 3].map(Some));
@@ -211,24 +211,24 @@ fn free_pages_without_space_have_none_afterwards() {
 }
 
 #[test]
-fn what_would_take_the_place_of_a_page_file_is_all_there() {
+fn a_truncated_staging_file_is_not_renamed() {
     let (mut side, pages, _directory) = opened();
     pages.write_all_at(&page(1, 4), 0).unwrap();
     side.write(4, &page(2, 36), false).unwrap();
     let runs = &[(4, 36)];
-    let fault = side.install(&pages, Received { runs, whole_pages: Some(40) }).unwrap_err();
+    let fault = side.install(&pages, StagedPages { runs, snapshot_pages: Some(40) }).unwrap_err();
     assert!(fault.to_string().contains("length of the side file"), "{fault}");
     // Without a directory it is copied.
-    let placed = side.install(&pages, Received { runs, whole_pages: None }).unwrap();
-    assert!(matches!(placed, Placed::Copied { end: 40 }), "{placed:?}");
+    let placed = side.install(&pages, StagedPages { runs, snapshot_pages: None }).unwrap();
+    assert!(matches!(placed, InstallOutcome::Copied { end: 40 }), "{placed:?}");
     assert_eq!(fill_of(&pages, 39), Some(2));
 }
 
 #[test]
-fn a_side_file_of_the_last_transfer_does_not_hold_the_next_one_up() {
+fn a_discarded_staging_file_leaves_nothing_for_the_next_snapshot() {
     let (mut side, pages, directory) = opened();
     side.write(2, &page(9, 5), false).unwrap();
-    let mut next = SideFile::beside(&directory.path().join("default.pages"));
+    let mut next = StagingFile::for_page_file(&directory.path().join("default.pages"));
     next.discard().unwrap();
     next.write(3, &page(7, 1), false).unwrap();
     assert!(next.sync().unwrap());
@@ -238,10 +238,10 @@ fn a_side_file_of_the_last_transfer_does_not_hold_the_next_one_up() {
 }
 
 #[test]
-fn what_the_disk_has_no_room_for_is_told_by_the_next_sync_until_it_is_discarded() {
+fn sync_reports_lack_of_space_until_the_file_is_discarded() {
     let (mut side, pages, _directory) = opened();
-    let look = |side: &mut SideFile, runs, whole_pages| {
-        side.look_for_room(&pages, Received { runs, whole_pages }).unwrap();
+    let look = |side: &mut StagingFile, runs, whole_pages| {
+        side.check_space(&pages, StagedPages { runs, snapshot_pages: whole_pages }).unwrap();
         side.sync().unwrap()
     };
     pages.write_all_at(&page(1, 4), 0).unwrap();

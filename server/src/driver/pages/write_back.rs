@@ -14,7 +14,7 @@ use std::os::fd::AsRawFd;
 /// How much of a file has not begun to be written back; one writer, one file at a time.
 #[derive(Debug, Default)]
 pub struct WriteBack {
-    waiting_size_bytes: usize,
+    dirty_bytes: usize,
 }
 
 impl WriteBack {
@@ -24,37 +24,37 @@ impl WriteBack {
     /// # Errors
     /// What the disk says of bytes written before.
     pub fn wrote(&mut self, file: &File, size_bytes: usize) -> io::Result<bool> {
-        self.waiting_size_bytes += size_bytes;
-        if self.waiting_size_bytes < PIECE_SIZE_BYTES {
+        self.dirty_bytes += size_bytes;
+        if self.dirty_bytes < BATCH_SIZE_BYTES {
             return Ok(false);
         }
-        self.end_piece(file).map(|()| true)
+        self.start_remainder(file).map(|()| true)
     }
 
     /// Begins with what is left of a piece: the next one is some time away.
     ///
     /// # Errors
     /// What the disk says of bytes written before.
-    pub fn end_piece(&mut self, file: &File) -> io::Result<()> {
-        let is_empty = std::mem::take(&mut self.waiting_size_bytes) == 0;
-        if is_empty { Ok(()) } else { begin(file) }
+    pub fn start_remainder(&mut self, file: &File) -> io::Result<()> {
+        let is_empty = std::mem::take(&mut self.dirty_bytes) == 0;
+        if is_empty { Ok(()) } else { start_write_back(file) }
     }
 }
 
 /// Waits for what of the file is on its way, and begins with all that is not.
-fn begin(file: &File) -> io::Result<()> {
+fn start_write_back(file: &File) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: the call touches no memory of this process, and the descriptor is open as long as
     // `file` is borrowed.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
         return Ok(());
     }
-    without_places(io::Error::last_os_error())
+    ignore_unsupported(io::Error::last_os_error())
 }
 
 /// A file system without the call writes back when it likes: slower for others, not wrong. Anything else may
 /// be a write that failed, of which the sync at the end would not hear again.
-fn without_places(error: io::Error) -> io::Result<()> {
+fn ignore_unsupported(error: io::Error) -> io::Result<()> {
     match error.raw_os_error() {
         Some(libc::ENOSYS | libc::ESPIPE) => Ok(()),
         _ => Err(error),
@@ -62,7 +62,7 @@ fn without_places(error: io::Error) -> io::Result<()> {
 }
 
 /// Bytes that are worth a request to the disk, and that it takes in well under a millisecond.
-const PIECE_SIZE_BYTES: usize = 256 << 10;
+const BATCH_SIZE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_begins_to_leave_piece_by_piece() {
+    fn write_back_starts_once_per_batch() {
         let file = tempfile::tempfile().unwrap();
         let mut write_back = WriteBack::default();
         let page = vec![7; 4096];
@@ -82,31 +82,31 @@ mod tests {
                 write_back.wrote(&file, page.len()).unwrap()
             })
             .count();
-        assert_eq!(pieces, 200 * 4096 / PIECE_SIZE_BYTES);
-        assert!(write_back.wrote(&file, PIECE_SIZE_BYTES).unwrap(), "more than a piece at once");
+        assert_eq!(pieces, 200 * 4096 / BATCH_SIZE_BYTES);
+        assert!(write_back.wrote(&file, BATCH_SIZE_BYTES).unwrap(), "more than a piece at once");
     }
 
     #[test]
-    fn a_piece_may_end_before_it_is_full() {
+    fn a_partial_batch_can_be_started() {
         let file = tempfile::tempfile().unwrap();
         let mut write_back = WriteBack::default();
         file.write_all_at(&[7; 4096], 0).unwrap();
         assert!(!write_back.wrote(&file, 4096).unwrap());
-        write_back.end_piece(&file).unwrap();
-        assert_eq!(write_back.waiting_size_bytes, 0);
-        assert!(!write_back.wrote(&file, PIECE_SIZE_BYTES - 4096).unwrap(), "it was counted twice");
+        write_back.start_remainder(&file).unwrap();
+        assert_eq!(write_back.dirty_bytes, 0);
+        assert!(!write_back.wrote(&file, BATCH_SIZE_BYTES - 4096).unwrap(), "it was counted twice");
     }
 
     #[test]
     fn a_write_that_failed_is_an_error() {
         for errno in [libc::EIO, libc::ENOSPC, libc::EINVAL] {
-            assert!(without_places(io::Error::from_raw_os_error(errno)).is_err());
+            assert!(ignore_unsupported(io::Error::from_raw_os_error(errno)).is_err());
         }
-        assert!(without_places(io::Error::from_raw_os_error(libc::ENOSYS)).is_ok());
+        assert!(ignore_unsupported(io::Error::from_raw_os_error(libc::ENOSYS)).is_ok());
     }
 
     #[test]
-    fn what_has_no_places_is_no_error() {
+    fn an_unseekable_file_is_not_an_error() {
         let (reader, writer) = std::io::pipe().unwrap();
         let file = File::from(std::os::fd::OwnedFd::from(writer));
         assert!(WriteBack::default().wrote(&file, 1 << 20).unwrap());

@@ -17,18 +17,18 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::executor;
 use super::ring::RingWalWriter;
-use crate::driver::pages::space_reserve::{SpaceReserve, with_room};
+use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::wal::open_segments::OpenSegment;
 use crate::driver::wal::writer::WalWriter;
 
 /// What was refused.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ProbeError {
     what: &'static str,
     error: io::Error,
 }
 
-impl Refusal {
+impl ProbeError {
     /// What a user can do about it.
     pub fn remedy(&self) -> &'static str {
         match self.error.raw_os_error() {
@@ -44,7 +44,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.what, self.error)
     }
@@ -52,41 +52,41 @@ impl fmt::Display for Refusal {
 
 /// Tries an executor, the ring, its eventfd and one linked write in the WAL's directory. On a full disk
 /// that takes some of the reserve, if there is one on it.
-pub fn probe(wal_directory: &Path, reserve: Option<&Arc<SpaceReserve>>) -> Result<(), Refusal> {
+pub fn probe(wal_directory: &Path, reserve: Option<&Arc<SpaceReserve>>) -> Result<(), ProbeError> {
     let path = wal_directory.join("preparing-probe-uring");
     // What the ring writes has its place already: a full disk is no refusal of io_uring.
-    let written = with_room(reserve, || fs::write(&path, [0; BLOCK_SIZE_BYTES]));
+    let written = retry_if_full(reserve, || fs::write(&path, [0; BLOCK_SIZE_BYTES]));
     let outcome = written
         .and_then(|()| fs::File::options().write(true).open(&path))
-        .map_err(refused(FILE))
+        .map_err(failed(FILE))
         .and_then(|file| probe_on_thread(OpenSegment::new(file, reserve.cloned())));
     // Cleared at the next start if it stays.
     let _ = fs::remove_file(&path);
     outcome
 }
 
-fn probe_on_thread(open: OpenSegment) -> Result<(), Refusal> {
+fn probe_on_thread(open: OpenSegment) -> Result<(), ProbeError> {
     let thread = std::thread::Builder::new()
         .name("uring-probe".to_owned())
         .spawn(move || probe_here(open))
-        .map_err(refused("a thread"))?;
+        .map_err(failed("a thread"))?;
     thread.join().expect("a panic ends the process")
 }
 
 const FILE: &str = "a file in the WAL's directory";
 
-fn refused(what: &'static str) -> impl FnOnce(io::Error) -> Refusal {
-    move |error| Refusal { what, error }
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> ProbeError {
+    move |error| ProbeError { what, error }
 }
 
-fn probe_here(open: OpenSegment) -> Result<(), Refusal> {
-    probe_bare_ring().map_err(refused("io_uring"))?;
-    let executor = executor().map_err(refused("an executor on io_uring"))?;
+fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
+    probe_bare_ring().map_err(failed("io_uring"))?;
+    let executor = executor().map_err(failed("an executor on io_uring"))?;
     executor.run(async {
-        let mut writer = RingWalWriter::new().map_err(refused("a ring for the WAL"))?;
+        let mut writer = RingWalWriter::new().map_err(failed("a ring for the WAL"))?;
         let segment = SegmentId(1);
         writer.attach(segment, open);
-        write_once(&mut writer, segment).map_err(refused("a linked write and sync"))
+        write_once(&mut writer, segment).map_err(failed("a linked write and sync"))
     })
 }
 
@@ -110,7 +110,7 @@ fn write_once(writer: &mut RingWalWriter, segment: SegmentId) -> io::Result<()> 
         if !inputs.is_empty() {
             return Ok(());
         }
-        if ANSWER_WAIT_MAX < began.elapsed() {
+        if WRITE_TIMEOUT < began.elapsed() {
             return Err(io::ErrorKind::TimedOut.into());
         }
         // What ended since has made its event already, and would not make another one.
@@ -128,7 +128,7 @@ fn write_once(writer: &mut RingWalWriter, segment: SegmentId) -> io::Result<()> 
 
 /// A disk that is slower than this is slow with every driver; it does not speak against io_uring,
 /// but a start must come to an end.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -146,7 +146,7 @@ mod tests {
 
     /// In memory a write ends while the last one's event is read.
     #[test]
-    fn no_event_is_waited_for_that_was_there() {
+    fn the_probe_does_not_sleep_through_a_completion() {
         let Ok(mut writer) = RingWalWriter::new() else {
             return println!("skipped: io_uring is refused here");
         };
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_do() {
+    fn a_probe_error_has_a_remedy() {
         for (errno, part) in [
             (libc::EPERM, "seccomp"),
             (libc::EINVAL, "Linux 6.1"),
@@ -169,14 +169,14 @@ mod tests {
             (libc::ENOMEM, "memlock"),
         ] {
             let error = io::Error::from_raw_os_error(errno);
-            let refusal = Refusal { what: "a ring", error };
+            let refusal = ProbeError { what: "a ring", error };
             assert!(refusal.remedy().contains(part));
             assert!(refusal.to_string().starts_with("a ring: "));
         }
     }
 
     #[test]
-    fn what_cannot_be_written_is_a_refusal() {
+    fn an_unwritable_directory_fails_the_probe() {
         assert!(probe(Path::new("/proc/self/nowhere"), None).is_err());
     }
 }

@@ -24,7 +24,7 @@ use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 use shard::input::Input;
 
-use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncWay};
+use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncMode};
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
 
@@ -88,9 +88,9 @@ impl RingWalWriter {
         let first = opcode::Write::new(descriptor, bytes.as_ptr(), size).offset(write.offset_bytes);
         let second = opcode::Fsync::new(descriptor).flags(types::FsyncFlags::DATASYNC);
         // A write that is durable by itself leaves nothing to be synced, so that is done already.
-        let (first, second, synced) = match open.way() {
-            SyncWay::Write => (first.rw_flags(libc::RWF_DSYNC).build(), None, Some(0)),
-            SyncWay::Flush => {
+        let (first, second, synced) = match open.sync_mode() {
+            SyncMode::Dsync => (first.rw_flags(libc::RWF_DSYNC).build(), None, Some(0)),
+            SyncMode::Fdatasync => {
                 let second = second.build().user_data(number << 1 | 1);
                 (first.build().flags(squeue::Flags::IO_LINK), Some(second), None)
             }
@@ -162,7 +162,7 @@ impl WalWriter for RingWalWriter {
         assert!(self.backlog.len() < BACKLOG_MAX);
         let open = Arc::clone(self.segments.get(write.segment));
         self.backlog.push_back((open, write));
-        self.start_backlog().map_err(Fault::Wait)
+        self.start_backlog().map_err(Fault::EventLoop)
     }
 
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
@@ -178,10 +178,10 @@ impl WalWriter for RingWalWriter {
             return Ok(());
         }
         self.has_event = false;
-        self.enter().map_err(Fault::Wait)?;
+        self.enter().map_err(Fault::EventLoop)?;
         // A completed write starts its sync by work of its own, which this entry only queued.
         if self.ring.submission().taskrun() {
-            self.enter().map_err(Fault::Wait)?;
+            self.enter().map_err(Fault::EventLoop)?;
         }
         let mut count = [0; 8];
         // Empty is as good.
@@ -190,13 +190,13 @@ impl WalWriter for RingWalWriter {
         while let Some(Chain { written: Some(written), synced: Some(synced), .. }) =
             self.chains.front()
         {
-            let (written, synced) = (of_result(*written), of_result(*synced));
+            let (written, synced) = (to_io_result(*written), to_io_result(*synced));
             let chain = self.chains.pop_front().expect("looked at above");
             self.first_number += 1;
             chain.open.finish(&chain.write, written, || synced.map(drop))?;
             inputs.push(Input::WalSynced { end: chain.write.end, buffer: chain.write.buffer });
         }
-        self.start_backlog().map_err(Fault::Wait)
+        self.start_backlog().map_err(Fault::EventLoop)
     }
 
     fn is_quiet(&mut self) -> bool {
@@ -209,7 +209,7 @@ impl WalWriter for RingWalWriter {
 }
 
 /// A completion's result as a count or an error.
-fn of_result(result: i32) -> io::Result<usize> {
+fn to_io_result(result: i32) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }
 
@@ -248,13 +248,13 @@ mod tests {
 
     /// More writes than fit the ring, by either way: told in order, and all there.
     #[test]
-    fn writes_are_durable_by_themselves_or_by_their_syncs() {
-        for way in [SyncWay::Write, SyncWay::Flush] {
+    fn writes_complete_in_order_in_both_sync_modes() {
+        for way in [SyncMode::Dsync, SyncMode::Fdatasync] {
             let Ok(mut writer) = RingWalWriter::new() else {
                 return println!("skipped: io_uring is refused here");
             };
             let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
-            writer.attach(segment, OpenSegment::with_way(file.try_clone().unwrap(), way));
+            writer.attach(segment, OpenSegment::with_sync_mode(file.try_clone().unwrap(), way));
             let count = 2 * u64::from(CHAINS_MAX);
             let block = BLOCK_SIZE_BYTES as u64;
             for slot in 0..count {

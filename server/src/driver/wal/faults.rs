@@ -108,9 +108,9 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
 
     fn deadline_us(&self) -> Option<u64> {
         let due_us = self.held.front().map(|(due_us, _)| *due_us)?;
-        Some(if self.is_hanging { self.clock.now_us() + HANG_LOOK_US } else { due_us })
+        Some(if self.is_hanging { self.clock.now_us() + HANG_POLL_INTERVAL_US } else { due_us })
     }
 }
 
 /// Between two looks at the hang file.
-const HANG_LOOK_US: u64 = 5_000;
+const HANG_POLL_INTERVAL_US: u64 = 5_000;

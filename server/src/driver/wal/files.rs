@@ -24,7 +24,7 @@ use rustix::io::{Errno, retry_on_intr};
 use shard::effect::SegmentOrigin;
 
 use crate::data_directory::sync_directory;
-use crate::driver::pages::space_reserve::{SpaceReserve, with_room};
+use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
 use crate::error::Fault;
 use crate::segment_files::SegmentFiles;
@@ -75,7 +75,7 @@ impl WalDirectory {
             zeros: WalBuffer::new(),
             reserve,
             has_leftovers: true,
-            asked: None,
+            last_requested: None,
         }
     }
 
@@ -115,7 +115,7 @@ fn probe_access(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<
         file.write_all_at(block.as_bytes(), 0)?;
         file.sync_data()
     };
-    let access = match with_room(reserve, direct) {
+    let access = match retry_if_full(reserve, direct) {
         Ok(()) => Access::Direct,
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Access::Buffered,
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Access::Buffered,
@@ -144,7 +144,7 @@ impl SegmentSource for WalDirectory {
 
 /// What the segment thread is told.
 #[derive(Debug)]
-pub enum SegmentOrder {
+pub enum SegmentJob {
     /// Make a file of full length, every byte written.
     Prepare {
         /// Its number.
@@ -182,17 +182,17 @@ pub struct SegmentWorker {
     /// refused changes nothing.
     has_leftovers: bool,
     /// When a segment was asked for last.
-    asked: Option<Instant>,
+    last_requested: Option<Instant>,
 }
 
 impl Worker for SegmentWorker {
-    type Order = SegmentOrder;
+    type Job = SegmentJob;
     type Report = SegmentReady;
     const NAME: &'static str = "wal-segments";
 
-    fn work(&mut self, order: SegmentOrder) -> Result<Option<SegmentReady>, Fault> {
+    fn work(&mut self, order: SegmentJob) -> Result<Option<SegmentReady>, Fault> {
         match order {
-            SegmentOrder::Prepare { segment, size_bytes, origin } => {
+            SegmentJob::Prepare { segment, size_bytes, origin } => {
                 match self.prepare(segment, size_bytes, origin) {
                     Ok(file) => {
                         Ok(Some(SegmentReady { segment, file, reserve: self.reserve.clone() }))
@@ -200,7 +200,7 @@ impl Worker for SegmentWorker {
                     Err(error) => Err(Fault::WalSegment { segment: segment.0, error }),
                 }
             }
-            SegmentOrder::Delete { segment } => {
+            SegmentJob::Delete { segment } => {
                 match std::fs::remove_file(self.directory.files.path_of(segment)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         Err(Fault::WalSegment { segment: segment.0, error })
@@ -231,9 +231,9 @@ impl SegmentWorker {
                 let preparing = self.directory.files.directory().join(name);
                 // On a full XFS, creating and renaming a file fail too.
                 let create = || self.directory.open_for_writing(&preparing, true);
-                let file = with_room(self.reserve.as_ref(), create)?;
+                let file = retry_if_full(self.reserve.as_ref(), create)?;
                 self.fill(&file, 0, size_bytes)?;
-                with_room(self.reserve.as_ref(), || std::fs::rename(&preparing, &path))?;
+                retry_if_full(self.reserve.as_ref(), || std::fs::rename(&preparing, &path))?;
                 file
             }
             SegmentOrigin::Recycled(old) => {
@@ -241,7 +241,7 @@ impl SegmentWorker {
                 let file = self.directory.open_for_writing(&old_path, false)?;
                 let old_size_bytes = file.metadata()?.len();
                 self.fill(&file, old_size_bytes, size_bytes)?;
-                with_room(self.reserve.as_ref(), || std::fs::rename(&old_path, &path))?;
+                retry_if_full(self.reserve.as_ref(), || std::fs::rename(&old_path, &path))?;
                 file
             }
         };
@@ -252,7 +252,8 @@ impl SegmentWorker {
     /// Time between two pieces of a segment that is filled: all of it takes a part of the time for which the one
     /// before lasted. It is asked for when that one begins, and a log that has none stands still.
     fn pause(&mut self, size_bytes: u64) -> Duration {
-        let lasted = self.asked.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed());
+        let lasted =
+            self.last_requested.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed());
         let pieces = u32::try_from(size_bytes / FILL_CHUNK_BYTES as u64).unwrap_or(u32::MAX);
         (lasted / FILL_SHARE).min(FILL_TIME_MAX) / pieces.max(1)
     }
@@ -262,7 +263,7 @@ impl SegmentWorker {
     fn fill(&mut self, file: &File, start: u64, end: u64) -> io::Result<()> {
         let pause = self.pause(end.saturating_sub(start));
         if start < end {
-            with_room(self.reserve.as_ref(), || allocate(file, start, end - start))?;
+            retry_if_full(self.reserve.as_ref(), || allocate(file, start, end - start))?;
         }
         if self.zeros.size_bytes() == 0 {
             self.zeros.resize(FILL_CHUNK_BYTES);
@@ -272,7 +273,7 @@ impl SegmentWorker {
             let size = (end - offset).min(FILL_CHUNK_BYTES as u64);
             let size = usize::try_from(size).expect("at most one chunk");
             let zeros = &self.zeros.as_bytes()[..size];
-            with_room(self.reserve.as_ref(), || file.write_all_at(zeros, offset))?;
+            retry_if_full(self.reserve.as_ref(), || file.write_all_at(zeros, offset))?;
             offset += size as u64;
             std::thread::sleep(pause);
         }
@@ -316,12 +317,12 @@ mod tests {
         origin: SegmentOrigin,
     ) -> Result<SegmentReady, Fault> {
         let segment = SegmentId(segment);
-        let order = SegmentOrder::Prepare { segment, size_bytes, origin };
+        let order = SegmentJob::Prepare { segment, size_bytes, origin };
         directory.worker(None).work(order).map(|ready| ready.unwrap())
     }
 
     #[test]
-    fn a_segment_is_full_of_zeros_and_named_when_complete() {
+    fn a_new_segment_is_zero_filled_and_then_renamed() {
         let base = tempfile::tempdir().unwrap();
         let directory = WalDirectory::open(base.path(), None).unwrap();
         let size_bytes = (FILL_CHUNK_BYTES + 8192) as u64;
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_of_an_earlier_process_are_cleared_by_one_that_goes_on() {
+    fn leftovers_are_deleted_by_the_first_prepare_not_by_open() {
         let base = tempfile::tempdir().unwrap();
         std::fs::write(base.path().join("preparing-0000000000000003"), [0; 100]).unwrap();
         let directory = WalDirectory::open(base.path(), None).unwrap();
@@ -363,12 +364,12 @@ mod tests {
     }
 
     #[test]
-    fn deleting_is_done_once_and_twice() {
+    fn deleting_a_segment_is_idempotent() {
         let base = tempfile::tempdir().unwrap();
         let directory = WalDirectory::open(base.path(), None).unwrap();
         prepare(&directory, 2, 4096, SegmentOrigin::Fresh).unwrap();
         for _ in 0..2 {
-            let order = SegmentOrder::Delete { segment: SegmentId(2) };
+            let order = SegmentJob::Delete { segment: SegmentId(2) };
             assert!(directory.worker(None).work(order).unwrap().is_none());
         }
         assert!(names(base.path()).is_empty());

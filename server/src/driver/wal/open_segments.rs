@@ -28,33 +28,33 @@ const HONOUR_DSYNC: [FsWord; 2] = [0xef53, 0x5846_5342];
 
 /// How a write becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SyncWay {
+pub enum SyncMode {
     /// By `RWF_DSYNC` on the write itself.
-    Write,
+    Dsync,
     /// By an fdatasync after the write.
-    Flush,
+    Fdatasync,
 }
 
-impl SyncWay {
+impl SyncMode {
     /// The fastest way that is known to be safe for a file.
-    fn of(file: &File) -> SyncWay {
+    fn of(file: &File) -> SyncMode {
         let (Ok(flags), Ok(stat), Ok(file_system)) =
             (fcntl_getfl(file), fstat(file), fstatfs(file))
         else {
-            return SyncWay::Flush;
+            return SyncMode::Fdatasync;
         };
         let device = format!("{}:{}", major(stat.st_dev), minor(stat.st_dev));
-        SyncWay::choose(flags, file_system.f_type, &Path::new("/sys/dev/block").join(device))
+        SyncMode::choose(flags, file_system.f_type, &Path::new("/sys/dev/block").join(device))
     }
 
     /// Chooses by the file's open flags, its file system and the sysfs directory of its device.
-    fn choose(flags: OFlags, file_system: FsWord, device: &Path) -> SyncWay {
+    fn choose(flags: OFlags, file_system: FsWord, device: &Path) -> SyncMode {
         // A partition has its disk's queue.
         let queues = [device.join("queue"), device.join("../queue")];
         let is_one_command = flags.contains(OFlags::DIRECT)
             && HONOUR_DSYNC.contains(&file_system)
             && queues.iter().any(|queue| needs_no_flush(queue));
-        if is_one_command { SyncWay::Write } else { SyncWay::Flush }
+        if is_one_command { SyncMode::Dsync } else { SyncMode::Fdatasync }
     }
 }
 
@@ -70,7 +70,7 @@ fn needs_no_flush(queue: &Path) -> bool {
 pub struct OpenSegment {
     /// The file.
     pub file: File,
-    way: SyncWay,
+    sync_mode: SyncMode,
     /// The space reserve, if it is on the same file system.
     reserve: Option<Arc<SpaceReserve>>,
 }
@@ -78,32 +78,32 @@ pub struct OpenSegment {
 impl OpenSegment {
     /// Finds out how writes to `file` become durable.
     pub fn new(file: File, reserve: Option<Arc<SpaceReserve>>) -> OpenSegment {
-        OpenSegment { way: SyncWay::of(&file), file, reserve }
+        OpenSegment { sync_mode: SyncMode::of(&file), file, reserve }
     }
 
     /// A segment that is written in the given way, whatever its file system is.
     #[cfg(test)]
-    pub fn with_way(file: File, way: SyncWay) -> OpenSegment {
-        OpenSegment { file, way, reserve: None }
+    pub fn with_sync_mode(file: File, way: SyncMode) -> OpenSegment {
+        OpenSegment { file, sync_mode: way, reserve: None }
     }
 
     /// How writes become durable.
-    pub fn way(&self) -> SyncWay {
-        self.way
+    pub fn sync_mode(&self) -> SyncMode {
+        self.sync_mode
     }
 
     /// Writes and syncs on the calling thread.
     pub fn write_and_sync(&self, write: &WalWrite) -> Result<(), Fault> {
         let (bytes, offset_bytes) = (write.buffer.as_bytes(), write.offset_bytes);
-        let written = retry_on_intr(|| match self.way {
-            SyncWay::Flush => rustix::io::pwrite(&self.file, bytes, offset_bytes),
-            SyncWay::Write => {
+        let written = retry_on_intr(|| match self.sync_mode {
+            SyncMode::Fdatasync => rustix::io::pwrite(&self.file, bytes, offset_bytes),
+            SyncMode::Dsync => {
                 pwritev2(&self.file, &[IoSlice::new(bytes)], offset_bytes, ReadWriteFlags::DSYNC)
             }
         });
-        self.finish(write, written.map_err(Into::into), || match self.way {
-            SyncWay::Write => Ok(()),
-            SyncWay::Flush => self.file.sync_data(),
+        self.finish(write, written.map_err(Into::into), || match self.sync_mode {
+            SyncMode::Dsync => Ok(()),
+            SyncMode::Fdatasync => self.file.sync_data(),
         })
     }
 
@@ -137,8 +137,9 @@ impl OpenSegment {
     fn repeat_with_reserve(&self, write: &WalWrite, failed: io::Result<usize>) -> io::Result<()> {
         let reserve = self.reserve.as_ref();
         match reserve.filter(|_| failed.as_ref().err().is_none_or(is_disk_full)) {
-            Some(reserve) => reserve
-                .with_room(|| self.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes)),
+            Some(reserve) => reserve.retry_if_full(|| {
+                self.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes)
+            }),
             None => Err(io::Error::other(format!("only {} bytes were taken", failed?))),
         }
     }
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_says_whether_it_needs_a_flush() {
+    fn sysfs_shows_whether_a_disk_needs_a_flush() {
         for (fua, cache, needs_none) in [
             ("0\n", "write back\n", false),
             ("1\n", "write back\n", true),
@@ -194,16 +195,16 @@ mod tests {
         std::fs::create_dir(device.path().join("queue")).unwrap();
         std::fs::write(device.path().join("queue/fua"), "1\n").unwrap();
         for (name, magic, way) in [
-            ("ext4", 0xef53, SyncWay::Write),
-            ("XFS", 0x5846_5342, SyncWay::Write),
-            ("FUSE", 0x6573_5546, SyncWay::Flush),
-            ("overlayfs", 0x794c_7630, SyncWay::Flush),
-            ("NFS", 0x6969, SyncWay::Flush),
-            ("tmpfs", 0x0102_1994, SyncWay::Flush),
-            ("unknown", 0x1234, SyncWay::Flush),
+            ("ext4", 0xef53, SyncMode::Dsync),
+            ("XFS", 0x5846_5342, SyncMode::Dsync),
+            ("FUSE", 0x6573_5546, SyncMode::Fdatasync),
+            ("overlayfs", 0x794c_7630, SyncMode::Fdatasync),
+            ("NFS", 0x6969, SyncMode::Fdatasync),
+            ("tmpfs", 0x0102_1994, SyncMode::Fdatasync),
+            ("unknown", 0x1234, SyncMode::Fdatasync),
         ] {
-            assert_eq!(SyncWay::choose(OFlags::DIRECT, magic, device.path()), way, "{name}");
-            assert_eq!(SyncWay::choose(OFlags::RDWR, magic, device.path()), SyncWay::Flush);
+            assert_eq!(SyncMode::choose(OFlags::DIRECT, magic, device.path()), way, "{name}");
+            assert_eq!(SyncMode::choose(OFlags::RDWR, magic, device.path()), SyncMode::Fdatasync);
         }
     }
 
@@ -234,6 +235,6 @@ mod tests {
     #[test]
     fn a_file_that_is_written_through_the_page_cache_is_flushed() {
         let file = tempfile::tempfile().unwrap();
-        assert_eq!(SyncWay::of(&file), SyncWay::Flush);
+        assert_eq!(SyncMode::of(&file), SyncMode::Fdatasync);
     }
 }

@@ -15,7 +15,7 @@ use shard::input::Input;
 
 use super::open_segments::{OpenSegment, OpenSegments};
 use crate::driver::waker::Waker;
-use crate::driver::workers::thread::{FileThread, Worker};
+use crate::driver::workers::thread::{Worker, WorkerThread};
 use crate::error::Fault;
 
 /// Writes and syncs for one shard.
@@ -46,7 +46,7 @@ pub trait WalWriter {
 
 /// A file, a place in it, and the bytes.
 #[derive(Debug)]
-pub struct WalOrder {
+pub struct WalJob {
     open: Arc<OpenSegment>,
     write: WalWrite,
 }
@@ -56,13 +56,13 @@ pub struct WalOrder {
 pub struct WalWorker;
 
 impl Worker for WalWorker {
-    type Order = WalOrder;
+    type Job = WalJob;
     type Report = WalWrite;
     const NAME: &'static str = "wal";
     const YIELDS: u32 = 2;
 
-    fn work(&mut self, order: WalOrder) -> Result<Option<WalWrite>, Fault> {
-        let WalOrder { open, write } = order;
+    fn work(&mut self, order: WalJob) -> Result<Option<WalWrite>, Fault> {
+        let WalJob { open, write } = order;
         open.write_and_sync(&write)?;
         Ok(Some(write))
     }
@@ -72,13 +72,13 @@ impl Worker for WalWorker {
 #[derive(Debug)]
 pub struct ThreadWalWriter {
     segments: OpenSegments,
-    thread: FileThread<WalWorker>,
+    thread: WorkerThread<WalWorker>,
 }
 
 impl ThreadWalWriter {
     /// Starts its thread.
     pub fn start(waker: Waker) -> io::Result<ThreadWalWriter> {
-        let thread = FileThread::start(WalWorker, waker)?;
+        let thread = WorkerThread::start(WalWorker, waker)?;
         Ok(ThreadWalWriter { segments: OpenSegments::default(), thread })
     }
 }
@@ -94,7 +94,7 @@ impl WalWriter for ThreadWalWriter {
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {
         let open = Arc::clone(self.segments.get(write.segment));
-        self.thread.order(WalOrder { open, write });
+        self.thread.submit(WalJob { open, write });
         Ok(())
     }
 

@@ -3,11 +3,11 @@
 //!
 //! Source: fact sheet of semantics, section 10.
 
-use shard::effect::PasswordOrder;
+use shard::effect::PasswordJob;
 use shard::input::PasswordOutcome;
 
 use super::thread::Worker;
-use crate::data_directory::draw_random;
+use crate::data_directory::random_u64;
 use crate::error::Fault;
 
 /// bcrypt knows no more of a password; etcd's refuses to hash a longer one.
@@ -27,27 +27,27 @@ impl PasswordWorker {
 }
 
 impl Worker for PasswordWorker {
-    type Order = (u64, PasswordOrder);
+    type Job = (u64, PasswordJob);
     type Report = (u64, PasswordOutcome);
     const NAME: &'static str = "passwords";
 
     fn work(
         &mut self,
-        (number, order): (u64, PasswordOrder),
+        (number, order): (u64, PasswordJob),
     ) -> Result<Option<(u64, PasswordOutcome)>, Fault> {
         let outcome = match order {
-            PasswordOrder::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
+            PasswordJob::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
                 PasswordOutcome::TooLong
             }
-            PasswordOrder::Hash { password } => match bcrypt::hash(password, self.cost) {
+            PasswordJob::Hash { password } => match bcrypt::hash(password, self.cost) {
                 Ok(hash) => PasswordOutcome::Hashed(hash),
                 Err(error) => return Err(Fault::Password(error.to_string())),
             },
             // What is no hash is nobody's.
-            PasswordOrder::Compare { password, password_hash } => {
+            PasswordJob::Compare { password, password_hash } => {
                 match bcrypt::verify(password, &password_hash) {
-                    Ok(true) => PasswordOutcome::Same { secret: secret()? },
-                    Ok(false) | Err(_) => PasswordOutcome::Different,
+                    Ok(true) => PasswordOutcome::Match { secret: secret()? },
+                    Ok(false) | Err(_) => PasswordOutcome::Mismatch,
                 }
             }
         };
@@ -57,7 +57,7 @@ impl Worker for PasswordWorker {
 
 /// What a token begins with has to be unknown to all others.
 fn secret() -> Result<[u8; 16], Fault> {
-    let draw = || draw_random().map_err(|error| Fault::Password(error.to_string()));
+    let draw = || random_u64().map_err(|error| Fault::Password(error.to_string()));
     let mut secret = [0; 16];
     secret[..8].copy_from_slice(&draw()?.to_le_bytes());
     secret[8..].copy_from_slice(&draw()?.to_le_bytes());
@@ -68,35 +68,35 @@ fn secret() -> Result<[u8; 16], Fault> {
 mod tests {
     use super::*;
 
-    fn done(order: PasswordOrder) -> PasswordOutcome {
+    fn done(order: PasswordJob) -> PasswordOutcome {
         let (number, outcome) = PasswordWorker::new(4).work((7, order)).unwrap().unwrap();
         assert_eq!(number, 7);
         outcome
     }
 
     #[test]
-    fn a_password_is_the_one_of_its_hash() {
+    fn a_password_matches_only_its_own_hash() {
         let password = "a password".to_string();
-        let hashed = done(PasswordOrder::Hash { password: password.clone() });
+        let hashed = done(PasswordJob::Hash { password: password.clone() });
         let PasswordOutcome::Hashed(password_hash) = hashed else { panic!("{hashed:?}") };
         let compare = |password: &str| {
             let (password, password_hash) = (password.to_string(), password_hash.clone());
-            done(PasswordOrder::Compare { password, password_hash })
+            done(PasswordJob::Compare { password, password_hash })
         };
         let same = [compare(&password), compare(&password)];
-        assert!(same.iter().all(|outcome| matches!(outcome, PasswordOutcome::Same { .. })));
+        assert!(same.iter().all(|outcome| matches!(outcome, PasswordOutcome::Match { .. })));
         assert_ne!(same[0], same[1], "tokens are not to be guessed");
-        assert_eq!(compare("another"), PasswordOutcome::Different);
-        let long = PasswordOrder::Hash { password: "x".repeat(73) };
+        assert_eq!(compare("another"), PasswordOutcome::Mismatch);
+        let long = PasswordJob::Hash { password: "x".repeat(73) };
         assert_eq!(done(long), PasswordOutcome::TooLong);
-        let garbage = PasswordOrder::Compare { password, password_hash: "no hash".to_string() };
-        assert_eq!(done(garbage), PasswordOutcome::Different);
+        let garbage = PasswordJob::Compare { password, password_hash: "no hash".to_string() };
+        assert_eq!(done(garbage), PasswordOutcome::Mismatch);
         // jBCrypt's second test vector: others' hashes, etcd's too, begin so.
         let password_hash = "$2a$06$m0CrhHm10qJ3lXRY.5zDGO3rS2KdeeWLuGmsfGlMfOxih58VYVfxe";
-        let known = PasswordOrder::Compare {
+        let known = PasswordJob::Compare {
             password: "a".to_string(),
             password_hash: password_hash.to_string(),
         };
-        assert!(matches!(done(known), PasswordOutcome::Same { .. }));
+        assert!(matches!(done(known), PasswordOutcome::Match { .. }));
     }
 }

@@ -22,46 +22,46 @@ use crate::error::Fault;
 /// Work for a thread: what an order does, and what is reported.
 pub trait Worker: Send + 'static {
     /// What it is told.
-    type Order: Send + 'static;
+    type Job: Send + 'static;
     /// What it reports.
     type Report: Send + 'static;
     /// Its name, for the thread and for errors.
     const NAME: &'static str;
     /// It rests after this long without orders.
-    const REST_AFTER: Duration = Duration::from_secs(2);
+    const IDLE_AFTER: Duration = Duration::from_secs(2);
     /// So often it lets the core run before it sleeps, which may share its processor: that saves a sleep
     /// where a report brings the next order at once.
     const YIELDS: u32 = 0;
 
     /// Does one order.
-    fn work(&mut self, order: Self::Order) -> Result<Option<Self::Report>, Fault>;
+    fn work(&mut self, order: Self::Job) -> Result<Option<Self::Report>, Fault>;
 
     /// Takes an order into the one that waits right before it, if the two can be one; otherwise it comes
     /// back.
-    fn merge(_waiting: &mut Self::Order, next: Self::Order) -> Option<Self::Order> {
+    fn merge(_waiting: &mut Self::Job, next: Self::Job) -> Option<Self::Job> {
         Some(next)
     }
 
     /// Nothing came for a while after work was done.
-    fn rest(&mut self) {}
+    fn on_idle(&mut self) {}
 }
 
 /// The core's end of a thread.
 #[derive(Debug)]
-pub struct FileThread<W: Worker> {
-    orders: Option<Sender<W::Order>>,
-    backlog: VecDeque<W::Order>,
+pub struct WorkerThread<W: Worker> {
+    jobs: Option<Sender<W::Job>>,
+    backlog: VecDeque<W::Job>,
     reports: Receiver<Result<W::Report, Fault>>,
     /// Orders given and not yet done.
     pending: Arc<AtomicUsize>,
     /// The core has asked whether there are any.
-    is_end_awaited: Arc<AtomicBool>,
+    wakes_when_idle: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The next order; `None` when the core is gone. The worker rests once while it waits. The queue's
 /// own way of waiting would spin, which saves nothing.
-fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W::Order> {
+fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Job> {
     let mut rest_at = None;
     let mut has_rested = false;
     let mut yields = 0;
@@ -77,11 +77,11 @@ fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W
             Err(TryRecvError::Empty) if has_rested => std::thread::park(),
             Err(TryRecvError::Empty) => {
                 let now = Instant::now();
-                let rest_at = *rest_at.get_or_insert(now + W::REST_AFTER);
+                let rest_at = *rest_at.get_or_insert(now + W::IDLE_AFTER);
                 if now < rest_at {
                     std::thread::park_timeout(rest_at - now);
                 } else {
-                    worker.rest();
+                    worker.on_idle();
                     has_rested = true;
                 }
             }
@@ -89,17 +89,17 @@ fn next_order<W: Worker>(queue: &Receiver<W::Order>, worker: &mut W) -> Option<W
     }
 }
 
-impl<W: Worker> FileThread<W> {
+impl<W: Worker> WorkerThread<W> {
     /// Starts the thread.
-    pub fn start(mut worker: W, waker: Waker) -> io::Result<FileThread<W>> {
-        let (orders, queue) = bounded::<W::Order>(ORDERS_MAX);
-        let (report, reports) = bounded(ORDERS_MAX);
+    pub fn start(mut worker: W, waker: Waker) -> io::Result<WorkerThread<W>> {
+        let (orders, queue) = bounded::<W::Job>(QUEUED_JOBS_MAX);
+        let (report, reports) = bounded(QUEUED_JOBS_MAX);
         let pending = Arc::new(AtomicUsize::new(0));
         let done = Arc::clone(&pending);
         let is_end_awaited = Arc::new(AtomicBool::new(false));
         let is_asked = Arc::clone(&is_end_awaited);
         let thread = spawn_worker(W::NAME, move || {
-            while let Some(order) = next_order(&queue, &mut worker) {
+            while let Some(order) = next_job(&queue, &mut worker) {
                 let outcome = worker.work(order);
                 let failed = outcome.is_err();
                 let mut has_news = false;
@@ -122,18 +122,18 @@ impl<W: Worker> FileThread<W> {
                 }
             }
         })?;
-        Ok(FileThread {
-            orders: Some(orders),
+        Ok(WorkerThread {
+            jobs: Some(orders),
             backlog: VecDeque::new(),
             reports,
             pending,
-            is_end_awaited,
+            wakes_when_idle: is_end_awaited,
             thread: Some(thread),
         })
     }
 
     /// Gives an order; it waits in the backlog while the queue is full.
-    pub fn order(&mut self, order: W::Order) {
+    pub fn submit(&mut self, order: W::Job) {
         let order = match self.backlog.back_mut() {
             Some(waiting) => W::merge(waiting, order),
             None => Some(order),
@@ -146,7 +146,7 @@ impl<W: Worker> FileThread<W> {
     }
 
     fn send_backlog(&mut self) {
-        let orders = self.orders.as_ref().expect("taken only when the thread is stopped");
+        let orders = self.jobs.as_ref().expect("taken only when the thread is stopped");
         while let Some(order) = self.backlog.pop_front() {
             match orders.try_send(order) {
                 Ok(()) => {}
@@ -193,7 +193,7 @@ impl<W: Worker> FileThread<W> {
     /// Whether every order given is done and reported. From now on the core is woken when the last one is done.
     pub fn is_idle(&self) -> bool {
         // Said first, so that this sees the end or the thread sees this.
-        self.is_end_awaited.store(true, Ordering::SeqCst);
+        self.wakes_when_idle.store(true, Ordering::SeqCst);
         self.pending.load(Ordering::SeqCst) == 0 && self.reports.is_empty()
     }
 
@@ -204,7 +204,7 @@ impl<W: Worker> FileThread<W> {
             self.send_backlog();
             std::thread::yield_now();
         }
-        self.orders = None;
+        self.jobs = None;
         self.wake();
         // Reports are taken until the thread has hung up, so that it never waits for room.
         while self.reports.recv().is_ok() {}
@@ -214,7 +214,7 @@ impl<W: Worker> FileThread<W> {
     }
 }
 
-impl<W: Worker> Drop for FileThread<W> {
+impl<W: Worker> Drop for WorkerThread<W> {
     fn drop(&mut self) {
         if self.thread.is_some() {
             self.stop();
@@ -222,7 +222,7 @@ impl<W: Worker> Drop for FileThread<W> {
     }
 }
 
-const ORDERS_MAX: usize = 1024;
+const QUEUED_JOBS_MAX: usize = 1024;
 /// Orders that wait for room: two intervals of single pages.
 const BACKLOG_MAX: usize = 1 << 20;
 
@@ -233,7 +233,7 @@ mod tests {
     struct Echo;
 
     impl Worker for Echo {
-        type Order = u64;
+        type Job = u64;
         type Report = u64;
         const NAME: &'static str = "echo";
 
@@ -253,7 +253,7 @@ mod tests {
     }
 
     impl Worker for Adder {
-        type Order = u64;
+        type Job = u64;
         type Report = ();
         const NAME: &'static str = "adder";
 
@@ -276,15 +276,15 @@ mod tests {
     const ALONE: u64 = 1 << 40;
 
     #[test]
-    fn orders_that_can_be_one_take_no_room_in_the_backlog() {
+    fn merged_jobs_do_not_grow_the_backlog() {
         let (open, gate) = bounded(0);
         let (sums, summed) = crossbeam::channel::unbounded();
-        let mut thread = FileThread::start(Adder { gate, sums }, Waker::new().unwrap()).unwrap();
+        let mut thread = WorkerThread::start(Adder { gate, sums }, Waker::new().unwrap()).unwrap();
         let count = 2 * BACKLOG_MAX as u64;
         for _ in 0..count {
-            thread.order(1);
+            thread.submit(1);
         }
-        thread.order(ALONE);
+        thread.submit(ALONE);
         assert!(thread.backlog.len() <= 2);
         drop(open);
         thread.stop();
@@ -295,48 +295,48 @@ mod tests {
 
     /// Asleep it hears of nothing else: what it orders is never answered.
     #[test]
-    fn a_core_that_sleeps_over_its_backlog_is_woken() {
+    fn a_sleeping_core_is_woken_to_submit_its_backlog() {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let (open, gate) = bounded(0);
         let (sums, summed) = crossbeam::channel::unbounded();
         let waker = Waker::new().unwrap();
-        let mut thread = FileThread::start(Adder { gate, sums }, waker.clone()).unwrap();
-        let count = ORDERS_MAX as u64 + 10;
+        let mut thread = WorkerThread::start(Adder { gate, sums }, waker.clone()).unwrap();
+        let count = QUEUED_JOBS_MAX as u64 + 10;
         for _ in 0..count {
-            thread.order(ALONE);
+            thread.submit(ALONE);
         }
         assert!(thread.has_backlog());
         drop(open);
         while !thread.is_idle() {
             waker.prepare_sleep();
-            if !waker.take_word() {
+            if !waker.take_work() {
                 let mut ready = [PollFd::new(&waker, PollFlags::IN)];
                 let limit = Timespec { tv_sec: 20, tv_nsec: 0 };
                 assert_eq!(poll(&mut ready, Some(&limit)), Ok(1), "it would sleep for ever");
                 waker.drain();
             }
-            waker.awake();
+            waker.mark_awake();
             assert!(thread.report().unwrap().is_none());
         }
         assert_eq!(summed.len() as u64, count);
     }
 
     #[test]
-    fn work_without_a_report_wakes_only_a_core_that_waits_for_its_end() {
+    fn a_job_without_a_report_wakes_only_a_core_that_waits_for_idleness() {
         for is_awaited in [false, true] {
             let (open, gate) = bounded(0);
             let (sums, _summed) = bounded(1);
             let waker = Waker::new().unwrap();
-            let mut thread = FileThread::start(Adder { gate, sums }, waker.clone()).unwrap();
-            thread.order(1);
+            let mut thread = WorkerThread::start(Adder { gate, sums }, waker.clone()).unwrap();
+            thread.submit(1);
             assert!(!is_awaited || !thread.is_idle());
             drop(open);
             thread.stop();
-            assert_eq!(waker.has_word(), is_awaited);
+            assert_eq!(waker.has_work(), is_awaited);
         }
     }
 
-    fn next(thread: &mut FileThread<Echo>) -> Result<u64, Fault> {
+    fn next(thread: &mut WorkerThread<Echo>) -> Result<u64, Fault> {
         loop {
             if let Some(report) = thread.report()? {
                 return Ok(report);
@@ -349,28 +349,28 @@ mod tests {
     struct Idler(Sender<()>);
 
     impl Worker for Idler {
-        type Order = u64;
+        type Job = u64;
         type Report = u64;
         const NAME: &'static str = "idler";
-        const REST_AFTER: Duration = Duration::from_millis(1);
+        const IDLE_AFTER: Duration = Duration::from_millis(1);
 
         fn work(&mut self, order: u64) -> Result<Option<u64>, Fault> {
             Ok(Some(order))
         }
 
-        fn rest(&mut self) {
+        fn on_idle(&mut self) {
             self.0.send(()).expect("the test waits for it");
         }
     }
 
     #[test]
-    fn a_thread_that_rests_is_woken_by_an_order_and_by_the_end() {
+    fn an_idle_thread_is_woken_by_a_job_and_by_stop() {
         let (rests, rested) = bounded(1);
-        let mut thread = FileThread::start(Idler(rests), Waker::new().unwrap()).unwrap();
+        let mut thread = WorkerThread::start(Idler(rests), Waker::new().unwrap()).unwrap();
         for n in 0..20 {
             rested.recv().expect("it has nothing to do");
             assert!(rested.is_empty(), "once is enough");
-            thread.order(n);
+            thread.submit(n);
             let report = loop {
                 if let Some(report) = thread.report().unwrap() {
                     break report;
@@ -385,11 +385,11 @@ mod tests {
     }
 
     #[test]
-    fn orders_beyond_the_queue_are_done_in_order() {
-        let mut thread = FileThread::start(Echo, Waker::new().unwrap()).unwrap();
-        let count = 5 * ORDERS_MAX as u64;
+    fn backlogged_jobs_run_in_order() {
+        let mut thread = WorkerThread::start(Echo, Waker::new().unwrap()).unwrap();
+        let count = 5 * QUEUED_JOBS_MAX as u64;
         for n in 0..count {
-            thread.order(n);
+            thread.submit(n);
         }
         for n in (0..count).step_by(2) {
             assert_eq!(next(&mut thread).unwrap(), n);
@@ -401,20 +401,20 @@ mod tests {
 
     #[test]
     fn an_error_is_reported_and_ends_the_work() {
-        let mut thread = FileThread::start(Echo, Waker::new().unwrap()).unwrap();
-        thread.order(2);
-        thread.order(u64::MAX);
-        thread.order(4);
+        let mut thread = WorkerThread::start(Echo, Waker::new().unwrap()).unwrap();
+        thread.submit(2);
+        thread.submit(u64::MAX);
+        thread.submit(4);
         assert_eq!(next(&mut thread).unwrap(), 2);
         assert!(matches!(next(&mut thread), Err(Fault::ThreadEnded("test"))));
         assert!(matches!(next(&mut thread), Err(Fault::ThreadEnded("echo"))));
     }
 
     #[test]
-    fn stopping_finishes_what_was_ordered() {
-        let mut thread = FileThread::start(Echo, Waker::new().unwrap()).unwrap();
-        for n in 0..3 * ORDERS_MAX as u64 {
-            thread.order(n);
+    fn stopping_finishes_all_submitted_jobs() {
+        let mut thread = WorkerThread::start(Echo, Waker::new().unwrap()).unwrap();
+        for n in 0..3 * QUEUED_JOBS_MAX as u64 {
+            thread.submit(n);
         }
         thread.stop();
         assert_eq!(thread.pending.load(Ordering::SeqCst), 0);

@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
-use shard::effect::TokenOrder;
+use shard::effect::TokenJob;
 use shard::input::TokenOutcome;
 
 use super::thread::Worker;
@@ -39,13 +39,13 @@ struct Claims {
 
 /// What a token says, and for how many seconds yet.
 #[derive(Debug, PartialEq, Eq)]
-struct Bearer {
+struct VerifiedToken {
     /// Whom it speaks for.
     user: String,
     /// Of the rules that its bearer knew.
     revision: u64,
     /// From now on.
-    good_for_s: u64,
+    valid_for_s: u64,
 }
 
 impl TokenKeys {
@@ -64,7 +64,7 @@ impl TokenKeys {
             let claims = Claims { username: String::new(), revision: 0, exp: None };
             let token =
                 keys.sign(&claims).ok_or_else(|| invalid("key is invalid for the method"))?;
-            if keys.read(token.as_bytes()).is_none() {
+            if keys.verify(token.as_bytes()).is_none() {
                 return Err(invalid("public and private keys don't match"));
             }
         }
@@ -83,7 +83,7 @@ impl TokenKeys {
     }
 
     /// What a token says, if it is to be believed.
-    fn read(&self, token: &[u8]) -> Option<Bearer> {
+    fn verify(&self, token: &[u8]) -> Option<VerifiedToken> {
         let mut validation = Validation::new(self.method);
         validation.leeway = 0;
         validation.validate_aud = false;
@@ -93,7 +93,7 @@ impl TokenKeys {
         let read = jsonwebtoken::decode::<Claims>(token, &self.verifying, &validation).ok()?;
         let Claims { username, revision, exp } = read.claims;
         let good_for_s = exp.map_or(u64::MAX, |exp| exp.saturating_sub(now_s()));
-        Some(Bearer { user: username, revision, good_for_s })
+        Some(VerifiedToken { user: username, revision, valid_for_s: good_for_s })
     }
 }
 
@@ -156,24 +156,25 @@ fn unusable(option: &str, reason: &dyn std::fmt::Display) -> ConfigError {
 pub struct TokenWorker(pub Arc<TokenKeys>);
 
 impl Worker for TokenWorker {
-    type Order = (u64, TokenOrder);
+    type Job = (u64, TokenJob);
     type Report = (u64, TokenOutcome);
     const NAME: &'static str = "tokens";
 
     fn work(
         &mut self,
-        (number, order): (u64, TokenOrder),
+        (number, order): (u64, TokenJob),
     ) -> Result<Option<(u64, TokenOutcome)>, Fault> {
         let outcome = match order {
-            TokenOrder::Sign { user, revision } => {
-                self.0.issue(&user, revision).map_or(TokenOutcome::NotSigned, TokenOutcome::Signed)
-            }
-            TokenOrder::Read { token } => match self.0.read(&token) {
-                Some(Bearer { user, revision, good_for_s }) => {
+            TokenJob::Sign { user, revision } => self
+                .0
+                .issue(&user, revision)
+                .map_or(TokenOutcome::NoSigningKey, TokenOutcome::Signed),
+            TokenJob::Verify { token } => match self.0.verify(&token) {
+                Some(VerifiedToken { user, revision, valid_for_s: good_for_s }) => {
                     let good_for_us = good_for_s.saturating_mul(1_000_000);
-                    TokenOutcome::Names { user, revision, good_for_us }
+                    TokenOutcome::Valid { user, revision, valid_for_us: good_for_us }
                 }
-                None => TokenOutcome::Wrong,
+                None => TokenOutcome::Invalid,
             },
         };
         Ok(Some((number, outcome)))
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_signs_and_reads() {
+    fn an_hmac_secret_signs_and_verifies() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         std::fs::write(&path, "0123456789abcdef0123456789abcdef").unwrap();
@@ -193,16 +194,16 @@ mod tests {
         let files = TokenFiles::check(&flag).unwrap().unwrap();
         let keys = TokenKeys::load(&files).unwrap();
         let token = keys.issue("ann", 7).unwrap();
-        let bearer = keys.read(token.as_bytes()).unwrap();
+        let bearer = keys.verify(token.as_bytes()).unwrap();
         assert_eq!((bearer.user.as_str(), bearer.revision), ("ann", 7));
-        assert!((118..=120).contains(&bearer.good_for_s));
+        assert!((118..=120).contains(&bearer.valid_for_s));
         std::fs::write(&path, "another secret, and not a shorter one").unwrap();
-        assert_eq!(TokenKeys::load(&files).unwrap().read(token.as_bytes()), None);
-        assert_eq!(keys.read(b"nonsense"), None);
+        assert_eq!(TokenKeys::load(&files).unwrap().verify(token.as_bytes()), None);
+        assert_eq!(keys.verify(b"nonsense"), None);
     }
 
     #[test]
-    fn a_token_of_others_is_good_in_its_time() {
+    fn an_externally_signed_token_is_valid_between_nbf_and_exp() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         let secret = "0123456789abcdef0123456789abcdef";
@@ -214,7 +215,7 @@ mod tests {
             let claims: serde_json::Value = serde_json::from_str(&claims).unwrap();
             let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
             let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key);
-            keys.read(token.unwrap().as_bytes()).map(|bearer| bearer.good_for_s)
+            keys.verify(token.unwrap().as_bytes()).map(|bearer| bearer.valid_for_s)
         };
         assert_eq!(read(""), Some(u64::MAX));
         assert_eq!(read(",\"exp\":1000"), None);
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_pair_belong_together() {
+    fn public_and_private_keys_must_match() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let pairs =
@@ -240,9 +241,9 @@ mod tests {
         let both = load(&[("pub-key", "public"), ("priv-key", "private")]).unwrap();
         let token = both.issue("ann", 1).unwrap();
         let private_alone = load(&[("priv-key", "private")]).unwrap();
-        assert!(private_alone.read(token.as_bytes()).is_some());
+        assert!(private_alone.verify(token.as_bytes()).is_some());
         let public_alone = load(&[("pub-key", "public")]).unwrap();
-        assert!(public_alone.read(token.as_bytes()).is_some());
+        assert!(public_alone.verify(token.as_bytes()).is_some());
         assert_eq!(public_alone.issue("ann", 1), None);
         let error = load(&[("pub-key", "other"), ("priv-key", "private")]).unwrap_err();
         assert!(error.contains("don't match"), "{error}");

@@ -15,7 +15,7 @@ const CALLS_MAX: usize = 1_024;
 const SIZE_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Early {
+pub(crate) struct HeldCalls {
     calls: VecDeque<Held>,
     size_bytes: usize,
 }
@@ -38,7 +38,7 @@ pub(crate) enum Awaited {
     /// The entry of this index.
     Entry(u64),
     /// What its signed token says.
-    Reading,
+    Verification,
 }
 
 impl Held {
@@ -46,7 +46,7 @@ impl Held {
     fn is_ready(&self, applied_index: u64, signed: &SignedTokens) -> bool {
         match (self.awaited, &self.claim) {
             (Awaited::Entry(index), _) => index <= applied_index,
-            (Awaited::Reading, Claim::Token(token)) => !signed.is_under_way(token),
+            (Awaited::Verification, Claim::Token(token)) => !signed.is_verifying(token),
             _ => true,
         }
     }
@@ -62,7 +62,7 @@ pub(crate) struct Due {
     pub is_ready: bool,
 }
 
-impl Early {
+impl HeldCalls {
     /// Whether no call waits.
     pub fn is_empty(&self) -> bool {
         self.calls.is_empty()
@@ -169,21 +169,21 @@ mod tests {
         Origin { core: CoreId(0), connection: ConnectionId(1), stream }
     }
 
-    fn hold(early: &mut Early, index: u64, deadline_us: u64, stream: u64) -> bool {
+    fn hold(early: &mut HeldCalls, index: u64, deadline_us: u64, stream: u64) -> bool {
         let call = Call::LeaseKeepAlive { id: index as i64 };
         let awaited = if index == 0 { Awaited::Turn } else { Awaited::Entry(index) };
-        early.hold((awaited, deadline_us), origin(stream), Claim::Nobody, call).is_ok()
+        early.hold((awaited, deadline_us), origin(stream), Claim::Anonymous, call).is_ok()
     }
 
     /// Streams of what is due, and whether it goes on.
-    fn due(early: &mut Early, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
+    fn due(early: &mut HeldCalls, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
         let due = early.take_due(applied_index, &SignedTokens::default(), now_us);
         due.iter().map(|due| (due.origin.stream, due.is_ready)).collect()
     }
 
     #[test]
     fn a_stream_keeps_its_order_and_waits_once() {
-        let mut early = Early::default();
+        let mut early = HeldCalls::default();
         for (index, deadline_us, stream) in [(9, 100, 1), (0, 110, 1), (5, 120, 2), (0, 130, 2)] {
             assert!(hold(&mut early, index, deadline_us, stream));
         }
@@ -201,19 +201,19 @@ mod tests {
 
     #[test]
     fn one_call_may_be_larger_than_the_bound() {
-        let mut early = Early::default();
+        let mut early = HeldCalls::default();
         let call = Call::Auth(AuthCall::RoleGet { role: "r".repeat(SIZE_BYTES_MAX + 1) });
-        assert!(early.hold((Awaited::Entry(9), 9), origin(1), Claim::Nobody, call).is_ok());
+        assert!(early.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call).is_ok());
         assert!(!hold(&mut early, 9, 9, 2));
     }
 
     #[test]
     fn they_are_bounded() {
-        let mut early = Early::default();
+        let mut early = HeldCalls::default();
         let role = AuthCall::RoleGet { role: "r".repeat(1 << 20) };
         let call = || Call::Auth(role.clone());
         let held = (0..20).filter(|_| {
-            early.hold((Awaited::Entry(9), 9), origin(1), Claim::Nobody, call()).is_ok()
+            early.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call()).is_ok()
         });
         assert_eq!(held.count(), 7);
         early.forget(origin(1));

@@ -22,7 +22,7 @@ use engine::auth::{Auth, ROOT};
 use engine::command;
 use engine::engine::Outcome as EntryOutcome;
 use engine::page::map::{Corruption, PageMap};
-use held::{Awaited, Early};
+use held::{Awaited, HeldCalls};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
 use signed::{Signed, SignedTokens};
@@ -32,7 +32,8 @@ use super::Replica;
 use super::read::txn_of;
 use super::write::pending::Waiter;
 use crate::call::{
-    AuthAnswer, AuthCall, Call, Claim, Origin, Outcome, ProposalClass, Unavailable, WatchNoticeKind,
+    AuthCall, AuthResponse, Call, Claim, Origin, Outcome, ProposalClass, Unavailable,
+    WatchNoticeKind,
 };
 use crate::effect::{Effect, Effects};
 
@@ -45,7 +46,7 @@ pub(crate) enum Identity {
     /// Another member or the store itself: it may do everything.
     Member,
     /// A client that did not say.
-    Nobody,
+    Anonymous,
     /// A user, by name, as it was known at a revision of users and roles.
     User(Arc<str>, u64),
 }
@@ -55,32 +56,32 @@ impl Identity {
     fn caller(&self) -> Option<Caller<'_>> {
         match self {
             Identity::User(name, revision) => Some(Caller { name, revision: *revision }),
-            Identity::Member | Identity::Nobody => None,
+            Identity::Member | Identity::Anonymous => None,
         }
     }
 }
 
 /// What the replica knows of callers.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct Authenticator {
     tokens: Tokens,
     signed: SignedTokens,
     passwords: Passwords,
-    early: Early,
+    held: HeldCalls,
     open_keyspace: OpenKeyspace,
     /// The rules as they were applied before the store went back to a checkpoint.
     kept: Option<Box<Auth>>,
 }
 
-impl Gate {
+impl Authenticator {
     /// Whether a call waits until it is known who makes it.
     pub fn has_early(&self) -> bool {
-        !self.early.is_empty()
+        !self.held.is_empty()
     }
 
     /// Whether nothing waits here.
     fn is_idle(&self) -> bool {
-        let has_orders = self.passwords.has_orders() || self.signed.has_orders();
+        let has_orders = self.passwords.has_jobs() || self.signed.has_jobs();
         !has_orders && !self.has_early() && self.kept.is_none()
     }
 }
@@ -105,9 +106,9 @@ impl<M: PageMap> Replica<M> {
     pub(crate) fn on_claimed_call(&mut self, origin: Origin, claim: Claim, call: Call) {
         if let Call::WatchStreamClosed | Call::Abandon = call {
             // Whatever waits for the stream goes with it.
-            self.gate.early.forget(origin);
+            self.gate.held.forget(origin);
         }
-        if self.gate.early.has(origin) {
+        if self.gate.held.has(origin) {
             return self.hold_early(Awaited::Turn, origin, claim, call);
         }
         self.admit(origin, claim, call);
@@ -128,11 +129,11 @@ impl<M: PageMap> Replica<M> {
             {
                 match self.gate.signed.find(token, self.now_us) {
                     Signed::User(name, revision) => Identity::User(name, revision),
-                    Signed::UnderWay => {
+                    Signed::Verifying => {
                         self.needs_step = true;
-                        return self.hold_early(Awaited::Reading, origin, claim, call);
+                        return self.hold_early(Awaited::Verification, origin, claim, call);
                     }
-                    Signed::Wrong => return self.refuse(origin, &call, Reject::InvalidAuthToken),
+                    Signed::Invalid => return self.refuse(origin, &call, Reject::InvalidAuthToken),
                     Signed::Busy => return self.turn_away(origin, &call),
                 }
             }
@@ -154,7 +155,7 @@ impl<M: PageMap> Replica<M> {
                 }
                 Identity::User(Arc::clone(&login.name), self.rules().revision())
             }
-            Claim::Token(_) | Claim::LoggedIn(_) | Claim::Nobody => Identity::Nobody,
+            Claim::Token(_) | Claim::LoggedIn(_) | Claim::Anonymous => Identity::Anonymous,
         };
         self.run_call(origin, call, identity);
     }
@@ -174,7 +175,7 @@ impl<M: PageMap> Replica<M> {
 
     fn hold_early(&mut self, awaited: Awaited, origin: Origin, claim: Claim, call: Call) {
         let deadline_us = self.now_us + self.request_timeout_us();
-        if let Err(call) = self.gate.early.hold((awaited, deadline_us), origin, claim, call) {
+        if let Err(call) = self.gate.held.hold((awaited, deadline_us), origin, claim, call) {
             self.turn_away(origin, &call);
         }
     }
@@ -190,16 +191,16 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn open_gate(&mut self, fx: &mut Effects) {
-        for (number, order) in self.gate.passwords.take_orders() {
-            fx.push(Effect::Password { number, order });
+        for (number, order) in self.gate.passwords.take_jobs() {
+            fx.push(Effect::Password { number, job: order });
         }
-        for (number, order) in self.gate.signed.take_orders() {
-            fx.push(Effect::Token { number, order });
+        for (number, order) in self.gate.signed.take_jobs() {
+            fx.push(Effect::Token { number, job: order });
         }
         if !self.is_store_away() {
             self.gate.kept = None;
         }
-        let Gate { early, signed, .. } = &mut self.gate;
+        let Authenticator { held: early, signed, .. } = &mut self.gate;
         for due in early.take_due(self.engine.applied_index(), signed, self.now_us) {
             match due.is_ready {
                 true => self.admit(due.origin, due.claim, due.call),
@@ -210,7 +211,7 @@ impl<M: PageMap> Replica<M> {
 
     /// When calls that wait are given up.
     pub(crate) fn next_gate_us(&self) -> Option<u64> {
-        self.gate.early.next_deadline_us()
+        self.gate.held.next_deadline_us()
     }
 
     /// An entry was applied: tokens come and go.
@@ -224,7 +225,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn on_rules_changed(&mut self, outcome: &EntryOutcome) {
         // Who may do what is to be known everywhere.
-        self.raft.tell_commit();
+        self.raft.broadcast_commit();
         self.needs_step = true;
         let auth = self.engine.auth();
         let Response::Authenticated { name, token, .. } = &outcome.response else {
@@ -247,7 +248,7 @@ impl<M: PageMap> Replica<M> {
         if let Call::WatchCreate(_) = call {
             return self.notify(origin, -1, WatchNoticeKind::RefusedAuth(reject));
         }
-        if call.is_answered() {
+        if call.has_response() {
             self.answer(origin, Outcome::Refused(reject));
         }
     }
@@ -258,7 +259,7 @@ impl<M: PageMap> Replica<M> {
         if let Call::WatchCreate(_) = call {
             return self.notify(origin, -1, WatchNoticeKind::RefusedTooMany);
         }
-        if call.is_answered() {
+        if call.has_response() {
             self.fail(origin, Unavailable::TooManyRequests);
         }
     }
@@ -270,7 +271,7 @@ impl<M: PageMap> Replica<M> {
         }
         let caller = identity.caller().ok_or(Reject::UserEmpty)?;
         let mut bytes = Vec::with_capacity(command.len() + caller.name.len() + 16);
-        command::encode_of(&caller, &command, &mut bytes);
+        command::encode_with_caller(&caller, &command, &mut bytes);
         Ok(Bytes::from(bytes).into())
     }
 
@@ -279,7 +280,7 @@ impl<M: PageMap> Replica<M> {
         let revision = self.rules().revision();
         let caller = Caller { name: ROOT, revision };
         let command = match self.asks_callers() {
-            true => Command::Of { caller, command: Box::new(command) },
+            true => Command::AsUser { caller, command: Box::new(command) },
             false => command,
         };
         self.propose_own(&command, Waiter::Background)
@@ -311,7 +312,7 @@ impl<M: PageMap> Replica<M> {
                 self.engine.check_lease(caller, Access::Read, *id)?
             }
             Call::LeaseLeases if auth.check_root(caller).is_err() => {
-                let mut outcome = auth.check_known(caller);
+                let mut outcome = auth.check_authenticated(caller);
                 for lease in self.engine.leases()? {
                     if outcome.is_err() {
                         break;
@@ -333,7 +334,7 @@ impl<M: PageMap> Replica<M> {
                 auth.check_root(caller)
             }
             Call::Auth(AuthCall::UserGet { name }) => match caller {
-                Some(caller) if caller.name == name => auth.check_known(Some(caller)),
+                Some(caller) if caller.name == name => auth.check_authenticated(Some(caller)),
                 caller => auth.check_root(caller),
             },
             Call::Auth(AuthCall::RoleGet { role }) => {
@@ -343,7 +344,7 @@ impl<M: PageMap> Replica<M> {
                     _ => auth.check_root(caller),
                 }
             }
-            _ => auth.check_known(caller),
+            _ => auth.check_authenticated(caller),
         })
     }
 
@@ -351,9 +352,9 @@ impl<M: PageMap> Replica<M> {
     pub(crate) fn auth_read(&mut self, origin: Origin, call: AuthCall) -> Option<Outcome> {
         let revision = self.engine.revision();
         let auth = self.engine.auth();
-        let names = |names: Vec<String>| AuthAnswer::Names { revision, names };
+        let names = |names: Vec<String>| AuthResponse::Names { revision, names };
         let answer = match call {
-            AuthCall::Status => AuthAnswer::Status {
+            AuthCall::Status => AuthResponse::Status {
                 revision,
                 is_enabled: auth.is_enabled(),
                 auth_revision: auth.revision(),
@@ -368,11 +369,11 @@ impl<M: PageMap> Replica<M> {
                 Some(_) if role == ROOT => {
                     let everything = (Vec::new(), vec![0]);
                     let permissions = vec![(everything, Access::ReadWrite)];
-                    AuthAnswer::Permissions { revision, permissions }
+                    AuthResponse::Permissions { revision, permissions }
                 }
                 Some(permissions) => {
                     let permissions = permissions.iter().map(|(range, to)| (range.clone(), *to));
-                    AuthAnswer::Permissions { revision, permissions: permissions.collect() }
+                    AuthResponse::Permissions { revision, permissions: permissions.collect() }
                 }
                 None => return Some(Outcome::Refused(Reject::RoleNotFound)),
             },
@@ -417,6 +418,6 @@ fn asks_who(call: &Call) -> bool {
             false
         }
         Call::WatchCreate(_) => true,
-        call => call.is_answered(),
+        call => call.has_response(),
     }
 }

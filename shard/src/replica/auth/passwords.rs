@@ -11,12 +11,12 @@ use api::{AuthChange, Reject};
 use engine::page::map::PageMap;
 
 use super::{Identity, Replica};
-use crate::call::{AuthAnswer, AuthCall, Login, Origin, Outcome, Unavailable};
-use crate::effect::PasswordOrder;
+use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, Unavailable};
+use crate::effect::PasswordJob;
 use crate::input::PasswordOutcome;
 
 /// In the place of a hash: no password comes to it. Empty would be a user who has none.
-const HASH_OF_NOTHING: &str = "!";
+const UNMATCHABLE_HASH: &str = "!";
 /// Passwords on their way; more are refused. Each takes up to a tenth of a second of a core.
 const PASSWORDS_MAX: usize = 64;
 /// Connections that wait for the same one.
@@ -25,7 +25,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(crate) struct Passwords {
     next_number: u64,
-    orders: Vec<(u64, PasswordOrder)>,
+    jobs: Vec<(u64, PasswordJob)>,
     waiting: BTreeMap<u64, Waiting>,
 }
 
@@ -46,13 +46,13 @@ enum Purpose {
     /// To be compared with this hash, for a token.
     Login { password_hash: String },
     /// The same, for the connection it came on and others that gave it meanwhile.
-    Connections { password_hash: String, password: Given, others: Vec<Origin> },
+    Connections { password_hash: String, password: Secret, others: Vec<Origin> },
 }
 
 /// A password that is being compared. It is never printed.
-struct Given(String);
+struct Secret(String);
 
-impl std::fmt::Debug for Given {
+impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Given")
     }
@@ -69,23 +69,23 @@ pub(crate) enum LoginFor {
 
 impl Passwords {
     /// Whether something is to be done.
-    pub fn has_orders(&self) -> bool {
-        !self.orders.is_empty()
+    pub fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
     }
 
     /// What is to be done, with numbers for the answers.
-    pub fn take_orders(&mut self) -> Vec<(u64, PasswordOrder)> {
-        std::mem::take(&mut self.orders)
+    pub fn take_jobs(&mut self) -> Vec<(u64, PasswordJob)> {
+        std::mem::take(&mut self.jobs)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.waiting.len() < PASSWORDS_MAX
     }
 
-    fn begin(&mut self, order: PasswordOrder, waiting: Waiting) {
-        assert!(self.has_room());
+    fn begin(&mut self, order: PasswordJob, waiting: Waiting) {
+        assert!(self.has_capacity());
         self.next_number += 1;
-        self.orders.push((self.next_number, order));
+        self.jobs.push((self.next_number, order));
         self.waiting.insert(self.next_number, waiting);
     }
 
@@ -120,7 +120,7 @@ impl<M: PageMap> Replica<M> {
             }
             // As in etcd the user is locked out until it gets another one.
             AuthCall::UserChangePassword { name, password } if password.is_empty() => {
-                let password_hash = HASH_OF_NOTHING;
+                let password_hash = UNMATCHABLE_HASH;
                 let change = AuthChange::UserChangePassword { name: &name, password_hash };
                 return self.propose_auth(origin, change, &identity);
             }
@@ -129,11 +129,11 @@ impl<M: PageMap> Replica<M> {
             }
             other => unreachable!("{other:?} brings no password to keep"),
         };
-        if !self.gate.passwords.has_room() {
+        if !self.gate.passwords.has_capacity() {
             return self.fail(origin, Unavailable::TooManyRequests);
         }
         let waiting = Waiting { origin, name, purpose };
-        self.gate.passwords.begin(PasswordOrder::Hash { password }, waiting);
+        self.gate.passwords.begin(PasswordJob::Hash { password }, waiting);
         self.needs_step = true;
     }
 
@@ -151,7 +151,7 @@ impl<M: PageMap> Replica<M> {
         }
         let user = auth.users().get(&name).ok_or(Reject::AuthFailed)?;
         if user.password_hash.is_empty() {
-            return Err(Reject::PasswordNotTaken);
+            return Err(Reject::NoPasswordUser);
         }
         let password_hash = user.password_hash.clone();
         let is_for_connection = what_for == LoginFor::Connection;
@@ -159,17 +159,17 @@ impl<M: PageMap> Replica<M> {
         {
             return Ok(());
         }
-        if !self.gate.passwords.has_room() {
+        if !self.gate.passwords.has_capacity() {
             self.fail(origin, Unavailable::TooManyRequests);
             return Ok(());
         }
         let purpose = if is_for_connection {
-            let (given, others) = (Given(password.clone()), Vec::new());
+            let (given, others) = (Secret(password.clone()), Vec::new());
             Purpose::Connections { password_hash: password_hash.clone(), password: given, others }
         } else {
             Purpose::Login { password_hash: password_hash.clone() }
         };
-        let order = PasswordOrder::Compare { password, password_hash };
+        let order = PasswordJob::Compare { password, password_hash };
         self.gate.passwords.begin(order, Waiting { origin, name, purpose });
         self.needs_step = true;
         Ok(())
@@ -195,19 +195,19 @@ impl<M: PageMap> Replica<M> {
                     self.let_in(origin, &login, &outcome);
                 }
             }
-            (Purpose::Login { password_hash }, PasswordOutcome::Same { .. })
+            (Purpose::Login { password_hash }, PasswordOutcome::Match { .. })
                 if self.config.clients.has_signed_tokens =>
             {
                 self.begin_signature(origin, name.to_string(), &password_hash);
             }
-            (Purpose::Login { password_hash }, PasswordOutcome::Same { secret }) => {
+            (Purpose::Login { password_hash }, PasswordOutcome::Match { secret }) => {
                 let nonce: String = secret.into_iter().map(letter).collect();
                 let (password_hash, nonce) = (password_hash.as_str(), nonce.as_str());
                 let change = AuthChange::Authenticate { name, password_hash, nonce };
                 self.propose_auth(origin, change, &Identity::Member);
             }
             (_, PasswordOutcome::TooLong) => self.fail(origin, Unavailable::PasswordTooLong),
-            (_, PasswordOutcome::Different) => {
+            (_, PasswordOutcome::Mismatch) => {
                 self.answer(origin, Outcome::Refused(Reject::AuthFailed));
             }
             (purpose, outcome) => unreachable!("{purpose:?} came to {outcome:?}"),
@@ -216,12 +216,12 @@ impl<M: PageMap> Replica<M> {
 
     /// Whoever gave the right password speaks for the user, unless it has another one by now.
     fn let_in(&mut self, origin: Origin, login: &Arc<Login>, outcome: &PasswordOutcome) {
-        let is_right = matches!(outcome, PasswordOutcome::Same { .. })
+        let is_right = matches!(outcome, PasswordOutcome::Match { .. })
             && self.is_password_of(&login.name, &login.password_hash);
         let outcome = match (is_right, outcome) {
             (true, _) => {
                 let (revision, login) = (self.engine.revision(), Arc::clone(login));
-                Outcome::Auth(AuthAnswer::LoggedIn { revision, login })
+                Outcome::Auth(AuthResponse::LoggedIn { revision, login })
             }
             (false, PasswordOutcome::TooLong) => Outcome::Failed(Unavailable::PasswordTooLong),
             (false, _) => Outcome::Refused(Reject::AuthFailed),
@@ -249,11 +249,11 @@ mod tests {
     fn connections_that_give_one_password_cost_one_hash() {
         let mut passwords = Passwords::default();
         let (password_hash, password) = ("hash".to_owned(), "pw".to_owned());
-        let order = PasswordOrder::Compare {
+        let order = PasswordJob::Compare {
             password: password.clone(),
             password_hash: password_hash.clone(),
         };
-        let (given, others) = (Given(password), Vec::new());
+        let (given, others) = (Secret(password), Vec::new());
         let purpose = Purpose::Connections { password_hash, password: given, others };
         passwords.begin(order, Waiting { origin: origin(0), name: "ann".to_owned(), purpose });
         assert!(passwords.join(origin(1), ("ann", "hash"), "pw"));
@@ -265,7 +265,7 @@ mod tests {
         let joined = (0..2 * CONNECTIONS_MAX as u64)
             .filter(|number| passwords.join(origin(*number), ("ann", "hash"), "pw"));
         assert_eq!(joined.count(), CONNECTIONS_MAX - 1);
-        assert_eq!(passwords.take_orders().len(), 1);
+        assert_eq!(passwords.take_jobs().len(), 1);
         assert!(!format!("{passwords:?}").contains("pw"), "nobody reads it in a log");
     }
 }

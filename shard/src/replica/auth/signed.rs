@@ -14,34 +14,34 @@ use engine::page::map::PageMap;
 
 use super::Replica;
 use crate::call::{Origin, Outcome, Unavailable};
-use crate::effect::TokenOrder;
+use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
 
 /// Tokens remembered that were signed here; beyond them all are read anew.
 const TOKENS_MAX: usize = 64 << 10;
 /// Wrong ones remembered: anybody can make them up.
-const WRONG_TOKENS_MAX: usize = 1_024;
+const INVALID_TOKENS_MAX: usize = 1_024;
 /// A longer one is wrong. The largest signature, of 16,384 bits, takes 2,731 letters.
 const TOKEN_SIZE_BYTES_MAX: usize = 4 << 10;
 /// Tokens being read or signed at a time; more callers are refused.
-const ORDERS_MAX: usize = 1_024;
+const JOBS_MAX: usize = 1_024;
 /// A wrong token is not looked at again for this long.
-const WRONG_US: u64 = 1_000_000;
+const INVALID_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct SignedTokens {
     by_text: BTreeMap<Box<[u8]>, State>,
-    wrong_count: usize,
+    invalid_count: usize,
     next_number: u64,
-    orders: Vec<(u64, TokenOrder)>,
+    jobs: Vec<(u64, TokenJob)>,
     waiting: BTreeMap<u64, Waiting>,
 }
 
 #[derive(Debug)]
 enum State {
-    UnderWay,
-    Names { user: Arc<str>, revision: u64, expires_us: u64 },
-    Wrong { until_us: u64 },
+    Verifying,
+    Valid { user: Arc<str>, revision: u64, expires_us: u64 },
+    Invalid { until_us: u64 },
 }
 
 enum Waiting {
@@ -51,7 +51,7 @@ enum Waiting {
         name: String,
         revision: i64,
     },
-    Reading(Box<[u8]>),
+    Verification(Box<[u8]>),
 }
 
 impl std::fmt::Debug for Waiting {
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Waiting {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Waiting::Signature { .. } => "Signature",
-            Waiting::Reading(_) => "Reading",
+            Waiting::Verification(_) => "Reading",
         })
     }
 }
@@ -70,8 +70,8 @@ pub(crate) enum Signed {
     /// It speaks for this user, who knew the rules of this revision.
     User(Arc<str>, u64),
     /// Nothing before it was read.
-    UnderWay,
-    Wrong,
+    Verifying,
+    Invalid,
     /// Too many are being read.
     Busy,
 }
@@ -80,81 +80,81 @@ impl SignedTokens {
     /// Whom a token speaks for; it is read if that is not known.
     pub fn find(&mut self, token: &[u8], now_us: u64) -> Signed {
         if TOKEN_SIZE_BYTES_MAX < token.len() {
-            return Signed::Wrong;
+            return Signed::Invalid;
         }
         match self.by_text.get(token) {
-            Some(State::UnderWay) => return Signed::UnderWay,
-            Some(State::Names { user, revision, expires_us }) if now_us < *expires_us => {
+            Some(State::Verifying) => return Signed::Verifying,
+            Some(State::Valid { user, revision, expires_us }) if now_us < *expires_us => {
                 return Signed::User(Arc::clone(user), *revision);
             }
-            Some(State::Names { .. }) => return Signed::Wrong,
-            Some(State::Wrong { until_us }) if now_us < *until_us => return Signed::Wrong,
-            Some(State::Wrong { .. }) | None => {}
+            Some(State::Valid { .. }) => return Signed::Invalid,
+            Some(State::Invalid { until_us }) if now_us < *until_us => return Signed::Invalid,
+            Some(State::Invalid { .. }) | None => {}
         }
-        if ORDERS_MAX <= self.waiting.len() {
+        if JOBS_MAX <= self.waiting.len() {
             return Signed::Busy;
         }
-        self.make_room(now_us);
-        if let Some(State::Wrong { .. }) = self.by_text.insert(token.into(), State::UnderWay) {
-            self.wrong_count -= 1;
+        self.evict(now_us);
+        if let Some(State::Invalid { .. }) = self.by_text.insert(token.into(), State::Verifying) {
+            self.invalid_count -= 1;
         }
-        self.begin(TokenOrder::Read { token: token.into() }, Waiting::Reading(token.into()));
-        Signed::UnderWay
+        self.begin(TokenJob::Verify { token: token.into() }, Waiting::Verification(token.into()));
+        Signed::Verifying
     }
 
     /// Wrong tokens go first, then those whose time is over, and good ones only if that was not enough.
-    fn make_room(&mut self, now_us: u64) {
-        if WRONG_TOKENS_MAX <= self.wrong_count {
-            self.by_text.retain(|_, state| !matches!(state, State::Wrong { .. }));
-            self.wrong_count = 0;
+    fn evict(&mut self, now_us: u64) {
+        if INVALID_TOKENS_MAX <= self.invalid_count {
+            self.by_text.retain(|_, state| !matches!(state, State::Invalid { .. }));
+            self.invalid_count = 0;
         }
         if TOKENS_MAX <= self.by_text.len() {
             let is_over = |state: &State| match state {
-                State::Names { expires_us, .. } => *expires_us <= now_us,
-                State::UnderWay | State::Wrong { .. } => false,
+                State::Valid { expires_us, .. } => *expires_us <= now_us,
+                State::Verifying | State::Invalid { .. } => false,
             };
             self.by_text.retain(|_, state| !is_over(state));
         }
         if TOKENS_MAX <= self.by_text.len() {
-            self.by_text.retain(|_, state| !matches!(state, State::Names { .. }));
+            self.by_text.retain(|_, state| !matches!(state, State::Valid { .. }));
         }
     }
 
     /// Whether a token is still being read.
-    pub fn is_under_way(&self, token: &[u8]) -> bool {
-        matches!(self.by_text.get(token), Some(State::UnderWay))
+    pub fn is_verifying(&self, token: &[u8]) -> bool {
+        matches!(self.by_text.get(token), Some(State::Verifying))
     }
 
     /// Whether something is to be done.
-    pub fn has_orders(&self) -> bool {
-        !self.orders.is_empty()
+    pub fn has_jobs(&self) -> bool {
+        !self.jobs.is_empty()
     }
 
     /// What is to be done, with numbers for the answers.
-    pub fn take_orders(&mut self) -> Vec<(u64, TokenOrder)> {
-        std::mem::take(&mut self.orders)
+    pub fn take_jobs(&mut self) -> Vec<(u64, TokenJob)> {
+        std::mem::take(&mut self.jobs)
     }
 
-    fn begin(&mut self, order: TokenOrder, waiting: Waiting) {
+    fn begin(&mut self, order: TokenJob, waiting: Waiting) {
         self.next_number += 1;
-        self.orders.push((self.next_number, order));
+        self.jobs.push((self.next_number, order));
         self.waiting.insert(self.next_number, waiting);
     }
 
-    fn on_read(&mut self, token: Box<[u8]>, outcome: TokenOutcome, now_us: u64) {
+    fn on_verified(&mut self, token: Box<[u8]>, outcome: TokenOutcome, now_us: u64) {
         let state = match outcome {
-            TokenOutcome::Names { user, revision, good_for_us } => {
+            TokenOutcome::Valid { user, revision, valid_for_us: good_for_us } => {
                 let expires_us = now_us.saturating_add(good_for_us);
-                State::Names { user: user.into(), revision, expires_us }
+                State::Valid { user: user.into(), revision, expires_us }
             }
-            TokenOutcome::Wrong => {
-                self.wrong_count += 1;
-                State::Wrong { until_us: now_us + WRONG_US }
+            TokenOutcome::Invalid => {
+                self.invalid_count += 1;
+                State::Invalid { until_us: now_us + INVALID_US }
             }
             other => unreachable!("a token that was read came to {other:?}"),
         };
         let before = self.by_text.insert(token, state);
-        assert!(matches!(before, Some(State::UnderWay)), "a token is read once at a time");
+        assert!(matches!(before, Some(State::Verifying)), "a token is read once at a time");
     }
 }
 
@@ -164,8 +164,8 @@ impl<M: PageMap> Replica<M> {
         if !self.is_password_of(&name, password_hash) {
             return self.answer(origin, Outcome::Refused(Reject::AuthFailed));
         }
-        let order = TokenOrder::Sign { user: name.clone(), revision: self.rules().revision() };
-        if ORDERS_MAX <= self.gate.signed.waiting.len() {
+        let order = TokenJob::Sign { user: name.clone(), revision: self.rules().revision() };
+        if JOBS_MAX <= self.gate.signed.waiting.len() {
             return self.fail(origin, Unavailable::TooManyRequests);
         }
         let revision = self.engine.revision();
@@ -181,11 +181,11 @@ impl<M: PageMap> Replica<M> {
                 let response = Response::Authenticated { revision, name, token };
                 self.answer(origin, Outcome::Applied(response));
             }
-            (Waiting::Signature { origin, .. }, TokenOutcome::NotSigned) => {
+            (Waiting::Signature { origin, .. }, TokenOutcome::NoSigningKey) => {
                 self.fail(origin, Unavailable::TokensReadOnly);
             }
-            (Waiting::Reading(token), outcome) => {
-                self.gate.signed.on_read(token, outcome, self.now_us);
+            (Waiting::Verification(token), outcome) => {
+                self.gate.signed.on_verified(token, outcome, self.now_us);
             }
             (waiting, outcome) => unreachable!("{waiting:?} came to {outcome:?}"),
         }
@@ -197,50 +197,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_once_and_good_until_its_time() {
+    fn a_token_is_verified_once_and_valid_until_it_expires() {
         let mut tokens = SignedTokens::default();
-        assert_eq!(tokens.find(b"a.b.c", 0), Signed::UnderWay);
-        assert_eq!(tokens.find(b"a.b.c", 0), Signed::UnderWay);
-        assert_eq!(tokens.take_orders().len(), 1);
-        let names = TokenOutcome::Names { user: "ann".to_string(), revision: 7, good_for_us: 50 };
-        tokens.on_read(b"a.b.c"[..].into(), names, 100);
+        assert_eq!(tokens.find(b"a.b.c", 0), Signed::Verifying);
+        assert_eq!(tokens.find(b"a.b.c", 0), Signed::Verifying);
+        assert_eq!(tokens.take_jobs().len(), 1);
+        let names = TokenOutcome::Valid { user: "ann".to_string(), revision: 7, valid_for_us: 50 };
+        tokens.on_verified(b"a.b.c"[..].into(), names, 100);
         assert_eq!(tokens.find(b"a.b.c", 149), Signed::User(Arc::from("ann"), 7));
-        assert_eq!(tokens.find(b"a.b.c", 150), Signed::Wrong);
-        assert_eq!(tokens.take_orders(), []);
+        assert_eq!(tokens.find(b"a.b.c", 150), Signed::Invalid);
+        assert_eq!(tokens.take_jobs(), []);
     }
 
     #[test]
-    fn a_wrong_token_is_looked_at_again_later() {
+    fn an_invalid_token_is_verified_again_later() {
         let mut tokens = SignedTokens::default();
-        assert_eq!(tokens.find(b"x", 0), Signed::UnderWay);
-        assert!(tokens.is_under_way(b"x"));
-        tokens.on_read(b"x"[..].into(), TokenOutcome::Wrong, 0);
-        assert_eq!(tokens.find(b"x", WRONG_US - 1), Signed::Wrong);
-        assert_eq!(tokens.find(b"x", WRONG_US), Signed::UnderWay);
+        assert_eq!(tokens.find(b"x", 0), Signed::Verifying);
+        assert!(tokens.is_verifying(b"x"));
+        tokens.on_verified(b"x"[..].into(), TokenOutcome::Invalid, 0);
+        assert_eq!(tokens.find(b"x", INVALID_US - 1), Signed::Invalid);
+        assert_eq!(tokens.find(b"x", INVALID_US), Signed::Verifying);
     }
 
     #[test]
-    fn what_is_under_way_is_bounded() {
+    fn pending_verifications_are_bounded() {
         let mut tokens = SignedTokens::default();
         let mut find = |number: usize| tokens.find(&number.to_le_bytes(), 0);
-        assert!((0..ORDERS_MAX).all(|number| find(number) == Signed::UnderWay));
-        assert_eq!(find(ORDERS_MAX), Signed::Busy);
+        assert!((0..JOBS_MAX).all(|number| find(number) == Signed::Verifying));
+        assert_eq!(find(JOBS_MAX), Signed::Busy);
     }
 
     #[test]
-    fn who_makes_tokens_up_costs_others_theirs_not() {
+    fn invalid_tokens_do_not_evict_valid_ones() {
         let mut tokens = SignedTokens::default();
         tokens.find(b"a.b.c", 0);
-        let names = TokenOutcome::Names { user: "ann".to_string(), revision: 7, good_for_us: 50 };
-        tokens.on_read(b"a.b.c"[..].into(), names, 0);
+        let names = TokenOutcome::Valid { user: "ann".to_string(), revision: 7, valid_for_us: 50 };
+        tokens.on_verified(b"a.b.c"[..].into(), names, 0);
         for number in 0..2 * TOKENS_MAX {
             let token = number.to_le_bytes();
             tokens.find(&token, 0);
-            tokens.on_read(token[..].into(), TokenOutcome::Wrong, 0);
+            tokens.on_verified(token[..].into(), TokenOutcome::Invalid, 0);
             tokens.waiting.clear();
-            assert!(tokens.by_text.len() <= WRONG_TOKENS_MAX + 1);
+            assert!(tokens.by_text.len() <= INVALID_TOKENS_MAX + 1);
         }
         assert_eq!(tokens.find(b"a.b.c", 0), Signed::User(Arc::from("ann"), 7));
-        assert_eq!(tokens.find(&[b'x'; TOKEN_SIZE_BYTES_MAX + 1], 0), Signed::Wrong);
+        assert_eq!(tokens.find(&[b'x'; TOKEN_SIZE_BYTES_MAX + 1], 0), Signed::Invalid);
     }
 }

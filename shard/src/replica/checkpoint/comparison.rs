@@ -42,7 +42,7 @@ pub(crate) struct Comparison {
     /// By member, this one too; oldest first.
     sums: BTreeMap<u64, VecDeque<Sum>>,
     /// The newest own one that the others were told of.
-    told: Sum,
+    announced: Sum,
     /// Members for which the leader is to raise the alarm; 0 is no member in particular.
     differing: Vec<u64>,
     /// The newest entry at which a majority agreed.
@@ -125,7 +125,7 @@ impl Comparison {
     }
 
     /// Whether a member said which checkpoints it has.
-    fn has_heard_of(&self, member: u64) -> bool {
+    fn has_reported(&self, member: u64) -> bool {
         self.sums.contains_key(&member)
     }
 }
@@ -165,7 +165,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Tells the others of a new checkpoint; the leader raises the alarm for who differs.
     pub(crate) fn run_comparison(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let told = self.comparison.told.last;
+        let told = self.comparison.announced.last;
         let is_told = |id: WalEntryId| (id.index, id.term) == (told.index.0, told.term.0);
         if self.checkpoint.newest().is_some_and(|(id, ..)| !is_told(id))
             || self.comparison.has_work()
@@ -179,10 +179,10 @@ impl<M: PageMap> Replica<M> {
     fn compare_newest(&mut self, peers: &mut Peers, fx: &mut Effects) {
         if let Some((id, _, meta)) = self.checkpoint.newest()
             && let last = (EntryId { index: Index(id.index), term: Term(id.term) })
-            && last != self.comparison.told.last
+            && last != self.comparison.announced.last
         {
             let sum = Sum { last, checksum: checksum(meta) };
-            self.comparison.told = sum;
+            self.comparison.announced = sum;
             let members = &self.members;
             let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
             self.comparison.sums.retain(|id, _| is_member(id));
@@ -265,7 +265,9 @@ impl<M: PageMap> Replica<M> {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
                       whose data is wrong; then run `etcdctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
-        if self.config.storage.is_compared_first && self.stage == Stage::Starting && dispute.is_own
+        if self.config.storage.has_initial_corrupt_check
+            && self.stage == Stage::Starting
+            && dispute.is_own
         {
             let reason = format!("its store is not that of its peers, and {remedy}");
             fx.push(Effect::Fail { reason });
@@ -279,9 +281,9 @@ impl<M: PageMap> Replica<M> {
         let is_in_doubt =
             comparison.outvoted_by.is_some() || comparison.dispute.is_some_and(|it| it.is_own);
         let is_unheard =
-            |id: u64| self.connected_since_us.contains_key(&id) && !comparison.has_heard_of(id);
+            |id: u64| self.connected_since_us.contains_key(&id) && !comparison.has_reported(id);
         let is_early = self.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
-        self.config.storage.is_compared_first
+        self.config.storage.has_initial_corrupt_check
             && self.checkpoint.newest().is_some()
             && (is_in_doubt
                 || (is_early && self.members.iter().any(|member| is_unheard(member.id))))

@@ -259,7 +259,7 @@ impl<M: PageMap> Replica<M> {
             return false;
         }
         self.health.observe_apply(false, self.now_us);
-        if !self.engine.seal_some(SEAL_PAGES_PER_STEP_MAX) {
+        if !self.engine.checksum_some(SEAL_PAGES_PER_STEP_MAX) {
             // Apply waits some steps; ticks, reads and what is synced go on in between.
             self.needs_step = true;
             return false;

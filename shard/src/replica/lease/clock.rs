@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_lease_lives_on_and_a_dying_one_is_not_raised() {
+    fn renewal_extends_a_live_lease_but_not_an_expired_one() {
         let mut clock = LeaseClock::default();
         clock.start(7, 5, 0);
         assert_eq!(clock.renew(7, 3 * SECOND_US), Some(5));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_without_its_records_knows_nobody_until_it_begins_anew() {
+    fn a_cleared_clock_has_no_leases_until_it_restarts() {
         let mut clock = LeaseClock::default();
         clock.start(7, 5, 0);
         assert_eq!(clock.take_expired(5 * SECOND_US, 10), [7]);

@@ -13,12 +13,12 @@
 //! The epoch in the handshake, which the server raised before, keeps the old members away.
 //! Source: docs/disaster-recovery.md.
 
-use api::{ClusterVersion, Command, Founder};
+use api::{BootstrapMember, ClusterVersion, Command};
 use engine::page::map::PageMap;
 use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
 use serde_json::json;
 
-use crate::config::{Config, Origin};
+use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::replica::Replica;
 use crate::replica::write::pending::Waiter;
@@ -55,7 +55,8 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         if self.members.is_empty() {
-            if matches!(self.config.origin, Origin::Joiner { .. }) && !self.config.follows_default()
+            if matches!(self.config.origin, MemberOrigin::Joined { .. })
+                && !self.config.follows_default()
             {
                 // The data is with the others. An empty cluster in its place would look like a loss.
                 let reason = "--force-new-cluster: this member was added to a cluster but has received \
@@ -70,9 +71,11 @@ impl<M: PageMap> Replica<M> {
             let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
             match self.cluster_version() < ClusterVersion::V2 {
                 true => Command::ClusterUpgrade(ClusterVersion::V2),
-                false => {
-                    Command::MembersReset(Founder { member_id, name: &config.name, peer_urls })
-                }
+                false => Command::MembersReset(BootstrapMember {
+                    member_id,
+                    name: &config.name,
+                    peer_urls,
+                }),
             }
         } else if self.is_learner() {
             // First, so that a replay never meets a group without voters.

@@ -13,7 +13,7 @@
 use api::{ClusterVersion, Command, Member};
 use engine::page::map::PageMap;
 
-use crate::call::{Answer, Call, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
+use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
 use crate::input::CoreId;
@@ -110,8 +110,8 @@ impl<M: PageMap> Replica<M> {
     /// The default keyspace told its members.
     #[cold]
     #[inline(never)]
-    pub fn on_default_answer(&mut self, answer: &Answer, peers: &Peers) {
-        let Answer { origin, outcome, .. } = answer;
+    pub fn on_default_answer(&mut self, answer: &CallResponse, peers: &Peers) {
+        let CallResponse { origin, outcome, .. } = answer;
         assert!(origin.connection == REPLICA_ITSELF && self.config.follows_default());
         let term = self.raft.soft_state().term.0;
         if self.following.busy_in_term != Some(term) || origin.stream != term {
@@ -174,7 +174,7 @@ impl<M: PageMap> Replica<M> {
 
     fn propose_following(&mut self, change: &Command<'_>) {
         self.following.busy_in_term = Some(self.raft.soft_state().term.0);
-        self.propose_checked(encoded(change), Waiter::Following);
+        self.propose_checked(encoded(change), Waiter::Mirror);
     }
 
     /// A change that this replica proposed is over. One that was refused, or lost, is not tried at once.

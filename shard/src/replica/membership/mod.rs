@@ -25,7 +25,7 @@ use super::write::propose::encoded;
 use super::{Replica, StartError};
 use crate::bootstrap;
 use crate::call::{MemberChange, MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
-use crate::config::{Config, InitialMember, Origin as Birth};
+use crate::config::{Config, InitialMember, MemberOrigin as Birth};
 use crate::effect::{Effects, LogLevel};
 use crate::peers::Peers;
 use crate::wal::ShardWal;
@@ -70,7 +70,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn set_members(&mut self, peers: &mut Peers) {
         if self.members.is_empty() {
-            let (Birth::Founder { members } | Birth::Joiner { members }) = &self.config.origin;
+            let (Birth::Initial { members } | Birth::Joined { members }) = &self.config.origin;
             let urls = members.iter().map(|member| (member.id, member.peer_urls.as_slice()));
             return peers.set_members(urls);
         }
@@ -85,15 +85,15 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn part_from_removed(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
         // The step that applies a removal writes down that it is committed.
-        let note = || (wal.commit_note(), self.removed_ids.clone());
+        let note = || (wal.commit_record(), self.removed_ids.clone());
         let (note, removed_ids) = self.removals_noted.take().unwrap_or_else(note);
-        if !wal.is_note_durable(note) {
+        if !wal.is_record_durable(note) {
             self.removals_noted = Some((note, removed_ids));
             return;
         }
         self.told_removed_ids = removed_ids;
         self.are_removals_told = self.told_removed_ids == self.removed_ids;
-        peers.part_from(&self.told_removed_ids, fx);
+        peers.disconnect_removed(&self.told_removed_ids, fx);
     }
 
     /// Members that were removed, as far as they may be told, ascending.
@@ -416,9 +416,9 @@ impl<M: PageMap> Replica<M> {
         let members = match self.config.origin.clone() {
             // The others were left behind before this member received anything.
             _ if self.config.raft.is_force_new_cluster => vec![alone()],
-            Birth::Founder { members } => members,
+            Birth::Initial { members } => members,
             // Who joins a cluster finds its members in what it is sent.
-            Birth::Joiner { .. } => return,
+            Birth::Joined { .. } => return,
         };
         let is_proposed = self.propose_own(&bootstrap::members(&members), Waiter::Background);
         self.background.set_own_pending(is_proposed);
@@ -445,7 +445,7 @@ fn change_of(entry: &[u8]) -> Option<ConfigurationChange> {
 pub(crate) fn configuration_of(config: &Config, members: &[Member]) -> Configuration {
     let mut configuration = Configuration::default();
     if members.is_empty()
-        && let Birth::Founder { members } = &config.origin
+        && let Birth::Initial { members } = &config.origin
     {
         configuration.voters = members.iter().map(|member| ReplicaId(member.id)).collect();
     }

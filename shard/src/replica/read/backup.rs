@@ -28,8 +28,8 @@ impl Backup {
     }
 
     /// Whether all of it was handed out.
-    pub(crate) fn is_over(&self) -> bool {
-        self.0.is_over()
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.is_finished()
     }
 
     /// Works on the next piece; `None` if the budget ends first.

@@ -37,14 +37,14 @@ impl<M: PageMap> Replica<M> {
                 self.reads.running.push_back(Running { charge, ..running });
                 self.needs_step = true;
             }
-            (Err(_), _) => self.fail(origin, Unavailable::of_lost(&applied.response)),
+            (Err(_), _) => self.fail(origin, Unavailable::for_lost_response(&applied.response)),
         }
     }
 
     #[inline]
     pub(crate) fn answer_charged(&mut self, origin: Origin, outcome: Outcome, charge: Charge) {
-        let mut message = Message::of_answer(origin, self.raft.soft_state().term.0, outcome);
-        if let Message::Answer(answer) = &mut message {
+        let mut message = Message::response(origin, self.raft.soft_state().term.0, outcome);
+        if let Message::Response(answer) = &mut message {
             answer.charge = charge;
         }
         self.outbox.messages.push((origin.core, message));
@@ -54,8 +54,8 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     pub(crate) fn on_over_budget(&mut self, running: Running, size: ResponseSize, why: OverBudget) {
         let why = match (&running.work, why) {
-            (Work::OpenTxn { .. }, _) => Unavailable::AnswerLost,
-            (_, OverBudget::TooLarge) => Unavailable::AnswerTooLarge,
+            (Work::OpenTxn { .. }, _) => Unavailable::ResponseLost,
+            (_, OverBudget::TooLarge) => Unavailable::ResponseTooLarge,
             (_, OverBudget::Busy) if size.is_large_list() => Unavailable::TooManyRequests,
             (_, OverBudget::Busy) => return self.reads.park(running, size),
         };

@@ -73,7 +73,7 @@ enum Turn {
 
 impl<M: PageMap> Replica<M> {
     pub(crate) fn on_read(&mut self, origin: Origin, call: Call, identity: Identity) {
-        if let Call::Health { serializable, spared_by: Some(alarms) } = &call
+        if let Call::Health { serializable, skip_read_on: Some(alarms) } = &call
             && self.is_ill(!serializable, alarms)
         {
             return self.answer(origin, Outcome::Health(self.health(None)));
@@ -217,7 +217,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Answers what can be answered, within a budget.
     pub(crate) fn run_reads(&mut self, metrics: &mut Metrics) {
-        if !self.reads.has_no_turn() {
+        if !self.reads.has_nothing_to_execute() {
             self.answer_reads(metrics);
         }
     }
@@ -412,7 +412,7 @@ impl<M: PageMap> Replica<M> {
         let is_piece = matches!(outcome, Outcome::Backup(Ok(_)));
         if let Work::Backup { backup } = running.work
             && is_piece
-            && !backup.is_over()
+            && !backup.is_complete()
         {
             self.reads.backups.push((running.origin, backup));
         }

@@ -12,13 +12,13 @@ use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
 
 use super::backup::Backup;
-use super::cancel::Farewells;
+use super::cancel::Cancellations;
 use crate::call::{Call, Origin};
 use crate::replica::auth::Identity;
 
 /// Reads on their way.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct ReadQueue {
     /// Arrived in this step, waiting for a round to begin.
     pub arrived: Vec<Read>,
     /// Rounds begun: context and reads.
@@ -40,7 +40,7 @@ pub(crate) struct Reads {
     /// Backups whose next piece nobody has asked for yet.
     pub backups: Vec<(Origin, Box<Backup>)>,
     /// Callers that wait for nothing any more.
-    pub farewells: Farewells,
+    pub cancellations: Cancellations,
     pub next_context: u64,
     pub count: usize,
 }
@@ -149,7 +149,7 @@ impl Work {
     }
 }
 
-impl Reads {
+impl ReadQueue {
     /// A round's index is known.
     #[inline(never)]
     pub fn confirm(&mut self, context: u64, index: u64) {
@@ -196,7 +196,7 @@ impl Reads {
     }
 
     /// Whether nobody waits for an answer out of the store.
-    pub fn has_no_turn(&self) -> bool {
+    pub fn has_nothing_to_execute(&self) -> bool {
         self.local.is_empty()
             && self.confirmed.is_empty()
             && self.running.is_empty()
@@ -255,24 +255,24 @@ impl Reads {
 
     /// The caller is gone: with the next step long work for it ends, and none begins any more.
     pub fn abandon(&mut self, origin: Origin) {
-        self.farewells.note(origin);
+        self.cancellations.add(origin);
     }
 
     /// The same for all that its connection asked.
     pub fn abandon_connection(&mut self, origin: Origin) {
-        self.farewells.note_connection(origin);
+        self.cancellations.add_connection(origin);
     }
 
     /// Lets go of what nobody waits for.
     pub fn drop_abandoned(&mut self) {
-        if !self.farewells.is_empty() {
-            self.drop_gone();
+        if !self.cancellations.is_empty() {
+            self.drop_canceled();
         }
     }
 
     #[inline(never)]
-    fn drop_gone(&mut self) {
-        let gone = self.farewells.take();
+    fn drop_canceled(&mut self) {
+        let gone = self.cancellations.take();
         // The next piece may have been asked for a moment ago.
         self.backups.retain(|(asker, _)| !gone.has(*asker));
         let mut dropped = 0;
@@ -326,13 +326,13 @@ mod tests {
 
     fn read() -> Read {
         let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
-        let identity = Identity::Nobody;
+        let identity = Identity::Anonymous;
         Read { origin, call: Call::LeaseLeases, identity, deadline_us: 1_000 }
     }
 
     #[test]
-    fn who_is_gone_begins_nothing() {
-        let mut reads = Reads::default();
+    fn a_canceled_read_never_begins() {
+        let mut reads = ReadQueue::default();
         let gone = read();
         let stays = Read { origin: Origin { stream: 2, ..gone.origin }, ..read() };
         reads.count = 2;
@@ -344,8 +344,8 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_takes_its_reads_along_wherever_they_wait_but_for_renewals() {
-        let mut reads = Reads::default();
+    fn closing_a_connection_cancels_all_its_reads_except_renewals() {
+        let mut reads = ReadQueue::default();
         let of = |connection, call| {
             let origin = Origin { connection: ConnectionId(connection), ..read().origin };
             Read { origin, call, ..read() }
@@ -366,7 +366,7 @@ mod tests {
     /// read yet was stepped without a pause.
     #[test]
     fn reads_are_a_reason_to_step_only_while_something_can_be_done_for_them() {
-        let mut reads = Reads::default();
+        let mut reads = ReadQueue::default();
         assert!(!reads.has_arrived(true, Some(9)), "there are none");
         reads.arrived.push(read());
         assert!(reads.has_arrived(true, None), "a round may begin");

@@ -109,7 +109,7 @@ impl<M: PageMap> Replica<M> {
 #[cold]
 #[inline(never)]
 fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
-    metrics.add(Scalar::PagesBroken, 1);
+    metrics.add(Scalar::PagesCorrupt, 1);
     let fields = vec![("error", json!(corruption.to_string())), ("remedy", json!(SALVAGE_REMEDY))];
     let message = "a corrupt page could not be repaired: requests that need it are refused";
     fx.log(LogLevel::Error, message.to_string(), fields);
@@ -118,7 +118,7 @@ fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
 #[cold]
 #[inline(never)]
 fn report_rebuilt(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
-    metrics.add(Scalar::PagesBroken, 1);
+    metrics.add(Scalar::PagesCorrupt, 1);
     let message =
         "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
     fx.log(LogLevel::Warn, message.to_string(), vec![("error", json!(corruption.to_string()))]);

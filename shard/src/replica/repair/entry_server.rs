@@ -7,7 +7,7 @@ use engine::page::map::PageMap;
 use net::peer::PeerMessage;
 use raft::{Entry, Index, LogError};
 
-use super::log::ANSWER_SIZE_BYTES;
+use super::log::RESPONSE_SIZE_BYTES;
 use crate::input::ConnectionId;
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -57,7 +57,7 @@ impl<M: PageMap> Replica<M> {
         let mut entries = Vec::new();
         let is_known = match &self.mending {
             Some(mending) => mending.read(first.0, &mut entries).is_some(),
-            None => match self.raft.entries(first, ANSWER_SIZE_BYTES, &mut entries) {
+            None => match self.raft.entries(first, RESPONSE_SIZE_BYTES, &mut entries) {
                 Ok(()) if entries.len() == 1 => {
                     // One alone would say that the log ends behind it.
                     let _ = self.raft.entries(first.next(), 0, &mut entries);
@@ -72,7 +72,7 @@ impl<M: PageMap> Replica<M> {
         if is_known {
             let message = PeerMessage::Entries { sequence, entries };
             // If it cannot be sent it is asked for again.
-            let _ = peers.send_by(connection, &message);
+            let _ = peers.send_on(connection, &message);
         }
     }
 }

@@ -18,7 +18,7 @@ use net::peer::PeerMessage;
 use raft::{Entry, EntryId, EntryKind, Index, RaftNode, Restored};
 use serde_json::json;
 
-use super::reseed::LogSight;
+use super::reseed::LogView;
 use crate::effect::{Effects, LogLevel};
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -26,19 +26,19 @@ use crate::replica::start::RecoveredGroup;
 use crate::wal::ShardWal;
 
 /// Bytes of entries in an answer, beside its first one.
-pub(crate) const ANSWER_SIZE_BYTES: usize = 1 << 20;
+pub(crate) const RESPONSE_SIZE_BYTES: usize = 1 << 20;
 /// A question without an answer is asked again after this long.
 const RETRY_US: u64 = 500_000;
 /// That nothing moves on is said this often.
-const COMPLAIN_US: u64 = 10_000_000;
+const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// No question has this number.
-const NO_QUESTION: u64 = 0;
+const NO_REQUEST: u64 = 0;
 /// If nothing new was told for so long, the state of another member is asked for instead.
 const STUCK_US: u64 = 3_000_000;
 
 /// A log that is being mended.
 #[derive(Debug)]
-pub(crate) struct Mending {
+pub(crate) struct LogRepair {
     /// What Raft starts from in the end; its entries are those before the first hole.
     restored: Restored,
     raft_config: raft::Config,
@@ -49,13 +49,13 @@ pub(crate) struct Mending {
     /// The end of the log, lost or not.
     last: EntryId,
     /// Other members and what they told: the voters of the checkpoint, and who was met since.
-    walks: BTreeMap<u64, Walk>,
+    peer_logs: BTreeMap<u64, PeerLog>,
     phase: Phase,
     next_sequence: u64,
-    complain_us: u64,
+    next_warning_us: u64,
     /// When the last news came, or when another member's state was asked for.
-    news_us: Option<u64>,
-    has_news: bool,
+    progress_us: Option<u64>,
+    has_progressed: bool,
 }
 
 /// What is being done about the holes.
@@ -73,17 +73,17 @@ enum Phase {
 
 /// One other member's log, as far as it was told.
 #[derive(Debug, Default)]
-struct Walk {
+struct PeerLog {
     /// The checkpoint names it as a voter.
     is_voter: bool,
     entries: Vec<Entry>,
     /// Number and time of the question under way.
-    asked: Option<(u64, u64)>,
+    request: Option<(u64, u64)>,
     /// Everything in the range was told, or the log ends.
-    is_over: bool,
+    is_complete: bool,
 }
 
-impl Mending {
+impl LogRepair {
     /// Takes the holes behind the checkpoint out of what recovery found; none is left if all of
     /// them lie in it. `restored` keeps the entries before the first hole.
     pub fn begin(
@@ -91,7 +91,7 @@ impl Mending {
         raft_config: &raft::Config,
         missing: &[(u64, u64)],
         last: EntryId,
-    ) -> Option<Mending> {
+    ) -> Option<LogRepair> {
         let applied = restored.applied.index.0;
         let holes: Vec<(u64, u64)> = missing
             .iter()
@@ -110,18 +110,20 @@ impl Mending {
         restored.entries = before;
         let own = raft_config.id;
         let voters = restored.configuration.voters.iter().filter(|id| **id != own);
-        Some(Mending {
+        Some(LogRepair {
             restored: restored.clone(),
             raft_config: raft_config.clone(),
             rest: behind.into_iter().map(|entry| (entry.index.0, entry)).collect(),
             holes,
             last,
-            walks: voters.map(|id| (id.0, Walk { is_voter: true, ..Walk::default() })).collect(),
+            peer_logs: voters
+                .map(|id| (id.0, PeerLog { is_voter: true, ..PeerLog::default() }))
+                .collect(),
             phase: Phase::Fill,
-            next_sequence: NO_QUESTION,
-            complain_us: 0,
-            news_us: None,
-            has_news: false,
+            next_sequence: NO_REQUEST,
+            next_warning_us: 0,
+            progress_us: None,
+            has_progressed: false,
         })
     }
 
@@ -144,23 +146,23 @@ impl Mending {
 
     /// What is to be asked next of a log: its last known entry once more, since a log may be cut
     /// between two answers; if that entry is still there, so are all before it.
-    fn next_of(&self, walk: &Walk) -> u64 {
+    fn next_of(&self, walk: &PeerLog) -> u64 {
         walk.entries.last().map_or(self.range().0, |entry| entry.index.0)
     }
 
     /// Takes an answer; it is dropped if nobody waits for it or if it makes no sense.
     fn on_entries(&mut self, member: u64, sequence: u64, entries: Vec<Entry>) {
         let (_, last) = self.range();
-        let Some(walk) = self.walks.get(&member) else { return };
-        if walk.asked.is_none_or(|(asked, _)| asked != sequence) {
+        let Some(walk) = self.peer_logs.get(&member) else { return };
+        if walk.request.is_none_or(|(asked, _)| asked != sequence) {
             return;
         }
         let next = self.next_of(walk);
         let is_dense = entries.iter().zip(next..).all(|(entry, index)| entry.index.0 == index);
         let is_inside = entries.last().is_none_or(|entry| entry.index.0 <= last);
-        let walk = self.walks.get_mut(&member).expect("just looked at");
+        let walk = self.peer_logs.get_mut(&member).expect("just looked at");
         let had = walk.entries.len();
-        walk.asked = None;
+        walk.request = None;
         if !is_dense || !is_inside {
             return;
         }
@@ -171,10 +173,10 @@ impl Mending {
             return;
         }
         // Nothing but what was known, or nothing at all: the log ends there.
-        walk.is_over = entries.len() <= usize::from(known.is_some());
+        walk.is_complete = entries.len() <= usize::from(known.is_some());
         walk.entries.extend(entries);
-        walk.is_over |= walk.entries.last().is_some_and(|entry| entry.index.0 == last);
-        self.has_news |= had < walk.entries.len();
+        walk.is_complete |= walk.entries.last().is_some_and(|entry| entry.index.0 == last);
+        self.has_progressed |= had < walk.entries.len();
     }
 
     /// Fills holes by logs that agree behind them; true when none is left.
@@ -184,8 +186,8 @@ impl Mending {
         for hole in &self.holes {
             let anchor = self.anchor(*hole);
             let slot = (anchor.index.0 - first) as usize;
-            let agrees = |walk: &&Walk| walk.entries.get(slot).map(Entry::id) == Some(anchor);
-            let walk = self.walks.values().find(agrees)?;
+            let agrees = |walk: &&PeerLog| walk.entries.get(slot).map(Entry::id) == Some(anchor);
+            let walk = self.peer_logs.values().find(agrees)?;
             let part = (hole.0 - first) as usize..=(hole.1 - first) as usize;
             found.extend(walk.entries[part].iter().cloned());
         }
@@ -193,11 +195,11 @@ impl Mending {
     }
 
     /// Asks everybody from the beginning, after a while.
-    fn ask_again(&mut self, phase: Phase, now_us: u64) {
+    fn restart(&mut self, phase: Phase, now_us: u64) {
         self.phase = phase;
-        for walk in self.walks.values_mut() {
+        for walk in self.peer_logs.values_mut() {
             let is_voter = walk.is_voter;
-            *walk = Walk { is_voter, asked: Some((NO_QUESTION, now_us)), ..Walk::default() };
+            *walk = PeerLog { is_voter, request: Some((NO_REQUEST, now_us)), ..PeerLog::default() };
         }
     }
 
@@ -225,14 +227,14 @@ impl Mending {
         let hard_state = restored.hard_state;
         let Ok(raft) = RaftNode::new(self.raft_config.clone(), restored) else {
             // What was told contradicts itself: it is told again.
-            return self.ask_again(Phase::Fill, now_us);
+            return self.restart(Phase::Fill, now_us);
         };
         if is_newer {
             wal.append_hard_state(hard_state);
         }
         if let (true, Some(first), Some(last)) = (replaces, queue.front(), queue.back()) {
             let last = WalEntryId { index: last.index.0, term: last.term.0 };
-            wal.note_replacing(first.index.0, last);
+            wal.mark_replacing(first.index.0, last);
         }
         self.phase = Phase::Write { raft: Box::new(raft), queue, replaces };
     }
@@ -240,7 +242,7 @@ impl Mending {
     /// Whether members changed behind the checkpoint, as far as is known: then it is not known who
     /// all the others are.
     fn have_members_changed(&self) -> bool {
-        let told = self.walks.values().flat_map(|walk| &walk.entries);
+        let told = self.peer_logs.values().flat_map(|walk| &walk.entries);
         let own = self.restored.entries.iter().chain(self.rest.values());
         told.chain(own).any(|entry| entry.kind == EntryKind::ConfigChange)
     }
@@ -250,28 +252,28 @@ impl Mending {
         if self.have_members_changed() {
             return None;
         }
-        let end = |walk: &&Walk| walk.entries.last().map(|entry| (entry.term, entry.index));
-        let best = self.walks.values().filter(|walk| walk.is_voter).max_by_key(end)?;
+        let end = |walk: &&PeerLog| walk.entries.last().map(|entry| (entry.term, entry.index));
+        let best = self.peer_logs.values().filter(|walk| walk.is_voter).max_by_key(end)?;
         Some(best.entries.iter().cloned().collect())
     }
 
     /// Whether it is still not known what belongs into the holes.
-    pub fn is_asking(&self) -> bool {
+    pub fn is_fetching(&self) -> bool {
         matches!(self.phase, Phase::Fill | Phase::Replace)
     }
 
     /// Whether nothing came for long; not again for as long.
     fn is_stuck(&mut self, now_us: u64) -> bool {
-        let since_us = *self.news_us.get_or_insert(now_us);
-        let is_stuck = !self.has_news && since_us + STUCK_US <= now_us;
-        if std::mem::take(&mut self.has_news) || is_stuck {
-            self.news_us = Some(now_us);
+        let since_us = *self.progress_us.get_or_insert(now_us);
+        let is_stuck = !self.has_progressed && since_us + STUCK_US <= now_us;
+        if std::mem::take(&mut self.has_progressed) || is_stuck {
+            self.progress_us = Some(now_us);
         }
-        is_stuck && self.is_asking()
+        is_stuck && self.is_fetching()
     }
 
     /// What the log holds at an index.
-    pub fn sight(&self, index: Index) -> LogSight {
+    pub fn view(&self, index: Index) -> LogView {
         let before = &self.restored.entries;
         let base = self.restored.log_base;
         let term = |index: Index| match before.binary_search_by_key(&index, |entry| entry.index) {
@@ -279,7 +281,7 @@ impl Mending {
             Err(_) if index == base.index => Some(base.term),
             Err(_) => self.rest.get(&index.0).map(|entry| entry.term),
         };
-        LogSight {
+        LogView {
             base: self.restored.log_base.index,
             last: self.last,
             hard_state: self.restored.hard_state,
@@ -305,26 +307,26 @@ impl Mending {
     }
 
     /// Whether all other voters told everything; never where the checkpoint knows none.
-    fn is_over(&self) -> bool {
-        let mut voters = self.walks.values().filter(|walk| walk.is_voter).peekable();
-        voters.peek().is_some() && voters.all(|walk| walk.is_over)
+    fn have_all_voters_responded(&self) -> bool {
+        let mut voters = self.peer_logs.values().filter(|walk| walk.is_voter).peekable();
+        voters.peek().is_some() && voters.all(|walk| walk.is_complete)
     }
 
     /// Who told everything may have more by now.
-    fn ask_on(&mut self) {
-        self.walks.values_mut().for_each(|walk| walk.is_over = false);
+    fn reopen_requests(&mut self) {
+        self.peer_logs.values_mut().for_each(|walk| walk.is_complete = false);
     }
 
     /// The number of the next question to a member, if it is time for one. One that was not answered
     /// keeps its number: over a slow connection the answer comes after the question was repeated.
-    fn next_question(&mut self, member: u64, now_us: u64) -> Option<u64> {
+    fn next_request(&mut self, member: u64, now_us: u64) -> Option<u64> {
         let is_filling = matches!(self.phase, Phase::Fill);
-        let walk = self.walks.entry(member).or_default();
-        let is_waiting = walk.asked.is_some_and(|(_, at_us)| now_us < at_us + RETRY_US);
-        if walk.is_over || is_waiting || !(is_filling || walk.is_voter) {
+        let walk = self.peer_logs.entry(member).or_default();
+        let is_waiting = walk.request.is_some_and(|(_, at_us)| now_us < at_us + RETRY_US);
+        if walk.is_complete || is_waiting || !(is_filling || walk.is_voter) {
             return None;
         }
-        let repeated = walk.asked.map(|(sequence, _)| sequence).filter(|it| *it != NO_QUESTION);
+        let repeated = walk.request.map(|(sequence, _)| sequence).filter(|it| *it != NO_REQUEST);
         Some(repeated.unwrap_or_else(|| {
             self.next_sequence += 1;
             self.next_sequence
@@ -339,7 +341,7 @@ impl Mending {
         let held = before[slot..].iter().chain(self.rest.range(first..).map(|(_, entry)| entry));
         let mut size_bytes = 0;
         for (entry, index) in held.zip(first..) {
-            let is_full = 1 < out.len() && ANSWER_SIZE_BYTES < size_bytes + entry.size_bytes();
+            let is_full = 1 < out.len() && RESPONSE_SIZE_BYTES < size_bytes + entry.size_bytes();
             if entry.index.0 != index || is_full {
                 break;
             }
@@ -381,15 +383,15 @@ impl<M: PageMap> Replica<M> {
         let mut mending = self.mending.take().expect("the caller looked at it");
         self.ask_for_entries(&mut mending, peers, fx);
         if mending.is_stuck(self.now_us) {
-            mending.ask_on();
+            mending.reopen_requests();
             self.want_state_of_others();
         }
-        let is_over = mending.is_over();
+        let is_over = mending.have_all_voters_responded();
         match &mut mending.phase {
             Phase::Fill => match mending.fill() {
                 Some(queue) => mending.begin_write(queue, false, wal, self.now_us),
                 None if is_over && !mending.have_members_changed() => {
-                    mending.ask_again(Phase::Replace, self.now_us);
+                    mending.restart(Phase::Replace, self.now_us);
                 }
                 None => {}
             },
@@ -398,7 +400,7 @@ impl<M: PageMap> Replica<M> {
                 None => {
                     // A state says who the members are; or one of those has what is lost.
                     self.want_state_of_others();
-                    mending.ask_again(Phase::Fill, self.now_us);
+                    mending.restart(Phase::Fill, self.now_us);
                 }
             },
             Phase::Replace => {}
@@ -406,37 +408,37 @@ impl<M: PageMap> Replica<M> {
                 while !wal.is_full()
                     && let Some(entry) = queue.pop_front()
                 {
-                    wal.write_mended_entry(&entry, *replaces);
+                    wal.write_repaired_entry(&entry, *replaces);
                 }
                 if queue.is_empty() {
-                    wal.append_mended();
+                    wal.append_repaired();
                     mending.phase = mending.phase.written();
                 }
             }
-            Phase::Sync { .. } if wal.is_quiet() => return self.end_mending(mending.phase, fx),
+            Phase::Sync { .. } if wal.is_idle() => return self.end_mending(mending.phase, fx),
             Phase::Sync { .. } => {}
         }
         self.needs_step |= matches!(mending.phase, Phase::Write { .. }) && !wal.is_full();
         self.mending = Some(mending);
     }
 
-    fn ask_for_entries(&mut self, mending: &mut Mending, peers: &mut Peers, fx: &mut Effects) {
+    fn ask_for_entries(&mut self, mending: &mut LogRepair, peers: &mut Peers, fx: &mut Effects) {
         if !matches!(mending.phase, Phase::Fill | Phase::Replace) {
             return;
         }
         let (_, last) = mending.range();
         for member in self.connected_since_us.keys() {
-            let Some(sequence) = mending.next_question(*member, self.now_us) else { continue };
-            let first = Index(mending.next_of(&mending.walks[member]));
-            let walk = mending.walks.get_mut(member).expect("just looked at");
+            let Some(sequence) = mending.next_request(*member, self.now_us) else { continue };
+            let first = Index(mending.next_of(&mending.peer_logs[member]));
+            let walk = mending.peer_logs.get_mut(member).expect("just looked at");
             let request = PeerMessage::EntriesRequest { sequence, first, last: Index(last) };
             if peers.send(*member, &request).is_ok() {
-                walk.asked = Some((sequence, self.now_us));
+                walk.request = Some((sequence, self.now_us));
             }
         }
         fx.wake_at(self.now_us + RETRY_US);
-        if mending.complain_us <= self.now_us {
-            mending.complain_us = self.now_us + COMPLAIN_US;
+        if mending.next_warning_us <= self.now_us {
+            mending.next_warning_us = self.now_us + WARNING_INTERVAL_US;
             let (first, last) = mending.holes[0];
             let fields = vec![("first-index", json!(first)), ("last-index", json!(last))];
             let message = "the WAL is damaged: asking the other members for what is lost";

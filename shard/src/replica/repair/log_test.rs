@@ -16,7 +16,7 @@ fn log(first: u64, terms: &[u64]) -> Vec<Entry> {
 }
 
 /// Member 1 of three, whose log from 1 on had these terms and lost `holes`.
-fn mending(terms: &[u64], holes: &[(u64, u64)]) -> Mending {
+fn mending(terms: &[u64], holes: &[(u64, u64)]) -> LogRepair {
     let all = log(1, terms);
     let is_lost =
         |entry: &Entry| holes.iter().any(|(first, last)| (*first..=*last).contains(&entry.index.0));
@@ -28,15 +28,15 @@ fn mending(terms: &[u64], holes: &[(u64, u64)]) -> Mending {
         entries: all.into_iter().filter(|entry| !is_lost(entry)).collect(),
         ..Restored::default()
     };
-    Mending::begin(&mut restored, &raft::Config::new(ReplicaId(1)), holes, last).unwrap()
+    LogRepair::begin(&mut restored, &raft::Config::new(ReplicaId(1)), holes, last).unwrap()
 }
 
 /// Asks `member` as the replica does, and hands over what its log answers.
-fn tell(mending: &mut Mending, member: u64, terms: &[u64]) {
-    while !mending.walks[&member].is_over {
+fn tell(mending: &mut LogRepair, member: u64, terms: &[u64]) {
+    while !mending.peer_logs[&member].is_complete {
         let (_, last) = mending.range();
-        let next = mending.next_of(&mending.walks[&member]);
-        mending.walks.get_mut(&member).unwrap().asked = Some((7, 0));
+        let next = mending.next_of(&mending.peer_logs[&member]);
+        mending.peer_logs.get_mut(&member).unwrap().request = Some((7, 0));
         // Two entries an answer.
         let answer = log(1, terms).into_iter().filter(|entry| next <= entry.index.0);
         let answer = answer.take_while(|entry| entry.index.0 <= last).take(2).collect();
@@ -72,11 +72,14 @@ fn a_log_of_another_leader_does_not_fill_the_end() {
     // The last entry was this member's own, of term 2; the others went on in term 3.
     let mut mending = mending(&[1, 1, 2], &[(3, 3)]);
     tell(&mut mending, 2, &[1, 1, 3, 3]);
-    assert!(!mending.is_over());
+    assert!(!mending.have_all_voters_responded());
     tell(&mut mending, 3, &[1, 1]);
     assert_eq!(mending.fill(), None);
-    assert!(mending.is_over(), "everybody told everything: it was never committed");
-    mending.ask_again(Phase::Replace, 0);
+    assert!(
+        mending.have_all_voters_responded(),
+        "everybody told everything: it was never committed"
+    );
+    mending.restart(Phase::Replace, 0);
     assert_eq!(mending.range(), (1, 3));
     tell(&mut mending, 3, &[1, 1]);
     tell(&mut mending, 2, &[1, 1, 3, 3]);
@@ -86,7 +89,7 @@ fn a_log_of_another_leader_does_not_fill_the_end() {
 #[test]
 fn the_most_complete_log_replaces_as_in_an_election() {
     let mut mending = mending(&[1, 1, 1, 2], &[(3, 4)]);
-    mending.ask_again(Phase::Replace, 0);
+    mending.restart(Phase::Replace, 0);
     tell(&mut mending, 2, &[1, 1, 1]);
     tell(&mut mending, 3, &[1, 3]);
     assert_eq!(ids(&mending.best().unwrap()), [(1, 1), (2, 3)], "a later term goes before length");
@@ -95,26 +98,26 @@ fn the_most_complete_log_replaces_as_in_an_election() {
 #[test]
 fn nothing_is_replaced_over_a_change_of_members() {
     let mut mending = mending(&[1, 1, 1], &[(3, 3)]);
-    mending.ask_again(Phase::Replace, 0);
+    mending.restart(Phase::Replace, 0);
     tell(&mut mending, 2, &[1, 1]);
     tell(&mut mending, 3, &[1, 1]);
     assert!(mending.best().is_some());
-    mending.walks.get_mut(&3).unwrap().entries[1].kind = EntryKind::ConfigChange;
+    mending.peer_logs.get_mut(&3).unwrap().entries[1].kind = EntryKind::ConfigChange;
     assert_eq!(mending.best(), None);
 }
 
 #[test]
 fn a_log_that_is_cut_between_two_answers_is_told_again() {
     let mut mending = mending(&[1, 1, 1, 1, 4], &[(2, 4)]);
-    let ask = |mending: &mut Mending, answer: Vec<Entry>| {
-        mending.walks.get_mut(&2).unwrap().asked = Some((7, 0));
+    let ask = |mending: &mut LogRepair, answer: Vec<Entry>| {
+        mending.peer_logs.get_mut(&2).unwrap().request = Some((7, 0));
         mending.on_entries(2, 7, answer);
     };
     ask(&mut mending, log(2, &[2, 2]));
-    assert_eq!(mending.next_of(&mending.walks[&2]), 3);
+    assert_eq!(mending.next_of(&mending.peer_logs[&2]), 3);
     // Its entries of term 2 were replaced by others, of which the third is no longer the same.
     ask(&mut mending, log(3, &[1, 1, 4]));
-    assert!(mending.walks[&2].entries.is_empty() && !mending.walks[&2].is_over);
+    assert!(mending.peer_logs[&2].entries.is_empty() && !mending.peer_logs[&2].is_complete);
     ask(&mut mending, log(2, &[1, 1, 1, 4]));
     assert_eq!(ids(&mending.fill().unwrap()), [(2, 1), (3, 1), (4, 1)]);
 }
@@ -123,37 +126,37 @@ fn a_log_that_is_cut_between_two_answers_is_told_again() {
 fn answers_that_make_no_sense_are_dropped() {
     let mut mending = mending(&[1, 1, 1, 1], &[(2, 3)]);
     for (sequence, answer) in [(8, log(2, &[1])), (7, log(3, &[1])), (7, log(2, &[1, 1, 1, 1]))] {
-        mending.walks.get_mut(&2).unwrap().asked = Some((7, 0));
+        mending.peer_logs.get_mut(&2).unwrap().request = Some((7, 0));
         mending.on_entries(2, sequence, answer);
         mending.on_entries(9, 7, log(2, &[1]));
-        assert!(mending.walks[&2].entries.is_empty() && !mending.walks[&2].is_over);
+        assert!(mending.peer_logs[&2].entries.is_empty() && !mending.peer_logs[&2].is_complete);
     }
 }
 
 #[test]
 fn who_is_no_voter_of_the_checkpoint_may_fill_a_hole_and_decides_nothing() {
     let mut mending = mending(&[1, 1, 2, 2], &[(2, 3)]);
-    assert!(mending.next_question(9, 0).is_some(), "it was added since, maybe");
+    assert!(mending.next_request(9, 0).is_some(), "it was added since, maybe");
     tell(&mut mending, 2, &[1]);
     tell(&mut mending, 3, &[1, 1]);
-    assert!(mending.is_over(), "nobody waits for its word");
+    assert!(mending.have_all_voters_responded(), "nobody waits for its word");
     tell(&mut mending, 9, &[1, 1, 2, 2]);
     assert_eq!(ids(&mending.fill().unwrap()), [(2, 1), (3, 2)]);
-    mending.ask_again(Phase::Replace, 0);
-    assert_eq!(mending.next_question(9, RETRY_US), None);
-    assert!(mending.next_question(3, RETRY_US).is_some());
+    mending.restart(Phase::Replace, 0);
+    assert_eq!(mending.next_request(9, RETRY_US), None);
+    assert!(mending.next_request(3, RETRY_US).is_some());
 }
 
 #[test]
 fn an_answer_that_comes_after_its_question_was_repeated_counts() {
     let mut mending = mending(&[1, 1, 1, 1], &[(2, 3)]);
-    let first = mending.next_question(2, 0).unwrap();
-    mending.walks.get_mut(&2).unwrap().asked = Some((first, 0));
-    assert_eq!(mending.next_question(2, RETRY_US - 1), None);
-    assert_eq!(mending.next_question(2, RETRY_US), Some(first));
+    let first = mending.next_request(2, 0).unwrap();
+    mending.peer_logs.get_mut(&2).unwrap().request = Some((first, 0));
+    assert_eq!(mending.next_request(2, RETRY_US - 1), None);
+    assert_eq!(mending.next_request(2, RETRY_US), Some(first));
     mending.on_entries(2, first, log(2, &[1, 1]));
-    assert_eq!(mending.walks[&2].entries.len(), 2);
-    assert_ne!(mending.next_question(2, RETRY_US), Some(first), "that is another question");
+    assert_eq!(mending.peer_logs[&2].entries.len(), 2);
+    assert_ne!(mending.next_request(2, RETRY_US), Some(first), "that is another question");
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn holes_inside_of_the_checkpoint_are_none() {
     };
     let last = EntryId { index: Index(5), term: Term(1) };
     let config = raft::Config::new(ReplicaId(1));
-    assert!(Mending::begin(&mut restored, &config, &[(3, 3)], last).is_none());
+    assert!(LogRepair::begin(&mut restored, &config, &[(3, 3)], last).is_none());
     assert_eq!(restored.entries, log(5, &[1]));
     assert_eq!(restored.log_base, restored.applied);
 }

@@ -15,9 +15,9 @@ use engine::page::meta::Meta;
 use raft::{EntryId, HardState, Index, RaftNode, Restored};
 use serde_json::json;
 
-use super::log::Mending;
+use super::log::LogRepair;
 use super::pages::Need;
-use super::reseed::LogSight;
+use super::reseed::LogView;
 use crate::config::Config;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::replica::Replica;
@@ -48,7 +48,7 @@ pub(crate) enum Lack {
 /// What a replica is made of besides its store.
 pub(crate) struct Consensus {
     pub raft: RaftNode,
-    pub mending: Option<Box<Mending>>,
+    pub mending: Option<Box<LogRepair>>,
     pub checkpoint: CheckpointState,
 }
 
@@ -84,8 +84,8 @@ impl Opening {
     }
 
     /// What the log holds at an index.
-    pub fn sight(&self, index: Index) -> LogSight {
-        self.group.as_ref().expect("it is taken when the store is open").sight(index)
+    pub fn sight(&self, index: Index) -> LogView {
+        self.group.as_ref().expect("it is taken when the store is open").view(index)
     }
 
     /// What the WAL holds, for a start from another state.

@@ -148,7 +148,7 @@ impl<M: PageMap> Replica<M> {
                 self.notify(origin, -1, WatchNoticeKind::RefusedStopped);
                 return None;
             }
-            _ if !call.is_answered() => return Some(call),
+            _ if !call.has_response() => return Some(call),
             _ => {
                 self.fail_call(origin, &call, why);
                 return None;

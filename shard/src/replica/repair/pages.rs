@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
-use net::peer::{PageRun, PageWanted, PeerMessage};
+use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
 use crate::call::Unavailable;
@@ -23,13 +23,13 @@ use crate::peers::Peers;
 use crate::replica::Replica;
 
 /// Broken pages and runs that are mended at the same time; more are errors.
-const BROKEN_MAX: usize = 64;
+const REPAIRS_MAX: usize = 64;
 /// Of those, asked for and not answered yet: less than a member lets wait on one connection.
-const ASKED_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 /// A question without an answer goes to the next member after this long.
 const RETRY_US: u64 = 250_000;
 /// Members that did not have a page are asked again after this long: it may be on its way to disk.
-const ASK_AGAIN_US: u64 = 500_000;
+const NEXT_ROUND_US: u64 = 500_000;
 /// A page that only reads wait for is given up after this long.
 const GIVE_UP_US: u64 = 3_000_000;
 /// It is not asked for again for so long; reads of it are refused at once.
@@ -37,7 +37,7 @@ const GIVEN_UP_US: u64 = 10_000_000;
 /// Pages of which that is remembered.
 const GIVEN_UP_MAX: usize = 1_024;
 /// That a page which apply waits for cannot be had is said this often.
-const COMPLAIN_US: u64 = 10_000_000;
+const WARNING_INTERVAL_US: u64 = 10_000_000;
 
 /// Who asks for a page to be mended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) enum Need {
 #[derive(Debug, Default)]
 pub(crate) struct PageRepair {
     /// By first page.
-    broken: BTreeMap<u64, Broken>,
+    corrupt: BTreeMap<u64, CorruptRun>,
     /// First pages of what is being written.
     writing: Vec<u64>,
     /// Given up; else no interval would end while they are asked for.
@@ -65,7 +65,7 @@ pub(crate) struct PageRepair {
 }
 
 #[derive(Debug)]
-struct Broken {
+struct CorruptRun {
     count: u32,
     expected: Checksum,
     need: Need,
@@ -73,12 +73,12 @@ struct Broken {
     without: BTreeSet<u64>,
     /// Members that said that they do not have it.
     denied: BTreeSet<u64>,
-    asked: Option<Asked>,
+    request: Option<PageRequest>,
     /// Who sent it, and its bytes, of the right checksum.
     found: Option<(u64, Bytes)>,
     /// When the members that did not have it are asked again.
     again_us: u64,
-    complain_us: u64,
+    next_warning_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ struct GivenUp {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PageRequest {
     member: u64,
     sequence: u64,
     at_us: u64,
@@ -99,7 +99,7 @@ struct Asked {
 impl PageRepair {
     /// Whether the own pages have to stay what they are.
     pub fn holds_pages(&self) -> bool {
-        !self.broken.is_empty()
+        !self.corrupt.is_empty()
     }
 
     /// Whether pages are being written by way of the side file.
@@ -109,38 +109,38 @@ impl PageRepair {
 
     /// Whether apply waits for a page.
     pub fn is_needed(&self) -> bool {
-        self.broken.values().any(|broken| broken.need == Need::Apply)
+        self.corrupt.values().any(|broken| broken.need == Need::Apply)
     }
 
     /// Takes a page in. False if there is no room.
     fn add(&mut self, corruption: &Corruption, need: Need, now_us: u64) -> bool {
         let Corruption { page, count, expected, .. } = *corruption;
-        if let Some(known) = self.broken.get_mut(&page.0) {
+        if let Some(known) = self.corrupt.get_mut(&page.0) {
             if need == Need::Apply {
                 known.need = need;
             }
             return known.expected == expected;
         }
         let is_given_up = self.given_up.get(&page.0).is_some_and(|known| now_us < known.until_us);
-        if need == Need::Read && (is_given_up || BROKEN_MAX <= self.broken.len()) {
+        if need == Need::Read && (is_given_up || REPAIRS_MAX <= self.corrupt.len()) {
             // Apply waits for one at a time: there is room for that.
             return false;
         }
-        if self.broken.is_empty() {
+        if self.corrupt.is_empty() {
             self.seen_us = now_us;
         }
-        let broken = Broken {
+        let broken = CorruptRun {
             count,
             expected,
             need,
             without: BTreeSet::new(),
             denied: BTreeSet::new(),
-            asked: None,
+            request: None,
             found: None,
-            again_us: now_us + ASK_AGAIN_US,
-            complain_us: now_us + GIVE_UP_US,
+            again_us: now_us + NEXT_ROUND_US,
+            next_warning_us: now_us + GIVE_UP_US,
         };
-        self.broken.insert(page.0, broken);
+        self.corrupt.insert(page.0, broken);
         self.found_count += 1;
         true
     }
@@ -152,10 +152,10 @@ impl PageRepair {
         if pause_us == 0 {
             return;
         }
-        for broken in self.broken.values_mut() {
+        for broken in self.corrupt.values_mut() {
             broken.again_us += pause_us;
-            broken.complain_us += pause_us;
-            if let Some(asked) = &mut broken.asked {
+            broken.next_warning_us += pause_us;
+            if let Some(asked) = &mut broken.request {
                 asked.at_us += pause_us;
             }
         }
@@ -163,19 +163,19 @@ impl PageRepair {
 
     /// Takes an answer of `member`. One that comes after the next member was asked is as good: the
     /// checksum says so, and over a slow link there may be no other.
-    fn on_answer(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
+    fn on_response(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
         for run in pages {
-            let Some(broken) = self.broken.get_mut(&run.first.0) else { continue };
-            let bytes = run.bytes.as_ref().filter(|bytes| broken.is(bytes));
+            let Some(broken) = self.corrupt.get_mut(&run.first.0) else { continue };
+            let bytes = run.bytes.as_ref().filter(|bytes| broken.matches(bytes));
             if let (Some(bytes), None) = (bytes, &broken.found) {
                 broken.found = Some((member, bytes.clone()));
             }
         }
-        let is_answered = |broken: &Broken| {
-            broken.asked.is_some_and(|asked| (asked.member, asked.sequence) == (member, sequence))
+        let is_answered = |broken: &CorruptRun| {
+            broken.request.is_some_and(|asked| (asked.member, asked.sequence) == (member, sequence))
         };
-        for broken in self.broken.values_mut().filter(|broken| is_answered(broken)) {
-            broken.asked = None;
+        for broken in self.corrupt.values_mut().filter(|broken| is_answered(broken)) {
+            broken.request = None;
             if broken.found.is_none() {
                 broken.without.insert(member);
                 broken.denied.insert(member);
@@ -184,20 +184,20 @@ impl PageRepair {
     }
 
     /// Asks one member for each page that nobody is asked for.
-    fn ask(&mut self, members: &[u64], now_us: u64, peers: &mut Peers) {
-        let is_asked = |broken: &&Broken| broken.asked.is_some();
-        let mut asked_count = self.broken.values().filter(is_asked).count();
-        for (first, broken) in &mut self.broken {
-            if broken.asked.is_some_and(|asked| asked.at_us + RETRY_US <= now_us) {
+    fn send_requests(&mut self, members: &[u64], now_us: u64, peers: &mut Peers) {
+        let is_asked = |broken: &&CorruptRun| broken.request.is_some();
+        let mut asked_count = self.corrupt.values().filter(is_asked).count();
+        for (first, broken) in &mut self.corrupt {
+            if broken.request.is_some_and(|asked| asked.at_us + RETRY_US <= now_us) {
                 asked_count -= 1;
             }
             let Some(member) = broken.next_member(members, now_us) else { continue };
-            if ASKED_MAX <= asked_count {
+            if REQUESTS_MAX <= asked_count {
                 continue;
             }
             let sequence = self.next_sequence;
             self.next_sequence += 1;
-            let page = PageWanted {
+            let page = PageRunRequest {
                 first: PageNumber(*first),
                 count: broken.count,
                 checksum: broken.expected,
@@ -205,7 +205,7 @@ impl PageRepair {
             let request = PeerMessage::PageRequest { sequence, pages: vec![page] };
             match peers.send(member, &request) {
                 Ok(()) => {
-                    broken.asked = Some(Asked { member, sequence, at_us: now_us });
+                    broken.request = Some(PageRequest { member, sequence, at_us: now_us });
                     asked_count += 1;
                 }
                 // Another one, for now.
@@ -221,11 +221,11 @@ impl PageRepair {
         assert!(self.writing.is_empty());
         let mut pages = Vec::new();
         let mut end = 2;
-        for (first, broken) in &self.broken {
+        for (first, broken) in &self.corrupt {
             if let Some((_, bytes)) = &broken.found
                 && end <= *first
             {
-                assert!(broken.is(bytes));
+                assert!(broken.matches(bytes));
                 end = first + u64::from(broken.count);
                 pages.push((*first, PageBytes::copy_from_slice(bytes)));
                 self.writing.push(*first);
@@ -235,9 +235,9 @@ impl PageRepair {
     }
 }
 
-impl Broken {
+impl CorruptRun {
     /// Whether these are the bytes that belong there.
-    fn is(&self, bytes: &[u8]) -> bool {
+    fn matches(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.count as usize * PAGE_SIZE_BYTES && checksum(bytes) == self.expected
     }
 
@@ -246,13 +246,13 @@ impl Broken {
         if self.found.is_some() {
             return None;
         }
-        let silent = match self.asked {
+        let silent = match self.request {
             Some(asked) if now_us < asked.at_us + RETRY_US => return None,
             asked => asked.map_or(0, |asked| asked.member),
         };
-        self.asked = None;
+        self.request = None;
         if self.again_us <= now_us {
-            self.again_us = now_us + ASK_AGAIN_US;
+            self.again_us = now_us + NEXT_ROUND_US;
             self.without.clear();
         }
         let mut others = members.iter().filter(|member| !self.without.contains(member));
@@ -290,7 +290,7 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        if 0 < self.page_repair.found_count || !self.page_repair.broken.is_empty() {
+        if 0 < self.page_repair.found_count || !self.page_repair.corrupt.is_empty() {
             self.mend_pages(peers, metrics, fx);
         }
     }
@@ -299,15 +299,15 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn mend_pages(&mut self, peers: &mut Peers, metrics: &mut Metrics, fx: &mut Effects) {
         if 0 < self.page_repair.found_count {
-            metrics.add(Scalar::PagesBroken, std::mem::take(&mut self.page_repair.found_count));
+            metrics.add(Scalar::PagesCorrupt, std::mem::take(&mut self.page_repair.found_count));
         }
-        if self.page_repair.broken.is_empty() || self.is_installing() {
+        if self.page_repair.corrupt.is_empty() || self.is_installing() {
             return;
         }
         self.page_repair.pass_over_pause(self.now_us);
         self.give_up_overdue(fx);
         let members: Vec<u64> = self.connected_since_us.keys().copied().collect();
-        self.page_repair.ask(&members, self.now_us, peers);
+        self.page_repair.send_requests(&members, self.now_us, peers);
         if !self.page_repair.is_writing() && !self.receiving.holds_pages() {
             let found = self.page_repair.take_found();
             if !found.is_empty() {
@@ -315,9 +315,9 @@ impl<M: PageMap> Replica<M> {
                 let count = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u64;
                 let runs = found.iter().map(|(first, bytes)| (*first, count(bytes))).collect();
                 for (first, bytes) in found {
-                    fx.push(Effect::SideWrite { first, bytes, is_urgent: true });
+                    fx.push(Effect::StagingWrite { first, bytes, is_urgent: true });
                 }
-                fx.push(Effect::PagesInstall { runs, whole_pages: None });
+                fx.push(Effect::PagesInstall { runs, checkpoint_pages: None });
             }
         }
         fx.wake_at(self.now_us + RETRY_US);
@@ -327,16 +327,16 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     pub(crate) fn on_repair_pages(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
-        self.page_repair.on_answer(member, sequence, pages);
+        self.page_repair.on_response(member, sequence, pages);
     }
 
     /// The pages lie in their places, durable: what waited for them goes on.
     pub(crate) fn on_pages_repaired(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
         let written = std::mem::take(&mut self.page_repair.writing);
         assert!(!written.is_empty(), "pages are written when they were asked for");
-        fx.push(Effect::SideDiscard);
+        fx.push(Effect::StagingDiscard);
         for first in written {
-            let broken = self.page_repair.broken.remove(&first);
+            let broken = self.page_repair.corrupt.remove(&first);
             let broken = broken.expect("what is being written is not given up");
             let (member, _) = broken.found.expect("it was written");
             metrics.add(Scalar::PagesRepaired, u64::from(broken.count));
@@ -356,7 +356,7 @@ impl<M: PageMap> Replica<M> {
     /// The store that the broken pages belong to is gone: what waited looks again.
     pub(crate) fn end_page_repair(&mut self) {
         assert!(!self.page_repair.is_writing(), "nothing is installed meanwhile");
-        for first in std::mem::take(&mut self.page_repair.broken).into_keys() {
+        for first in std::mem::take(&mut self.page_repair.corrupt).into_keys() {
             self.reads.resume(first);
             self.look_ahead.resume(first);
         }
@@ -386,12 +386,12 @@ impl<M: PageMap> Replica<M> {
         let own = self.config.member_id;
         let members = self.raft.configuration().members();
         let others: Vec<u64> = members.map(|id| id.0).filter(|id| *id != own).collect();
-        for (first, broken) in &mut self.page_repair.broken {
+        for (first, broken) in &mut self.page_repair.corrupt {
             let is_written = self.page_repair.writing.contains(first);
-            if is_written || now_us < broken.complain_us {
+            if is_written || now_us < broken.next_warning_us {
                 continue;
             }
-            broken.complain_us = now_us + COMPLAIN_US;
+            broken.next_warning_us = now_us + WARNING_INTERVAL_US;
             let message = match broken.need {
                 Need::Read => {
                     "a broken page was found on no other member: what needs it is refused"
@@ -420,7 +420,7 @@ impl<M: PageMap> Replica<M> {
         let known = &mut self.page_repair.given_up;
         known.retain(|_, known| now_us < known.until_us);
         for (first, why) in given_up {
-            self.page_repair.broken.remove(&first);
+            self.page_repair.corrupt.remove(&first);
             if why == Unavailable::Corrupt {
                 self.on_page_lost(first);
             }
@@ -441,41 +441,41 @@ mod tests {
     const PAGE: u64 = 7;
 
     /// Page 7 is broken, member 1 was asked first and member 2 is asked now; what belongs there.
-    fn asked_twice() -> (PageRepair, Bytes) {
+    fn requested_twice() -> (PageRepair, Bytes) {
         let bytes = Bytes::from(vec![3; PAGE_SIZE_BYTES]);
         let expected = checksum(&bytes);
         let mut repair = PageRepair::default();
         let corruption = Corruption { page: PageNumber(PAGE), count: 1, expected, found: None };
         assert!(repair.add(&corruption, Need::Read, 0));
-        let asked = Asked { member: 2, sequence: 1, at_us: RETRY_US };
-        repair.broken.get_mut(&PAGE).unwrap().asked = Some(asked);
+        let asked = PageRequest { member: 2, sequence: 1, at_us: RETRY_US };
+        repair.corrupt.get_mut(&PAGE).unwrap().request = Some(asked);
         (repair, bytes)
     }
 
     #[test]
-    fn an_answer_is_as_good_after_the_next_member_was_asked() {
-        let (mut repair, bytes) = asked_twice();
+    fn a_late_response_is_accepted() {
+        let (mut repair, bytes) = requested_twice();
         let run = |bytes: Option<Bytes>| PageRun { first: PageNumber(PAGE), bytes };
         let altered = Bytes::from(vec![4; PAGE_SIZE_BYTES]);
-        repair.on_answer(1, 0, &[run(Some(altered))]);
-        repair.on_answer(1, 0, &[run(None)]);
-        let broken = &repair.broken[&PAGE];
-        assert!(broken.found.is_none() && broken.without.is_empty() && broken.asked.is_some());
-        repair.on_answer(1, 0, &[run(Some(bytes.clone()))]);
-        assert_eq!(repair.broken[&PAGE].found, Some((1, bytes)));
-        repair.on_answer(2, 1, &[run(None)]);
-        assert!(repair.broken[&PAGE].without.is_empty(), "it was found, whoever lacks it");
+        repair.on_response(1, 0, &[run(Some(altered))]);
+        repair.on_response(1, 0, &[run(None)]);
+        let broken = &repair.corrupt[&PAGE];
+        assert!(broken.found.is_none() && broken.without.is_empty() && broken.request.is_some());
+        repair.on_response(1, 0, &[run(Some(bytes.clone()))]);
+        assert_eq!(repair.corrupt[&PAGE].found, Some((1, bytes)));
+        repair.on_response(2, 1, &[run(None)]);
+        assert!(repair.corrupt[&PAGE].without.is_empty(), "it was found, whoever lacks it");
         assert_eq!(repair.take_found().len(), 1);
     }
 
     #[test]
-    fn the_time_a_process_stood_still_is_no_waiting() {
-        let (mut repair, _) = asked_twice();
+    fn a_pause_of_the_process_does_not_count_as_waiting() {
+        let (mut repair, _) = requested_twice();
         repair.pass_over_pause(RETRY_US);
-        assert_eq!(repair.broken[&PAGE].complain_us, GIVE_UP_US, "it ran");
+        assert_eq!(repair.corrupt[&PAGE].next_warning_us, GIVE_UP_US, "it ran");
         repair.pass_over_pause(10 * GIVE_UP_US);
-        let broken = &repair.broken[&PAGE];
-        assert_eq!(broken.complain_us, 11 * GIVE_UP_US - 2 * RETRY_US);
-        assert_eq!(broken.asked.unwrap().at_us, 10 * GIVE_UP_US - RETRY_US);
+        let broken = &repair.corrupt[&PAGE];
+        assert_eq!(broken.next_warning_us, 11 * GIVE_UP_US - 2 * RETRY_US);
+        assert_eq!(broken.request.unwrap().at_us, 10 * GIVE_UP_US - RETRY_US);
     }
 }

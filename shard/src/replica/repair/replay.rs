@@ -72,7 +72,7 @@ impl<M: PageMap> Replica<M> {
             (rewind.target, rewind.has_failed, rewind.is_store_new) = (index, false, true);
             self.committed.retain(|entry| index < entry.index.0);
             self.is_configuration_new |= *self.raft.configuration() != state.configuration;
-            self.raft.adopted(state);
+            self.raft.snapshot_adopted(state);
             if is_open {
                 self.end_rewind(fx);
             }

@@ -11,7 +11,7 @@
 
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::record::EntryId as WalEntryId;
 use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
 use serde_json::json;
@@ -35,7 +35,7 @@ enum OwnLog {
 }
 
 /// The end of a member's own log and what it holds at an index.
-pub(crate) struct LogSight {
+pub(crate) struct LogView {
     /// The index before the first entry that was not dropped.
     pub base: Index,
     pub last: EntryId,
@@ -44,7 +44,7 @@ pub(crate) struct LogSight {
     pub terms: [Option<Term>; 2],
 }
 
-impl LogSight {
+impl LogView {
     fn under(&self, state: EntryId) -> OwnLog {
         if self.last.index <= state.index && self.base <= state.index {
             return OwnLog::Replaced;
@@ -62,7 +62,7 @@ impl LogSight {
 }
 
 impl RecoveredGroup {
-    pub(crate) fn sight(&self, state: Index) -> LogSight {
+    pub(crate) fn view(&self, state: Index) -> LogView {
         let term = |index: Index| {
             if index == self.log_base.index {
                 return Some(self.log_base.term);
@@ -70,7 +70,7 @@ impl RecoveredGroup {
             let slot = self.entries.binary_search_by_key(&index, |entry| entry.index).ok()?;
             Some(self.entries[slot].term)
         };
-        LogSight {
+        LogView {
             base: self.log_base.index,
             last: EntryId { index: Index(self.last_index), term: Term(self.last_term) },
             hard_state: self.hard_state,
@@ -109,7 +109,7 @@ impl RecoveredGroup {
 impl<M: PageMap> Replica<M> {
     /// Whether the start asks for what it lacks: another member's state would do as well.
     pub(crate) fn is_short_of_state(&self) -> bool {
-        self.opening.is_some() || self.mending.as_ref().is_some_and(|mending| mending.is_asking())
+        self.opening.is_some() || self.mending.as_ref().is_some_and(|mending| mending.is_fetching())
     }
 
     /// Nobody has what is lacking: the state of one of the others is wanted, of the leader if it is
@@ -129,10 +129,10 @@ impl<M: PageMap> Replica<M> {
         self.own_log_at(last.index).under(last) != OwnLog::Unknown
     }
 
-    fn own_log_at(&self, index: Index) -> LogSight {
+    fn own_log_at(&self, index: Index) -> LogView {
         match (&self.opening, &self.mending) {
             (Some(opening), _) => opening.sight(index),
-            (None, Some(mending)) => mending.sight(index),
+            (None, Some(mending)) => mending.view(index),
             (None, None) => unreachable!("the caller asked whether the start lacks something"),
         }
     }
@@ -163,7 +163,7 @@ impl<M: PageMap> Replica<M> {
     /// The received store is durable: the start goes on from there, after the repair of `corruption`.
     pub(crate) fn end_start_over(
         &mut self,
-        directory: &Directory,
+        directory: &Manifest,
         corruption: Option<Corruption>,
         wal: &mut ShardWal,
         fx: &mut Effects,
@@ -177,7 +177,7 @@ impl<M: PageMap> Replica<M> {
             _ => unreachable!("a start waits for one thing at a time"),
         };
         let group = group.behind(last, own_log);
-        wal.forget_replacing();
+        wal.clear_replacing();
         match own_log {
             // The other meta page names pages that were written over: it is not to be chosen.
             OwnLog::Kept => wal.on_checkpoint(directory.last),

@@ -44,7 +44,7 @@ pub(crate) struct Rollback {
     /// The committed index in each connected peer's last watermark.
     committed: BTreeMap<u64, u64>,
     /// Peers that know this member with another data directory.
-    disowned_by: BTreeSet<u64>,
+    rejected_by: BTreeSet<u64>,
     next_us: u64,
     next_warning_us: u64,
 }
@@ -74,7 +74,7 @@ impl Record {
 impl Rollback {
     /// The guard of a start that has just opened `wal`.
     pub fn new(config: &Config, incarnation: u64, wal: &ShardWal) -> Rollback {
-        let note = wal.notes().find(|(key, _)| *key == config.member_id);
+        let note = wal.metadata_records().find(|(key, _)| *key == config.member_id);
         let written = note.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
         // An operator who forces a new cluster accepts this directory as it is.
         let is_recovering = written.is_recovering && !config.raft.is_force_new_cluster;
@@ -87,7 +87,7 @@ impl Rollback {
             written,
             peers: BTreeMap::new(),
             committed: BTreeMap::new(),
-            disowned_by: BTreeSet::new(),
+            rejected_by: BTreeSet::new(),
             next_us: 0,
             next_warning_us: 0,
         }
@@ -101,7 +101,7 @@ impl Rollback {
     /// A connection with `member` is open.
     pub fn on_opened(&mut self, member: u64) {
         self.peers.insert(member, Watermark::default());
-        self.disowned_by.remove(&member);
+        self.rejected_by.remove(&member);
         self.next_us = 0;
     }
 
@@ -109,16 +109,16 @@ impl Rollback {
     pub fn on_closed(&mut self, member: u64, raft: &mut RaftNode) {
         self.peers.remove(&member);
         self.committed.remove(&member);
-        self.tell_committed(raft);
+        self.report_committed(raft);
     }
 
     /// `member` has sent its own watermark.
     pub fn on_watermark(&mut self, member: u64, watermark: Watermark, raft: &mut RaftNode) {
         self.committed.insert(member, watermark.index);
-        self.tell_committed(raft);
+        self.report_committed(raft);
     }
 
-    fn tell_committed(&self, raft: &mut RaftNode) {
+    fn report_committed(&self, raft: &mut RaftNode) {
         let index = self.committed.values().copied().max().unwrap_or_default();
         raft.set_committed_elsewhere(raft::Index(index));
     }
@@ -179,10 +179,10 @@ impl Rollback {
 
     /// `member` refused a connection because it knows this member with another data directory. Returns
     /// whether the remaining voters are too few for a quorum.
-    pub fn on_disowned(&mut self, member: u64, raft: &RaftNode) -> bool {
-        self.disowned_by.insert(member);
+    pub fn on_directory_mismatch(&mut self, member: u64, raft: &RaftNode) -> bool {
+        self.rejected_by.insert(member);
         let voters = &raft.configuration().voters;
-        let remaining = voters.iter().filter(|id| !self.disowned_by.contains(&id.0));
+        let remaining = voters.iter().filter(|id| !self.rejected_by.contains(&id.0));
         remaining.count() <= voters.len() / 2
     }
 
@@ -204,7 +204,7 @@ impl Rollback {
         }
         if self.record != self.written {
             self.written = self.record;
-            wal.append_note(self.member_id, &self.record.encode());
+            wal.append_metadata(self.member_id, &self.record.encode());
         }
         if self.next_us <= now_us && !self.record.is_recovering && wal.is_run_durable() {
             self.next_us = now_us + WATERMARK_INTERVAL_US;
@@ -217,7 +217,7 @@ impl Rollback {
         let (term, index) = (raft.durable_term().0, raft.commit().0.min(wal.durable_index()));
         let watermark = Watermark { term, index, ..self.reached };
         for (member, sent) in self.peers.iter_mut().filter(|(_, sent)| **sent != watermark) {
-            if peers.send_if_known(*member, &PeerMessage::Watermark(watermark)) {
+            if peers.send_if_supported(*member, &PeerMessage::Watermark(watermark)) {
                 *sent = watermark;
             }
         }
@@ -238,7 +238,7 @@ impl Rollback {
             _ => self.next_us = now_us + REQUEST_INTERVAL_US,
         }
         for member in self.peers.keys() {
-            peers.send_if_known(*member, &PeerMessage::RecoveryRequest);
+            peers.send_if_supported(*member, &PeerMessage::RecoveryRequest);
         }
         if self.next_warning_us <= now_us {
             let is_first = self.next_warning_us == 0;

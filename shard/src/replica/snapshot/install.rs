@@ -8,7 +8,7 @@
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::wal::record::Install;
 use raft::{Index, ReadyNumber, Snapshot, Term};
 use serde_json::json;
@@ -22,7 +22,7 @@ use crate::wal::ShardWal;
 /// The state that is being installed.
 #[derive(Debug)]
 pub(crate) struct Installing {
-    directory: Box<Directory>,
+    directory: Box<Manifest>,
     snapshot: Snapshot,
     stage: Stage,
     /// The log is whole and goes on; only the pages are replaced.
@@ -44,7 +44,7 @@ enum Stage {
 }
 
 impl Installing {
-    fn new(directory: Box<Directory>, snapshot: Snapshot, stage: Stage) -> Installing {
+    fn new(directory: Box<Manifest>, snapshot: Snapshot, stage: Stage) -> Installing {
         Installing { directory, snapshot, stage, keeps_log: false, copies: 0 }
     }
 
@@ -105,7 +105,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// A start goes on from a received state.
-    pub(crate) fn begin_install_at_start(&mut self, directory: Box<Directory>, snapshot: Snapshot) {
+    pub(crate) fn begin_install_at_start(&mut self, directory: Box<Manifest>, snapshot: Snapshot) {
         assert!(self.installing.is_none() && !self.checkpoint.is_under_way());
         assert!(!self.page_repair.is_writing(), "no transfer begins beside a repair");
         let stage = Stage::RecordingAtStart;
@@ -124,7 +124,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn maybe_copy(&mut self, wal: &ShardWal, fx: &mut Effects) {
         let Some(installing) = &mut self.installing else { return };
-        if installing.stage == Stage::RecordingAtStart && wal.is_quiet() {
+        if installing.stage == Stage::RecordingAtStart && wal.is_idle() {
             installing.stage = Stage::Recorded;
         }
         if installing.stage == Stage::Recorded {
@@ -132,7 +132,10 @@ impl<M: PageMap> Replica<M> {
             installing.copies += 1;
             let directory = &installing.directory;
             let whole_pages = Some(directory.meta().page_count);
-            fx.push(Effect::PagesInstall { runs: directory.runs.clone(), whole_pages });
+            fx.push(Effect::PagesInstall {
+                runs: directory.runs.clone(),
+                checkpoint_pages: whole_pages,
+            });
         }
     }
 
@@ -167,9 +170,9 @@ impl<M: PageMap> Replica<M> {
         assert!(meta.applied_index == directory.last.index);
         self.forget_tokens();
         self.forwarding.on_store_replaced();
-        fx.push(Effect::SideDiscard);
+        fx.push(Effect::StagingDiscard);
         self.receiving.on_side_discarded();
-        self.figures.on_receipt_installed(self.now_us);
+        self.figures.on_receive_installed(self.now_us);
         self.scrub = Some(Box::default());
         self.end_page_repair();
         self.outage = None;

@@ -9,10 +9,10 @@
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
-use engine::snapshot::directory::Directory;
-use engine::snapshot::sink::{Sink, TransferError};
+use engine::snapshot::directory::Manifest;
+use engine::snapshot::sink::{Sink, SinkError};
 use engine::wal::record::EntryId;
-use net::peer::{PageRun, PageWanted, PeerMessage};
+use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{Body, Configuration, Message, ReplicaId, Role, Snapshot};
 use serde_json::json;
 
@@ -113,11 +113,11 @@ impl<M: PageMap> Replica<M> {
         (self.receiving.wanted, self.receiving.wanted_store) = (None, None);
         let from = self.source_instead_of(named);
         let is_known = index <= self.raft.commit().0 && !replaces_store;
-        if self.is_installing() || is_known || !peers.dial_transfer(from, fx) {
+        if self.is_installing() || is_known || !peers.dial_for_snapshot(from, fx) {
             return;
         }
         self.checkpoint.stop_punching();
-        self.figures.on_receipt_begun(from, self.now_us);
+        self.figures.on_receive_begun(from, self.now_us);
         self.receiving.is_side_used = true;
         let barrier = Some(self.sync_side(fx));
         self.receiving.attempt = Some(Box::new(Attempt {
@@ -174,7 +174,7 @@ impl<M: PageMap> Replica<M> {
         };
         attempt.connection = Some(connection);
         attempt.heard_us = now_us;
-        if peers.send_by(connection, &PeerMessage::MetaRequest).is_err() {
+        if peers.send_on(connection, &PeerMessage::MetaRequest).is_err() {
             self.end_attempt("the connection takes nothing", peers, fx);
         }
     }
@@ -227,7 +227,7 @@ impl<M: PageMap> Replica<M> {
         }
         // Where a page is broken for good, what is above it may not stand for all below.
         let trusted_interval = if attempt.replaces_store { 0 } else { own_interval };
-        let aimed = self.receiving.sink.aim(page, self.config.group, trusted_interval);
+        let aimed = self.receiving.sink.set_target(page, self.config.group, trusted_interval);
         let meta = self.receiving.sink.meta().filter(|meta| meta.applied_index == last.index.0);
         let (Ok(()), Some(meta), false) = (aimed, meta, configuration.voters.is_empty()) else {
             return self.end_attempt("the sender's checkpoint makes no sense", peers, fx);
@@ -277,7 +277,7 @@ impl<M: PageMap> Replica<M> {
             attempt.pages_received += (bytes.len() / PAGE_SIZE_BYTES) as u64;
             self.receiving.is_side_used = true;
             self.receiving.unsynced_size_bytes += bytes.len();
-            fx.push(Effect::SideWrite {
+            fx.push(Effect::StagingWrite {
                 first: run.first.0,
                 bytes: PageBytes::copy_from_slice(bytes),
                 is_urgent: false,
@@ -286,7 +286,7 @@ impl<M: PageMap> Replica<M> {
         if is_gone {
             attempt.phase = Phase::Aiming;
             attempt.requests.clear();
-            if peers.send_by(connection, &PeerMessage::MetaRequest).is_err() {
+            if peers.send_on(connection, &PeerMessage::MetaRequest).is_err() {
                 self.end_attempt("the connection takes nothing", peers, fx);
             }
         }
@@ -348,11 +348,11 @@ impl<M: PageMap> Replica<M> {
         {
             let mut wanted = Vec::new();
             let count =
-                receiving.sink.take_wanted(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut wanted);
+                receiving.sink.take_requests(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut wanted);
             if wanted.is_empty() {
                 break;
             }
-            let run = |run: &engine::snapshot::Wanted| PageWanted {
+            let run = |run: &engine::snapshot::RunRequest| PageRunRequest {
                 first: run.first,
                 count: run.count,
                 checksum: run.checksum,
@@ -361,7 +361,7 @@ impl<M: PageMap> Replica<M> {
             receiving.next_request += 1;
             let sequence = receiving.next_request;
             let request = PeerMessage::PageRequest { sequence, pages };
-            if peers.send_by(connection, &request).is_err() {
+            if peers.send_on(connection, &request).is_err() {
                 return self.end_attempt("the connection takes nothing", peers, fx);
             }
             attempt.requests.push((sequence, count));
@@ -380,14 +380,17 @@ impl<M: PageMap> Replica<M> {
         };
         let attempt = receiving.attempt.as_mut().expect("the caller looked at it");
         let page = receiving.sink.meta_page().expect("a complete walk has a target");
-        let directory = Directory { last: attempt.last, meta_page: page.to_vec(), runs };
+        let directory = Manifest { last: attempt.last, meta_page: page.to_vec(), runs };
         for (first, bytes) in directory.encode() {
             receiving.unsynced_size_bytes += bytes.len();
-            fx.push(Effect::SideWrite { first, bytes, is_urgent: false });
+            fx.push(Effect::StagingWrite { first, bytes, is_urgent: false });
         }
         // Once the log says that it is installed there is no way back.
         let whole_pages = Some(directory.meta().page_count);
-        fx.push(Effect::LookForRoom { runs: directory.runs.clone(), whole_pages });
+        fx.push(Effect::CheckInstallSpace {
+            runs: directory.runs.clone(),
+            checkpoint_pages: whole_pages,
+        });
         receiving.is_side_used = true;
         let number = self.sync_side(fx);
         let attempt = self.receiving.attempt.as_mut().expect("the caller looked at it");
@@ -417,7 +420,7 @@ impl<M: PageMap> Replica<M> {
         receiving.sync_number += 1;
         let number = receiving.sync_number;
         receiving.syncs.push((number, receiving.unsynced_size_bytes - synced));
-        fx.push(Effect::SideSync { number });
+        fx.push(Effect::StagingSync { number });
         number
     }
 
@@ -440,7 +443,7 @@ impl<M: PageMap> Replica<M> {
         self.tell_health(true);
         if self.raft.step(message).is_err() {
             // It contradicts what is known here: the next checkpoint may not.
-            self.figures.on_receipt_failed();
+            self.figures.on_receive_failed();
             self.receiving.attempt = None;
             self.receiving.sink = Sink::default();
         }
@@ -466,16 +469,16 @@ impl<M: PageMap> Replica<M> {
 
     /// What was received is not needed any more.
     fn give_up_side(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        self.figures.on_receipt_dropped();
+        self.figures.on_receive_dropped();
         self.close_attempt(peers, fx);
         self.receiving.sink = Sink::default();
         if std::mem::take(&mut self.receiving.is_side_used) {
-            fx.push(Effect::SideDiscard);
+            fx.push(Effect::StagingDiscard);
         }
     }
 
     /// What was sent is no checkpoint: nothing of it is kept.
-    fn end_useless(&mut self, error: TransferError, peers: &mut Peers, fx: &mut Effects) {
+    fn end_useless(&mut self, error: SinkError, peers: &mut Peers, fx: &mut Effects) {
         self.end_attempt(&format!("what came cannot be used: {error}"), peers, fx);
         self.receiving.sink = Sink::default();
     }
@@ -488,7 +491,7 @@ impl<M: PageMap> Replica<M> {
             ("pages", json!(attempt.pages_received)),
             ("reason", json!(why)),
         ];
-        self.figures.on_receipt_failed();
+        self.figures.on_receive_failed();
         let message = "fetching the state of the cluster was interrupted".to_string();
         fx.log(LogLevel::Info, message, fields);
         self.close_attempt(peers, fx);

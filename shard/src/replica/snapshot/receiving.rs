@@ -3,7 +3,7 @@
 //! Invariants: one attempt at a time; while there is one the own pages stay as they are; what an
 //! attempt left in the side file belongs to the next one, or is discarded.
 
-use engine::snapshot::directory::Directory;
+use engine::snapshot::directory::Manifest;
 use engine::snapshot::sink::Sink;
 use engine::wal::record::EntryId;
 use raft::Configuration;
@@ -68,9 +68,9 @@ pub(crate) enum Phase {
     /// Walking and asking.
     Fetching,
     /// All is written; this sync makes it durable.
-    Syncing { number: u64, directory: Box<Directory> },
+    Syncing { number: u64, directory: Box<Manifest> },
     /// All is durable: the leader's word is awaited.
-    Held { directory: Box<Directory> },
+    Held { directory: Box<Manifest> },
 }
 
 impl Receiving {
@@ -115,7 +115,7 @@ impl Receiving {
     pub fn discard_side(&mut self, fx: &mut Effects) {
         assert!(self.attempt.is_none());
         if self.is_side_used {
-            fx.push(Effect::SideDiscard);
+            fx.push(Effect::StagingDiscard);
             self.on_side_discarded();
         }
     }
@@ -155,7 +155,7 @@ impl Receiving {
     }
 
     /// The directory of a state that is held in full.
-    pub fn take_held(&mut self) -> Option<Box<Directory>> {
+    pub fn take_held(&mut self) -> Option<Box<Manifest>> {
         let attempt = self.attempt.take()?;
         self.sink = Sink::default();
         match attempt.phase {

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use api::Command;
 use bytes::Bytes;
 use engine::page::map::PageMap;
-use engine::snapshot::{Wanted, source};
-use net::peer::{PageRun, PageWanted, PeerMessage};
+use engine::snapshot::{RunRequest, source};
+use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
 
 use crate::effect::{Effects, LogLevel};
@@ -51,7 +51,7 @@ pub(crate) struct Sending {
 struct Request {
     connection: ConnectionId,
     sequence: u64,
-    pages: Vec<PageWanted>,
+    pages: Vec<PageRunRequest>,
 }
 
 impl Sending {
@@ -112,7 +112,7 @@ impl<M: PageMap> Replica<M> {
         let last = EntryId { index: Index(last.index), term: Term(last.term) };
         let (configuration, meta) = (configuration.clone(), Bytes::copy_from_slice(meta));
         let message = PeerMessage::Meta { last, configuration, meta };
-        if peers.send_by(connection, &message).is_err() {
+        if peers.send_on(connection, &message).is_err() {
             peers.close(connection, fx);
         }
     }
@@ -125,14 +125,14 @@ impl<M: PageMap> Replica<M> {
         member: u64,
         connection: ConnectionId,
         sequence: u64,
-        pages: Vec<PageWanted>,
+        pages: Vec<PageRunRequest>,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
         self.sending.on_heard(member, self.now_us);
         let count: u64 = pages.iter().map(|run| u64::from(run.count)).sum();
         let is_full = REQUESTS_MAX <= self.sending.requests.len();
-        if is_full && !peers.is_for_transfer(connection) {
+        if is_full && !peers.is_snapshot_link(connection) {
             // Raft speaks here as well. Who repairs a page asks again, and another member first.
             return;
         }
@@ -140,14 +140,14 @@ impl<M: PageMap> Replica<M> {
             return peers.close(connection, fx);
         }
         let index = self.checkpoint.durable().index;
-        self.figures.on_pages_wanted(member, index, self.now_us);
+        self.figures.on_pages_requested(member, index, self.now_us);
         self.announce(&pages);
         self.sending.requests.push_back(Request { connection, sequence, pages });
     }
 
     /// What waits for its turn is fetched from the disk meanwhile, not when it is read: who reads a
     /// page that is not in memory holds up everything else of this core.
-    fn announce(&self, pages: &[PageWanted]) {
+    fn announce(&self, pages: &[PageRunRequest]) {
         let map = self.engine.store().map();
         let mut rest = pages.iter().map(|run| (run.first.0, u64::from(run.count))).peekable();
         while let Some((first, mut count)) = rest.next() {
@@ -220,12 +220,12 @@ impl<M: PageMap> Replica<M> {
         let map = self.engine.store().map();
         let in_flight = self.checkpoint.pages_in_flight();
         let answered = pages.iter().map(|run| {
-            let wanted = Wanted { first: run.first, count: run.count, checksum: run.checksum };
+            let wanted = RunRequest { first: run.first, count: run.count, checksum: run.checksum };
             let bytes = source::read(map, &wanted, in_flight).map(Bytes::from);
             PageRun { first: run.first, bytes }
         });
         let message = PeerMessage::Pages { sequence, pages: answered.collect() };
-        if peers.send_by(connection, &message).is_err() {
+        if peers.send_on(connection, &message).is_err() {
             // It does not take what it asked for: it begins again when it does.
             peers.close(connection, fx);
         }

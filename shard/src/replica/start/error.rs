@@ -4,7 +4,7 @@ use std::fmt;
 
 use engine::engine::OpenError;
 use engine::page::map::Corruption;
-use engine::page::meta::MetaBroken;
+use engine::page::meta::MetaCorrupt;
 use engine::wal::position::WalPosition;
 use engine::wal::recovered::RecoverError;
 
@@ -16,14 +16,14 @@ pub enum StartError {
     /// The WAL cannot be read at all.
     Wal(RecoverError),
     /// The WAL lost entries that were synced.
-    WalDamaged {
+    WalCorrupt {
         /// First index of the first hole.
         first_index: u64,
         /// Last index of it.
         last_index: u64,
     },
     /// A WAL segment is shorter than it was made: something cut it.
-    WalSegmentCut {
+    WalSegmentTruncated {
         /// Which one.
         segment: u64,
         /// Its size now.
@@ -48,7 +48,7 @@ pub enum StartError {
         index: u64,
     },
     /// Both meta pages are broken.
-    Meta(MetaBroken),
+    Meta(MetaCorrupt),
     /// The pages of the checkpoint are gone: the page file has no valid meta page, and the log
     /// does not begin at its first entry.
     PagesLost,
@@ -68,7 +68,7 @@ pub enum StartError {
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Cause(self).fmt(f)?;
-        if self.is_damage() {
+        if self.is_corruption() {
             write!(
                 f,
                 ". If other members still serve, remove this member from the cluster and add it again \
@@ -86,7 +86,7 @@ impl StartError {
     }
 
     /// False for files that are intact, but were written by a newer version.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         !matches!(
             self,
             StartError::UnknownEntry { .. }
@@ -111,12 +111,12 @@ impl fmt::Display for Cause<'_> {
                 write!(f, "the disk reports a read error in meta page {page} of the page file")
             }
             StartError::Wal(error) => write!(f, "the WAL cannot be recovered: {error}"),
-            StartError::WalDamaged { first_index, last_index } => write!(
+            StartError::WalCorrupt { first_index, last_index } => write!(
                 f,
                 "the WAL is damaged: entries {first_index} to {last_index} were synced, and their \
                  frames are corrupt or missing"
             ),
-            StartError::WalSegmentCut { segment, size_bytes } => {
+            StartError::WalSegmentTruncated { segment, size_bytes } => {
                 write!(f, "WAL segment {segment} is cut: {size_bytes} bytes are no segment's size")
             }
             StartError::HardStateLost => write!(

@@ -15,18 +15,18 @@ use api::EventList;
 use api::random::Random;
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};
-use engine::page::meta::{Meta, MetaBroken, SlotState, check_meta, choose_meta};
+use engine::page::meta::{Meta, MetaCorrupt, SlotState, check_meta, choose_meta};
 use engine::page::store::verify_checkpoint;
 use engine::wal::record::{EntryId as WalEntryId, Install};
 use engine::wal::recovered::RecoveredGroup as WalGroup;
 use error::StartError;
 use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
-use super::auth::Gate;
+use super::auth::Authenticator;
 use super::background::Background;
 use super::checkpoint::CheckpointState;
 use super::checkpoint::comparison::Comparison;
-use super::counters::Figures;
+use super::counters::PendingCounters;
 use super::disk_health::Health;
 use super::lease::clock::LeaseClock;
 use super::lease::renewals::LeaseLog;
@@ -35,10 +35,10 @@ use super::membership::configuration_of;
 use super::membership::force::force;
 use super::membership::mirror::Following;
 use super::messages::Messages;
-use super::read::queue::Reads;
+use super::read::queue::ReadQueue;
 use super::repair::alarm::CorruptPages;
 use super::repair::entry_server::EntriesAnswered;
-use super::repair::log::Mending;
+use super::repair::log::LogRepair;
 use super::repair::opening::{Consensus, Lack, Opening, open_store};
 use super::repair::pages::PageRepair;
 use super::repair::rollback::Rollback;
@@ -87,7 +87,7 @@ impl RecoveredGroup {
             });
         };
         let state = &group.state;
-        if state.is_damaged {
+        if state.is_corrupt {
             return Err(StartError::HardStateLost);
         }
         let hard_state = HardState {
@@ -123,7 +123,7 @@ impl RecoveredGroup {
     }
 
     /// Whether everything that ever was committed here is in these entries.
-    pub fn is_whole_log(&self) -> bool {
+    pub fn is_complete_log(&self) -> bool {
         let begins = self.entries.first().is_some_and(|first| first.index == Index(1));
         begins && self.older_index == 0 && self.missing.is_empty() && self.install.is_none()
     }
@@ -137,9 +137,9 @@ pub(crate) enum CheckpointChoice {
     Newest(Box<Meta>, Option<Box<Meta>>),
     /// The first one was torn by a power cut, or broke later: it costs nothing as long as the log
     /// begins at the first entry.
-    FirstBroken(MetaBroken),
+    FirstCorrupt(MetaCorrupt),
     /// Both meta pages are broken.
-    Broken(MetaBroken),
+    Corrupt(MetaCorrupt),
 }
 
 impl CheckpointChoice {
@@ -164,8 +164,8 @@ impl CheckpointChoice {
         let meta = match self {
             CheckpointChoice::NoneYet => None,
             CheckpointChoice::Newest(meta, _) => Some(*meta),
-            CheckpointChoice::FirstBroken(_) if group.is_whole_log() => None,
-            CheckpointChoice::FirstBroken(broken) | CheckpointChoice::Broken(broken) => {
+            CheckpointChoice::FirstCorrupt(_) if group.is_complete_log() => None,
+            CheckpointChoice::FirstCorrupt(broken) | CheckpointChoice::Corrupt(broken) => {
                 return Err(StartError::Meta(broken));
             }
         };
@@ -206,9 +206,9 @@ pub(crate) fn choose_checkpoint(meta_pages: &[Option<Vec<u8>>; 2]) -> Checkpoint
         }
         Ok(None) => CheckpointChoice::NoneYet,
         Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => {
-            CheckpointChoice::FirstBroken(broken)
+            CheckpointChoice::FirstCorrupt(broken)
         }
-        Err(broken) => CheckpointChoice::Broken(broken),
+        Err(broken) => CheckpointChoice::Corrupt(broken),
     }
 }
 
@@ -224,8 +224,11 @@ impl<M: PageMap> Replica<M> {
         now_us: u64,
     ) -> Result<Replica<M>, StartError> {
         // The members that a corrupt page, a store or entries could be fetched from.
-        let met_ids: Vec<u64> =
-            wal.notes().map(|(member, _)| member).filter(|id| *id != config.member_id).collect();
+        let met_ids: Vec<u64> = wal
+            .metadata_records()
+            .map(|(member, _)| member)
+            .filter(|id| *id != config.member_id)
+            .collect();
         let may_ask = !met_ids.is_empty() && !config.raft.is_force_new_cluster;
         let rebuilt = if may_ask { None } else { chosen.fall_back(&map, &group) };
         let (meta, lost) = match chosen.for_log(&group) {
@@ -234,7 +237,7 @@ impl<M: PageMap> Replica<M> {
             Err(error) => return Err(error),
         };
         let (mut engine, broken) = open_store(config.group, map, meta.as_ref())?;
-        engine.answer_only(config.member_id, incarnation);
+        engine.respond_only_to(config.member_id, incarnation);
         let mut opening = None;
         let lack = match (lost, broken, &meta) {
             (Some(error), ..) => Some(Lack::Store(error.cause())),
@@ -268,7 +271,7 @@ impl<M: PageMap> Replica<M> {
             committed: VecDeque::new(),
             events: EventList::default(),
             are_events_listed: false,
-            reads: Reads::default(),
+            reads: ReadQueue::default(),
             leases: LeaseClock::default(),
             lease_log: LeaseLog::default(),
             versions: Versions::default(),
@@ -299,12 +302,12 @@ impl<M: PageMap> Replica<M> {
             opening,
             forwarding: Forwarding::default(),
             thrifty: Thrifty::default(),
-            figures: Figures::default(),
+            figures: PendingCounters::default(),
             health: Health::default(),
             comparison: Comparison::default(),
             has_appended: false,
             overlap: Overlap::default(),
-            gate: Gate::default(),
+            gate: Authenticator::default(),
             random: Random::new(config.seed ^ 0x6d65_6d62),
             started_us: now_us,
             lease_term: 0,
@@ -377,10 +380,10 @@ pub(crate) fn consensus<M: PageMap>(
             || config.raft.is_force_new_cluster)
     {
         // Nobody could be asked.
-        return Err(StartError::WalDamaged { first_index, last_index });
+        return Err(StartError::WalCorrupt { first_index, last_index });
     }
     let last = EntryId { index: Index(group.last_index), term: Term(group.last_term) };
-    let mending = Mending::begin(&mut restored, &raft_config, &group.missing, last).map(Box::new);
+    let mending = LogRepair::begin(&mut restored, &raft_config, &group.missing, last).map(Box::new);
     let mut raft = RaftNode::new(raft_config, restored)
         .map_err(|error| StartError::Raft(error.to_string()))?;
     if is_alone && mending.is_none() {

@@ -17,7 +17,7 @@ use engine::wal::writer::{SegmentFile, Start};
 use super::RecoveredGroup;
 use super::error::StartError;
 use crate::config::Config;
-use crate::wal::replaced;
+use crate::wal::interrupted_replacement;
 
 const BLOCK_BYTES: u64 = BLOCK_SIZE_BYTES as u64;
 /// A frame with entries and the frame that confirms its sync take at least this many blocks. A shorter
@@ -78,7 +78,7 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         {
             // The first start, or one that was killed before its first frame.
             let fresh = Start::fresh(LogId(config.seed), RunNumber(1));
-            let start = Start { next_segment: last.next(), unbegun: segments, sizes, ..fresh };
+            let start = Start { next_segment: last.next(), unused: segments, sizes, ..fresh };
             return Ok((start, RecoveredGroup::from_wal(None)?, false));
         }
         let mut recovered = recover(self).map_err(|error| match cut.first() {
@@ -86,16 +86,16 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
             None => StartError::Wal(error),
         })?;
         self.check_end(&recovered, &cut)?;
-        if let Some((first, last)) = replaced(&recovered.notes)
+        if let Some((first, last)) = interrupted_replacement(&recovered.metadata)
             && let Some(group) = recovered.groups.get_mut(&GroupId(config.group))
         {
-            group.miss_replaced(first, last);
+            group.mark_replaced_missing(first, last);
         }
         let mut start = Start { sizes, ..recovered.start(RunNumber(recovered.run.0 + 1)) };
         // Recovery did not see files of less than a block. Like unused segments, they are deleted.
-        start.unbegun.extend(cut.iter().filter(|file| file.size_bytes < BLOCK_BYTES));
+        start.unused.extend(cut.iter().filter(|file| file.size_bytes < BLOCK_BYTES));
         let group = recovered.groups.get_mut(&GroupId(config.group));
-        Ok((start, RecoveredGroup::from_wal(group)?, recovered.has_lost_notes))
+        Ok((start, RecoveredGroup::from_wal(group)?, recovered.has_lost_metadata))
     }
 
     /// Refuses a log that may go on behind the end that recovery found. Losses before that end show as
@@ -129,19 +129,19 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         let meta_page = meta_pages.iter().position(Option::is_none);
         let is_head = |block: Option<WalPosition>| block.is_some_and(|at| at.offset_bytes() == 0);
         match (&error, block, meta_page) {
-            (Wal(_) | WalDamaged { .. } | HardStateLost, Some(at), _) => WalUnreadable(at),
+            (Wal(_) | WalCorrupt { .. } | HardStateLost, Some(at), _) => WalUnreadable(at),
             (Meta(_) | PagesLost | WalGap { .. }, _, Some(page)) if !is_head(block) => {
                 MetaUnreadable(page as u64)
             }
             // A head names the peers that could have repaired the rest.
-            (_, Some(at), _) if is_head(block) && error.is_damage() => WalUnreadable(at),
+            (_, Some(at), _) if is_head(block) && error.is_corruption() => WalUnreadable(at),
             _ => error,
         }
     }
 }
 
 fn cut_error(file: &SegmentFile) -> StartError {
-    StartError::WalSegmentCut { segment: file.id.0, size_bytes: file.size_bytes }
+    StartError::WalSegmentTruncated { segment: file.id.0, size_bytes: file.size_bytes }
 }
 
 /// Whether nothing was ever written into a segment. All of it is looked at: a lost first block

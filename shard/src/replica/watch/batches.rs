@@ -93,7 +93,7 @@ impl<'m> Batches<'m> {
             encoded_bytes = if core.last.is_encoded[usize::from(prev_kv)] { 0 } else { size_bytes };
         }
         let cost_bytes = copied_bytes + encoded_bytes;
-        if !has_room(self.memory, self.used_bytes, cost_bytes) {
+        if !fits_budget(self.memory, self.used_bytes, cost_bytes) {
             return Credit::Refused;
         }
         if is_shared {
@@ -138,7 +138,7 @@ impl<'m> Batches<'m> {
 /// Large deliveries stop at the high-water mark, which leaves room for reads. Small ones may use half of
 /// the reserve, so that slow clients do not delay the events of others. Either may overdraw its bound
 /// once, so an event of any size is delivered.
-fn has_room(memory: &MemoryBudget, used_bytes: usize, cost_bytes: usize) -> bool {
+fn fits_budget(memory: &MemoryBudget, used_bytes: usize, cost_bytes: usize) -> bool {
     match cost_bytes {
         0 => true,
         1..SHARED_EVENTS_BYTES_MIN => {

@@ -36,7 +36,7 @@ impl<M: PageMap> Replica<M> {
         if self.is_store_away() {
             return;
         }
-        if self.committed.is_empty() && self.engine.is_at_rest() {
+        if self.committed.is_empty() && self.engine.is_idle() {
             return self.health.observe_apply(false, self.now_us);
         }
         if self.overlap.postpones_apply(self.committed.len(), wal.is_write_due()) {
@@ -72,14 +72,14 @@ impl<M: PageMap> Replica<M> {
             }
             if approached == 0 {
                 approached =
-                    self.engine.approach(self.committed.iter().map(|entry| &entry.data[..]));
+                    self.engine.prefetch(self.committed.iter().map(|entry| &entry.data[..]));
             }
             approached -= 1;
             let entry = self.committed.pop_front().expect("checked above");
             self.apply_entry(&entry, &mut budget, metrics, fx);
         }
         self.work_units_left = budget.units_left();
-        self.engine.seal_ahead(SEAL_PAGES_PER_STEP_MAX as usize);
+        self.engine.checksum_ahead(SEAL_PAGES_PER_STEP_MAX as usize);
         if self.rewind.is_none() && !self.engine.is_applying() && self.committed.is_empty() {
             // An interval that is full ends although nothing follows.
             self.may_apply_on(metrics);
@@ -241,7 +241,7 @@ impl<M: PageMap> Replica<M> {
                 }
             }
             Some(Waiter::Renewals { batch }) => self.on_renewals_applied(batch, metrics),
-            Some(Waiter::Following) => self.on_followed(is_done(&outcome.response)),
+            Some(Waiter::Mirror) => self.on_followed(is_done(&outcome.response)),
             Some(Waiter::Background) => {
                 self.background.on_own_applied(&outcome.response);
                 if let Response::Alarm { .. } | Response::Rejected { .. } = outcome.response {
@@ -268,7 +268,7 @@ impl<M: PageMap> Replica<M> {
         let kept_from = self.checkpoint.log_kept_from(applied, tail_entries, size_bytes);
         let mut up_to = kept_from.min(applied);
         if size_bytes <= TRANSFER_LOG_BYTES_MAX
-            && let Some(needed) = self.raft.transfer_needs_from()
+            && let Some(needed) = self.raft.first_index_needed_after_snapshot()
         {
             up_to = up_to.min(needed.previous().0);
         }

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use engine::command;
 use engine::page::map::PageMap;
 use net::peer::{
-    Answer as PeerAnswer, AskFailure, KeysWanted, NotAppended, PeerMessage, Question, SendError,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse as PeerAnswer, NotAppended,
+    PeerMessage, SendError,
 };
 use raft::{ChangeError, EntryKind, ProposeError, ReplicaId, Role, Term};
 
@@ -73,7 +74,7 @@ struct Sent {
 #[derive(Clone, Copy, Debug)]
 struct Ask {
     origin: Origin,
-    question: Question,
+    question: LeaderRequest,
     deadline_us: u64,
 }
 
@@ -135,7 +136,7 @@ impl Forwarding {
 
 impl<M: PageMap> Replica<M> {
     /// A question that only the leader answers.
-    pub(crate) fn ask_leader(&mut self, origin: Origin, question: Question, deadline_us: u64) {
+    pub(crate) fn ask_leader(&mut self, origin: Origin, question: LeaderRequest, deadline_us: u64) {
         let forwarding = &mut self.forwarding;
         if ASKS_MAX <= forwarding.asks.len() + forwarding.asked.len() {
             return self.fail(origin, Unavailable::TooManyRequests);
@@ -200,7 +201,7 @@ impl<M: PageMap> Replica<M> {
             let term = self.raft.soft_state().term;
             match send_proposal(leader, term, held, peers) {
                 Ok(sent) => {
-                    self.pending.hand_to(sent.held.counter, term.0);
+                    self.pending.set_term(sent.held.counter, term.0);
                     self.forwarding.sent.push_back(sent);
                 }
                 Err(held) => {
@@ -212,7 +213,7 @@ impl<M: PageMap> Replica<M> {
         while let Some(ask) = self.forwarding.asks.pop_front() {
             self.forwarding.next_ask += 1;
             let sequence = self.forwarding.next_ask;
-            let message = PeerMessage::Ask { sequence, question: ask.question };
+            let message = PeerMessage::LeaderRequest { sequence, request: ask.question };
             if peers.send(leader, &message).is_err() {
                 self.forwarding.asks.push_front(ask);
                 break;
@@ -235,7 +236,7 @@ impl<M: PageMap> Replica<M> {
             }
             let Held { counter, command } = sent.held;
             if self.pending.is_waiting(counter) && self.forwarding.has_room(command.len()) {
-                self.pending.hand_to(counter, 0);
+                self.pending.set_term(counter, 0);
                 self.forwarding.hold(counter, command);
                 self.needs_step = true;
             }
@@ -257,7 +258,7 @@ impl<M: PageMap> Replica<M> {
                 continue;
             }
             match self.append(&mut held.command) {
-                Ok(()) => self.pending.hand_to(held.counter, self.raft.soft_state().term.0),
+                Ok(()) => self.pending.set_term(held.counter, self.raft.soft_state().term.0),
                 Err(NotInLog::Refused(ProposeError::Change(error))) => {
                     self.refuse_held(&held, self.refusal_of_change(error, &held.command));
                 }
@@ -356,7 +357,7 @@ impl<M: PageMap> Replica<M> {
             | NotAppended::TransferRunning
             | NotAppended::Stopping => {
                 self.forwarding.retry_at_us = self.now_us + RETRY_US;
-                self.pending.hand_to(held.counter, 0);
+                self.pending.set_term(held.counter, 0);
                 self.forwarding.hold(held.counter, held.command);
             }
         }
@@ -382,7 +383,7 @@ impl<M: PageMap> Replica<M> {
             NotAppended::Full
         } else {
             match self.append(&mut command) {
-                Ok(()) => return self.raft.hasten_commit(ReplicaId(member)),
+                Ok(()) => return self.raft.expedite_commit(ReplicaId(member)),
                 Err(NotInLog::TooEarly) => {
                     if self.growth.hold(Proposer::Peer(proposal), command) {
                         return;
@@ -394,7 +395,7 @@ impl<M: PageMap> Replica<M> {
         };
         let message = PeerMessage::NotAppended { sequence, reason };
         // Lost with its connection: the origin waits for the time-out, as for any other loss.
-        let _ = peers.send_by(connection, &message);
+        let _ = peers.send_on(connection, &message);
     }
 
     /// Another member's question: a read like any other, whose answer leaves by its connection.
@@ -403,7 +404,7 @@ impl<M: PageMap> Replica<M> {
         &mut self,
         connection: ConnectionId,
         sequence: u64,
-        question: Question,
+        question: LeaderRequest,
     ) {
         let origin = Origin { core: REMOTE_CORE, connection, stream: sequence };
         if !self.is_leader() {
@@ -420,24 +421,26 @@ impl<M: PageMap> Replica<M> {
         let revision = self.engine.revision();
         match answer {
             PeerAnswer::KeepAlive { ttl_s } => {
-                let Question::LeaseKeepAlive { id } = ask.question else { return };
+                let LeaderRequest::LeaseKeepAlive { id } = ask.question else { return };
                 self.answer(origin, Outcome::LeaseKeepAlive { revision, id, ttl_s });
             }
             PeerAnswer::TimeToLive { ttl_s, granted_ttl_s, keys } => {
-                let Question::LeaseTimeToLive { id, .. } = ask.question else { return };
+                let LeaderRequest::LeaseTimeToLive { id, .. } = ask.question else { return };
                 let keys = keys.iter().map(|key| key.to_vec()).collect();
                 let lease = LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, keys };
                 self.answer(origin, Outcome::LeaseTimeToLive(lease));
             }
             PeerAnswer::Moved => self.answer(origin, Outcome::Done),
             PeerAnswer::Failed { reason } => match reason {
-                AskFailure::NotLeader | AskFailure::NoLeader | AskFailure::LeaderChanged => {
+                LeaderRequestError::NotLeader
+                | LeaderRequestError::NoLeader
+                | LeaderRequestError::LeaderChanged => {
                     self.forwarding.retry_at_us = self.now_us + RETRY_US;
                     self.forwarding.asks.push_back(ask);
                 }
-                AskFailure::TimedOut => self.fail(origin, Unavailable::TimedOut),
-                AskFailure::TooMany => self.fail(origin, Unavailable::TooManyRequests),
-                AskFailure::Stopped => self.fail(origin, Unavailable::Stopped),
+                LeaderRequestError::TimedOut => self.fail(origin, Unavailable::TimedOut),
+                LeaderRequestError::TooMany => self.fail(origin, Unavailable::TooManyRequests),
+                LeaderRequestError::Stopped => self.fail(origin, Unavailable::Stopped),
             },
         }
     }
@@ -476,23 +479,23 @@ fn reason_of(error: ProposeError) -> NotAppended {
 }
 
 /// The call that a question stands for.
-fn call_of(question: Question) -> Call {
+fn call_of(question: LeaderRequest) -> Call {
     match question {
-        Question::LeaseKeepAlive { id } => Call::LeaseKeepAlive { id },
-        Question::LeaseTimeToLive { id, keys } => {
+        LeaderRequest::LeaseKeepAlive { id } => Call::LeaseKeepAlive { id },
+        LeaderRequest::LeaseTimeToLive { id, keys } => {
             Call::LeaseTimeToLive { id, keys: keys == KeysWanted::Yes }
         }
-        Question::MoveLeader { target: ReplicaId(target) } => Call::MoveLeader { target },
+        LeaderRequest::MoveLeader { target: ReplicaId(target) } => Call::MoveLeader { target },
     }
 }
 
 /// The question that stands for a call, if only the leader answers it.
-pub(crate) fn question_of(call: &Call) -> Option<Question> {
+pub(crate) fn question_of(call: &Call) -> Option<LeaderRequest> {
     match call {
-        Call::LeaseKeepAlive { id } => Some(Question::LeaseKeepAlive { id: *id }),
+        Call::LeaseKeepAlive { id } => Some(LeaderRequest::LeaseKeepAlive { id: *id }),
         Call::LeaseTimeToLive { id, keys } => {
             let keys = if *keys { KeysWanted::Yes } else { KeysWanted::No };
-            Some(Question::LeaseTimeToLive { id: *id, keys })
+            Some(LeaderRequest::LeaseTimeToLive { id: *id, keys })
         }
         _ => None,
     }
@@ -510,12 +513,14 @@ pub(crate) fn reply_of(outcome: Outcome) -> PeerAnswer {
         Outcome::Done => PeerAnswer::Moved,
         Outcome::Failed(why) => PeerAnswer::Failed {
             reason: match why {
-                Unavailable::TooManyRequests | Unavailable::AnswerTooLarge => AskFailure::TooMany,
-                Unavailable::NoLeader => AskFailure::NoLeader,
-                Unavailable::LeaderChanged => AskFailure::LeaderChanged,
-                Unavailable::NotLeader => AskFailure::NotLeader,
-                Unavailable::Stopped => AskFailure::Stopped,
-                _ => AskFailure::TimedOut,
+                Unavailable::TooManyRequests | Unavailable::ResponseTooLarge => {
+                    LeaderRequestError::TooMany
+                }
+                Unavailable::NoLeader => LeaderRequestError::NoLeader,
+                Unavailable::LeaderChanged => LeaderRequestError::LeaderChanged,
+                Unavailable::NotLeader => LeaderRequestError::NotLeader,
+                Unavailable::Stopped => LeaderRequestError::Stopped,
+                _ => LeaderRequestError::TimedOut,
             },
         },
         other => unreachable!("{other:?} answers no question of another member"),

@@ -31,15 +31,15 @@ pub(crate) enum Waiter {
     /// A step in the background.
     Background,
     /// A change of the members that the default keyspace made before.
-    Following,
+    Mirror,
 }
 
 impl Waiter {
     /// Whether it is appended in the leader's own term or never: another leader may know better.
-    pub fn is_of_one_term(&self) -> bool {
+    pub fn is_bound_to_term(&self) -> bool {
         matches!(
             self,
-            Waiter::Expiry { .. } | Waiter::Renewals { .. } | Waiter::LeaseTick | Waiter::Following
+            Waiter::Expiry { .. } | Waiter::Renewals { .. } | Waiter::LeaseTick | Waiter::Mirror
         )
     }
 }
@@ -81,7 +81,7 @@ impl PendingProposals {
 
     /// Whether another client's proposal may be taken. The background always may: its number is
     /// bounded by itself.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.waiting < PROPOSALS_PENDING_MAX && self.ring.len() < SPAN_MAX
     }
 
@@ -111,12 +111,12 @@ impl PendingProposals {
         let slot = usize::try_from(id.counter.checked_sub(self.counter_first)?).ok()?;
         let waiter = self.ring.get_mut(slot)?.waiter.take();
         self.waiting -= usize::from(waiter.is_some());
-        self.pop_answered();
+        self.pop_completed();
         waiter
     }
 
     /// A proposal went to the leader of `term`, or came back (0).
-    pub fn hand_to(&mut self, counter: u64, term: u64) {
+    pub fn set_term(&mut self, counter: u64, term: u64) {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         if let Some(pending) = slot.and_then(|slot| self.ring.get_mut(slot)) {
             pending.term = term;
@@ -130,7 +130,7 @@ impl PendingProposals {
         let lost = self.ring.iter_mut().filter(is_lost);
         let lost: Vec<Waiter> = lost.filter_map(|pending| pending.waiter.take()).collect();
         self.waiting -= lost.len();
-        self.pop_answered();
+        self.pop_completed();
         lost
     }
 
@@ -154,14 +154,14 @@ impl PendingProposals {
 
     /// Takes one that is past its deadline.
     pub fn take_overdue(&mut self, now_us: u64) -> Option<Waiter> {
-        self.pop_answered();
+        self.pop_completed();
         let first = self.ring.front_mut()?;
         if now_us < first.deadline_us {
             return None;
         }
         let waiter = first.waiter.take();
         self.waiting -= usize::from(waiter.is_some());
-        self.pop_answered();
+        self.pop_completed();
         waiter
     }
 
@@ -170,7 +170,7 @@ impl PendingProposals {
         self.ring.front().map(|pending| pending.deadline_us)
     }
 
-    fn pop_answered(&mut self) {
+    fn pop_completed(&mut self) {
         while self.ring.front().is_some_and(|pending| pending.waiter.is_none()) {
             self.ring.pop_front();
             self.counter_first += 1;
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_an_earlier_life_completes_nothing() {
+    fn an_entry_of_an_earlier_incarnation_completes_nothing() {
         let mut pending = from_one();
         pending.insert(Waiter::Background, 100, 0);
         assert_eq!(pending.complete(ProposalId { incarnation: 3, ..id(1) }), None);
@@ -230,30 +230,30 @@ mod tests {
     }
 
     #[test]
-    fn one_that_waits_for_long_keeps_nobody_out() {
+    fn a_slow_proposal_does_not_block_later_ones() {
         let mut pending = from_one();
         pending.insert(Waiter::Background, 100, 0);
         for counter in 2..PROPOSALS_PENDING_MAX as u64 + 10 {
-            pending.insert(Waiter::Following, 100, 0);
-            assert_eq!(pending.complete(id(counter)), Some(Waiter::Following));
+            pending.insert(Waiter::Mirror, 100, 0);
+            assert_eq!(pending.complete(id(counter)), Some(Waiter::Mirror));
         }
-        assert!(pending.has_room() && pending.len() == 1);
+        assert!(pending.has_capacity() && pending.len() == 1);
         for _ in 1..PROPOSALS_PENDING_MAX {
-            pending.insert(Waiter::Following, 100, 0);
+            pending.insert(Waiter::Mirror, 100, 0);
         }
-        assert!(!pending.has_room());
+        assert!(!pending.has_capacity());
         assert_eq!(pending.complete(id(1)), Some(Waiter::Background));
-        assert!(pending.has_room());
+        assert!(pending.has_capacity());
     }
 
     #[test]
-    fn what_an_earlier_leader_held_is_lost_when_the_next_term_begins() {
+    fn proposals_of_earlier_terms_are_lost_when_a_term_begins() {
         let mut pending = from_one();
         for lease in 1..=3 {
             pending.insert(Waiter::Expiry { lease }, 100, lease as u64);
         }
         pending.insert(Waiter::Background, 100, 0);
-        pending.hand_to(2, 0);
+        pending.set_term(2, 0);
         assert_eq!(pending.take_lost(3), [Waiter::Expiry { lease: 1 }]);
         assert!(pending.take_lost(3).is_empty(), "one is held again, one is the new leader's");
         assert_eq!(pending.take_lost(4), [Waiter::Expiry { lease: 3 }]);

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::write::preflight::Prefetch;
+use engine::mvcc::write::preflight::Preflight;
 use engine::page::map::{Corruption, PageMap};
 use raft::Term;
 
@@ -42,7 +42,7 @@ pub(crate) struct LookAhead {
 struct Look {
     command: BytesMut,
     waiter: Waiter,
-    run: Prefetch,
+    run: Preflight,
     deadline_us: u64,
     /// In which it was begun.
     term: Term,
@@ -92,8 +92,8 @@ impl<M: PageMap> Replica<M> {
     /// The first slice of a look, with which most are over.
     fn look_at(&mut self, command: BytesMut, waiter: Waiter) {
         let mut budget = WorkBudget::new(LOOK_WORK_UNITS);
-        let mut run = Prefetch::default();
-        match self.engine.prefetch_step(&command, &mut run, &mut budget) {
+        let mut run = Preflight::default();
+        match self.engine.preflight_step(&command, &mut run, &mut budget) {
             Ok(true) => self.propose_looked_at(command, waiter),
             looked if self.look_ahead.has_room(command.len()) => {
                 let deadline_us = self.now_us + self.request_timeout_us();
@@ -159,10 +159,10 @@ impl<M: PageMap> Replica<M> {
         while !budget.is_spent()
             && let Some(mut look) = self.look_ahead.looks.pop_front()
         {
-            if look.waiter.is_of_one_term() && look.term != self.raft.soft_state().term {
+            if look.waiter.is_bound_to_term() && look.term != self.raft.soft_state().term {
                 // Leadership began anew since: so did the lease, which may have been renewed.
                 self.look_ahead.size_bytes -= look.command.len();
-                if let Waiter::Following = look.waiter {
+                if let Waiter::Mirror = look.waiter {
                     self.on_followed(false);
                 }
                 continue;
@@ -172,7 +172,7 @@ impl<M: PageMap> Replica<M> {
                 self.on_proposal_lost(look.waiter, Unavailable::TimedOut);
                 continue;
             }
-            match self.engine.prefetch_step(&look.command, &mut look.run, &mut budget) {
+            match self.engine.preflight_step(&look.command, &mut look.run, &mut budget) {
                 Ok(true) => {
                     self.look_ahead.size_bytes -= look.command.len();
                     self.propose_looked_at(look.command, look.waiter);
@@ -185,7 +185,7 @@ impl<M: PageMap> Replica<M> {
 
     fn propose_looked_at(&mut self, command: BytesMut, waiter: Waiter) {
         let is_call = matches!(waiter, Waiter::Call { .. });
-        if is_call && (!self.pending.has_room() || self.is_wal_full) {
+        if is_call && (!self.pending.has_capacity() || self.is_wal_full) {
             return self.on_proposal_lost(waiter, Unavailable::TooManyRequests);
         }
         if let Err(why) = self.propose(command, waiter) {

@@ -30,7 +30,7 @@ impl<M: PageMap> Replica<M> {
         identity: &Identity,
     ) {
         // Also while the member stops: sessions see to it that nothing new comes, a moment later.
-        if !self.pending.has_room() || self.is_wal_full {
+        if !self.pending.has_capacity() || self.is_wal_full {
             return self.fail(origin, Unavailable::TooManyRequests);
         }
         let command = match self.named(command, identity) {
@@ -55,9 +55,9 @@ impl<M: PageMap> Replica<M> {
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
         let id = self.pending.next_id();
-        command::stamp(&mut command, id);
+        command::set_proposal_id(&mut command, id);
         let mut command = command.freeze();
-        let may_wait = !waiter.is_of_one_term();
+        let may_wait = !waiter.is_bound_to_term();
         if !self.forwarding.is_holding() || !may_wait {
             match self.append(&mut command) {
                 Ok(()) => {
@@ -118,7 +118,7 @@ impl<M: PageMap> Replica<M> {
             Waiter::Expiry { lease } => self.leases.put_back(lease),
             Waiter::Renewals { batch } => self.on_renewals_lost(batch),
             Waiter::LeaseTick => {}
-            Waiter::Following => self.on_followed(false),
+            Waiter::Mirror => self.on_followed(false),
             Waiter::Background => {
                 self.background.on_proposal_lost();
                 self.tell_refused();
@@ -224,7 +224,7 @@ fn has_value_beyond_v1(entry: &[u8]) -> bool {
         match command {
             Command::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
             Command::Txn(txn) => in_txn(txn),
-            Command::Of { command, .. } => in_command(command),
+            Command::AsUser { command, .. } => in_command(command),
             _ => false,
         }
     }
@@ -256,7 +256,7 @@ mod tests {
             for command in [Command::Put(put), Command::Txn(outer)] {
                 assert_eq!(has_value_beyond_v1(&encoded(&command)), expected);
                 let caller = Caller { name: "ann", revision: 1 };
-                let named = Command::Of { caller, command: Box::new(command) };
+                let named = Command::AsUser { caller, command: Box::new(command) };
                 assert_eq!(has_value_beyond_v1(&encoded(&named)), expected);
             }
         }

@@ -11,17 +11,17 @@ use std::sync::Arc;
 
 use api::status::Status;
 use api::wire::{
-    ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Reply, ReplyHeader,
-    Request, ServerIdentity, ServerLimits, VersionRequest, Versions, WatchCreateRequest,
-    WatchFilter, WireApplication, WireSession,
+    ClusterRequest, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Request,
+    ServerIdentity, ServerLimits, VersionRequest, Versions, WatchCreateRequest, WatchFilter,
+    WireApplication, WireResponse, WireResponseHeader, WireSession,
 };
 use api::{ClusterVersion, EventList, Reject, status};
 use watch::{Backlog, Watch, WatchState};
 
 use super::{Context, admission, status_of};
 use crate::call::{
-    Answer, AuthAnswer, AuthCall, Call, Claim, MemberChange, MemberChangeKind, Outcome, PutAnswer,
-    WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
+    AuthCall, AuthResponse, Call, CallResponse, Claim, MemberChange, MemberChangeKind, Outcome,
+    PutAck, WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
 };
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
@@ -55,7 +55,7 @@ impl BinarySession {
         };
         BinarySession {
             session: WireSession::new(identity, limits),
-            caller: Claim::Nobody,
+            caller: Claim::Anonymous,
             watches: Watches::new(),
             backlogged: BTreeSet::new(),
             is_input_paused: false,
@@ -69,19 +69,19 @@ impl BinarySession {
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
-        let (session, mut program) = self.program(connection, context);
+        let (session, mut program) = self.handler(connection, context);
         let outcome = session.feed(bytes, &mut program);
         self.is_input_paused = outcome == FeedOutcome::Paused;
     }
 
     /// The session, and who executes its requests.
-    fn program<'a>(
+    fn handler<'a>(
         &'a mut self,
         connection: ConnectionId,
         context: &'a mut Context,
-    ) -> (&'a mut WireSession, Program<'a>) {
+    ) -> (&'a mut WireSession, Handler<'a>) {
         let BinarySession { session, caller, watches, backlogged, .. } = self;
-        (session, Program { connection, caller, watches, backlogged, context })
+        (session, Handler { connection, caller, watches, backlogged, context })
     }
 
     /// Bytes to send, and input that waited for room.
@@ -90,7 +90,7 @@ impl BinarySession {
         let bytes = match outbox.output() {
             [] => Vec::new(),
             output => {
-                let room = super::room_after(output);
+                let room = super::next_output_buffer(output);
                 outbox.take_output(room)
             }
         };
@@ -107,7 +107,7 @@ impl BinarySession {
     fn drain_backlogged(&mut self, connection: ConnectionId, context: &mut Context) {
         let backlogged: Vec<_> = self.backlogged.iter().copied().collect();
         for id in backlogged {
-            let (session, mut program) = self.program(connection, context);
+            let (session, mut program) = self.handler(connection, context);
             program.drain(id, session.outbox());
         }
     }
@@ -151,36 +151,42 @@ impl BinarySession {
         }
     }
 
-    pub fn on_put(&mut self, answer: &PutAnswer) {
-        let PutAnswer { origin, raft_term, revision } = *answer;
-        let header = ReplyHeader { revision, raft_term };
-        self.session.outbox().put_reply(origin.stream, header);
+    pub fn on_put(&mut self, answer: &PutAck) {
+        let PutAck { origin, raft_term, revision } = *answer;
+        let header = WireResponseHeader { revision, raft_term };
+        self.session.outbox().respond_to_put(origin.stream, header);
     }
 
-    pub fn on_answer(&mut self, answer: &mut Answer, context: &mut Context) {
+    pub fn on_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
         let (id, term) = (answer.origin.stream, answer.raft_term);
         match &answer.outcome {
-            Outcome::Applied(response) => self.session.outbox().response(id, term, response),
-            _ => self.on_other_answer(answer, context),
+            Outcome::Applied(response) => {
+                self.session.outbox().respond_with_applied(id, term, response)
+            }
+            _ => self.on_other_response(answer, context),
         }
     }
 
     /// The answer to anything but a command.
     #[inline(never)]
-    fn on_other_answer(&mut self, answer: &mut Answer, context: &mut Context) {
+    fn on_other_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
         let id = answer.origin.stream;
         let outbox = self.session.outbox();
         let term = answer.raft_term;
         match &mut answer.outcome {
             Outcome::Applied(_) => unreachable!("the caller does these"),
-            Outcome::Range(Ok(range)) => outbox.reply(id, term, Reply::Range(range)),
-            Outcome::ReadTxn(Ok(txn)) => outbox.reply(id, term, Reply::Txn(txn)),
+            Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
+            Outcome::ReadTxn(Ok(txn)) => outbox.respond(id, term, WireResponse::Txn(txn)),
             Outcome::Range(Err(reject))
             | Outcome::ReadTxn(Err(reject))
             | Outcome::HashKv(Err(reject)) => outbox.error(id, &status::from_reject(*reject)),
             Outcome::LeaseKeepAlive { revision, id: lease, ttl_s } => {
                 let (revision, ttl_s) = (*revision, *ttl_s);
-                outbox.reply(id, term, Reply::LeaseKeepAlive { revision, id: *lease, ttl_s });
+                outbox.respond(
+                    id,
+                    term,
+                    WireResponse::LeaseKeepAlive { revision, id: *lease, ttl_s },
+                );
             }
             Outcome::LeaseTimeToLive(lease) => {
                 let answer = LeaseTimeToLive {
@@ -190,48 +196,52 @@ impl BinarySession {
                     keys: std::mem::take(&mut lease.keys),
                 };
                 let revision = lease.revision;
-                outbox.reply(id, term, Reply::LeaseTimeToLive { revision, lease: &answer });
+                outbox.respond(
+                    id,
+                    term,
+                    WireResponse::LeaseTimeToLive { revision, lease: &answer },
+                );
             }
             Outcome::LeaseLeases { revision, ids } => {
-                outbox.reply(id, term, Reply::Leases { revision: *revision, ids });
+                outbox.respond(id, term, WireResponse::Leases { revision: *revision, ids });
             }
             Outcome::Status(status) => {
                 let revision = status.revision;
                 let status = member_status(status, context);
-                outbox.reply(id, term, Reply::Status { revision, status: &status });
+                outbox.respond(id, term, WireResponse::Status { revision, status: &status });
             }
             Outcome::Failed(why) => outbox.error(id, &status_of(*why)),
             Outcome::MemberList(members) => {
-                outbox.reply(id, term, Reply::MemberList { members: &members });
+                outbox.respond(id, term, WireResponse::MemberList { members: &members });
             }
             Outcome::MembersChanged { kind, members } => {
                 let members = &members[..];
                 let reply = match *kind {
-                    MemberChangeKind::Added { id } => Reply::MemberAdd { id, members },
-                    MemberChangeKind::Removed => Reply::MemberRemove { members },
-                    MemberChangeKind::Updated => Reply::MemberUpdate { members },
-                    MemberChangeKind::Promoted => Reply::MemberPromote { members },
+                    MemberChangeKind::Added { id } => WireResponse::MemberAdd { id, members },
+                    MemberChangeKind::Removed => WireResponse::MemberRemove { members },
+                    MemberChangeKind::Updated => WireResponse::MemberUpdate { members },
+                    MemberChangeKind::Promoted => WireResponse::MemberPromote { members },
                 };
-                outbox.reply(id, term, reply);
+                outbox.respond(id, term, reply);
             }
             Outcome::Upgraded(version) => {
-                outbox.reply(
+                outbox.respond(
                     id,
                     term,
-                    Reply::Versions(VersionRequest::Upgrade, &versions(*version)),
+                    WireResponse::Versions(VersionRequest::Upgrade, &versions(*version)),
                 );
             }
-            Outcome::Done => outbox.reply(id, term, Reply::MoveLeader),
+            Outcome::Done => outbox.respond(id, term, WireResponse::MoveLeader),
             Outcome::Refused(reject) => {
                 if *reject == Reject::AuthNotEnabled {
                     // Told to who gives a password: when it is asked for, its certificate is not what counts.
-                    self.caller = Claim::Nobody;
+                    self.caller = Claim::Anonymous;
                 }
                 outbox.error(id, &status::from_reject(*reject));
             }
-            Outcome::Auth(AuthAnswer::LoggedIn { revision, login }) => {
+            Outcome::Auth(AuthResponse::LoggedIn { revision, login }) => {
                 self.caller = Claim::LoggedIn(Arc::clone(login));
-                outbox.reply(id, term, Reply::Authenticate { revision: *revision });
+                outbox.respond(id, term, WireResponse::Authenticate { revision: *revision });
             }
             Outcome::Auth(_)
             | Outcome::Hash { .. }
@@ -253,30 +263,34 @@ impl BinarySession {
         let (connection, id) = (delivery.origin.connection, delivery.origin.stream);
         let Some(watch) = self.watches.get_mut(&id) else { return };
         watch.backlog.push_back(Backlog::Events {
-            header: ReplyHeader { revision: batch.header_revision, raft_term: batch.raft_term },
+            header: WireResponseHeader {
+                revision: batch.header_revision,
+                raft_term: batch.raft_term,
+            },
             events,
             credit_bytes: delivery.size_bytes,
             _charge: context.memory.charge(delivery.size_bytes),
         });
-        let (session, mut program) = self.program(connection, context);
+        let (session, mut program) = self.handler(connection, context);
         program.drain(id, session.outbox());
     }
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
         let id = notice.origin.stream;
         let connection = notice.origin.connection;
-        let Some(owed) = Backlog::of(notice) else {
-            let header = ReplyHeader { revision: notice.revision, raft_term: notice.raft_term };
+        let Some(owed) = Backlog::from_notice(notice) else {
+            let header =
+                WireResponseHeader { revision: notice.revision, raft_term: notice.raft_term };
             return self.session.outbox().watch_created(id, header);
         };
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        watch.owe(owed);
-        let (session, mut program) = self.program(connection, context);
+        watch.enqueue(owed);
+        let (session, mut program) = self.handler(connection, context);
         program.drain(id, session.outbox());
     }
 }
 
-struct Program<'a> {
+struct Handler<'a> {
     connection: ConnectionId,
     caller: &'a Claim,
     watches: &'a mut Watches,
@@ -284,11 +298,11 @@ struct Program<'a> {
     context: &'a mut Context,
 }
 
-impl WireApplication for Program<'_> {
+impl WireApplication for Handler<'_> {
     fn on_request(&mut self, outbox: &mut Outbox, id: u64, request: Request<'_>) -> Flow {
         // Most requests are puts, and nothing else is to be looked at for them.
         let takes_puts =
-            !self.context.is_learner && !self.context.is_stopping && self.caller.is_nobody();
+            !self.context.is_learner && !self.context.is_stopping && self.caller.is_anonymous();
         let called = match request {
             Request::Put(put) if takes_puts => {
                 admission::call_put(self.context, (self.connection, id), &put)
@@ -326,7 +340,11 @@ impl WireApplication for Program<'_> {
         match request {
             VersionRequest::Get => {
                 let versions = versions(self.context.cluster_version);
-                outbox.reply(id, self.context.raft_term, Reply::Versions(request, &versions));
+                outbox.respond(
+                    id,
+                    self.context.raft_term,
+                    WireResponse::Versions(request, &versions),
+                );
             }
             VersionRequest::Upgrade if self.context.is_stopping => {
                 outbox.error(id, &status::STOPPED)
@@ -342,16 +360,16 @@ impl WireApplication for Program<'_> {
     }
 }
 
-impl Program<'_> {
+impl Handler<'_> {
     /// Tells a watch what it is owed, and remembers whether anything is left.
     fn drain(&mut self, id: u64, outbox: &mut Outbox) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let state = watch.drain(self.connection, id, outbox, self.context);
         match state {
-            WatchState::Owed => self.backlogged.insert(id),
-            WatchState::Clear | WatchState::Over => self.backlogged.remove(&id),
+            WatchState::Backlogged => self.backlogged.insert(id),
+            WatchState::Drained | WatchState::Ended => self.backlogged.remove(&id),
         };
-        if state == WatchState::Over {
+        if state == WatchState::Ended {
             self.watches.remove(&id);
         }
     }
@@ -366,7 +384,7 @@ impl Program<'_> {
     /// Makes the call that a request comes to.
     fn call(&mut self, id: u64, request: Request<'_>) -> Result<(), Status> {
         let call = self.call_of(id, request)?;
-        if self.context.is_learner && !call.is_for_learners() {
+        if self.context.is_learner && !call.is_served_by_learners() {
             self.forget_watch(id);
             return Err(status::NOT_SUPPORTED_FOR_LEARNER);
         }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::wire::{Delivery, Outbox, ReplyHeader, WatchCanceled};
+use api::wire::{Delivery, Outbox, WatchCanceled, WireResponseHeader};
 use api::{Charge, EventList, status};
 use net::etcd::cancel_reason;
 
@@ -26,23 +26,32 @@ pub(super) struct Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchState {
     /// Something waits for credit or room.
-    Owed,
+    Backlogged,
     /// Nothing is owed.
-    Clear,
+    Drained,
     /// It was told its end.
-    Over,
+    Ended,
 }
 
 pub(super) enum Backlog {
-    Events { header: ReplyHeader, events: Arc<EventList>, credit_bytes: usize, _charge: Charge },
-    Progress(ReplyHeader),
-    Canceled { header: ReplyHeader, compact_revision: i64, reason: Cow<'static, str> },
+    Events {
+        header: WireResponseHeader,
+        events: Arc<EventList>,
+        credit_bytes: usize,
+        _charge: Charge,
+    },
+    Progress(WireResponseHeader),
+    Canceled {
+        header: WireResponseHeader,
+        compact_revision: i64,
+        reason: Cow<'static, str>,
+    },
 }
 
 impl Backlog {
     /// What a notice says behind the events before it; `None` if it is told at once, since the watch begins.
-    pub fn of(notice: &WatchNotice) -> Option<Backlog> {
-        let header = ReplyHeader { revision: notice.revision, raft_term: notice.raft_term };
+    pub fn from_notice(notice: &WatchNotice) -> Option<Backlog> {
+        let header = WireResponseHeader { revision: notice.revision, raft_term: notice.raft_term };
         let mut compact_revision = 0;
         let reason = match notice.kind {
             WatchNoticeKind::Created => return None,
@@ -78,7 +87,7 @@ impl Watch {
 
     /// There is more to tell. Of two progress notices with nothing between them the newer one says all: a
     /// client may ask for them without end, and take none.
-    pub fn owe(&mut self, owed: Backlog) {
+    pub fn enqueue(&mut self, owed: Backlog) {
         match (self.backlog.back_mut(), owed) {
             (Some(Backlog::Progress(last)), Backlog::Progress(newer)) => *last = newer,
             (_, owed) => self.backlog.push_back(owed),
@@ -103,7 +112,7 @@ impl Watch {
                             Delivery::Sent { .. }
                         );
                     if !is_over && !sent {
-                        return WatchState::Owed;
+                        return WatchState::Backlogged;
                     }
                     let size_bytes = *credit_bytes;
                     context.call(connection, id, Call::WatchCredit { size_bytes });
@@ -115,12 +124,12 @@ impl Watch {
                     outbox.watch_canceled(id, *header, canceled);
                     context.metrics.subtract(Scalar::WatchStreams, 1);
                     context.call(connection, id, Call::WatchStreamClosed);
-                    return WatchState::Over;
+                    return WatchState::Ended;
                 }
             }
             self.backlog.pop_front();
         }
-        WatchState::Clear
+        WatchState::Drained
     }
 }
 
@@ -131,14 +140,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_that_nobody_takes_is_held_once() {
-        let progress = |revision| Backlog::Progress(ReplyHeader { revision, raft_term: 1 });
+    fn consecutive_progress_notices_are_merged() {
+        let progress = |revision| Backlog::Progress(WireResponseHeader { revision, raft_term: 1 });
         let mut watch = Watch::default();
-        (1..100).for_each(|revision| watch.owe(progress(revision)));
-        let header = ReplyHeader { revision: 100, raft_term: 1 };
+        (1..100).for_each(|revision| watch.enqueue(progress(revision)));
+        let header = WireResponseHeader { revision: 100, raft_term: 1 };
         let events = Arc::default();
-        watch.owe(Backlog::Events { header, events, credit_bytes: 0, _charge: Charge::default() });
-        (100..200).for_each(|revision| watch.owe(progress(revision)));
+        watch.enqueue(Backlog::Events {
+            header,
+            events,
+            credit_bytes: 0,
+            _charge: Charge::default(),
+        });
+        (100..200).for_each(|revision| watch.enqueue(progress(revision)));
         let revisions = watch.backlog.iter().map(|owed| match owed {
             Backlog::Progress(header) | Backlog::Events { header, .. } => header.revision,
             Backlog::Canceled { .. } => 0,

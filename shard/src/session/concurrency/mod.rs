@@ -17,7 +17,9 @@ use api::{
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{v3electionpb, v3lockpb};
-use parts::{end_of, first_of, header, is_created, oldest_of, told, unknown};
+use parts::{
+    first_of, header, is_created, leader_message, oldest_of, prefix_end, with_unknown_code,
+};
 
 use super::grpc::response;
 use super::{Context, admission};
@@ -46,9 +48,9 @@ pub(super) struct Recipe {
     value: Vec<u8>,
     lease: i64,
     /// Revision that created `key`.
-    created: i64,
+    create_revision: i64,
     /// The store's when the own key was put.
-    entered: i64,
+    enqueue_revision: i64,
     /// The newest watch; 0 before the first.
     watch_id: i64,
 }
@@ -73,9 +75,9 @@ enum Step {
     /// A lease of its own.
     Grant,
     /// The own key is put, unless it is there.
-    Enter,
+    Enqueue,
     /// The own key was there with another value: it gets the new one.
-    Renew,
+    UpdateValue,
     /// The newest key that is older than the own one.
     FindOlder,
     /// Its deletion.
@@ -83,7 +85,7 @@ enum Step {
     /// Whether the own key is still there.
     CheckOwn,
     /// The only call of a short recipe.
-    Only,
+    Single,
     /// The oldest key.
     FindLeader,
     /// Any key at all.
@@ -93,9 +95,9 @@ enum Step {
 }
 
 /// What comes of an answer or an event.
-pub(super) enum Said {
+pub(super) enum RecipeOutput {
     /// The next one is awaited.
-    Nothing,
+    Pending,
     /// A message, and more may follow.
     Message(Vec<u8>),
     /// The last message.
@@ -111,19 +113,19 @@ impl Recipe {
         (connection, stream): (ConnectionId, u64),
         claim: &Claim,
         context: &mut Context,
-    ) -> Said {
+    ) -> RecipeOutput {
         assert!(self.step == Step::Start);
         (self.connection, self.stream, self.claim) = (connection, stream, claim.clone());
         match self.goal {
             Goal::Lock | Goal::Campaign | Goal::Proclaim if self.lease == 0 => {
                 let call = admission::lease_grant(context, 0, OWN_LEASE_TTL_S);
-                self.ask(Step::Grant, call, context)
+                self.submit(Step::Grant, call, context)
             }
-            Goal::Lock | Goal::Campaign => self.enter(context),
+            Goal::Lock | Goal::Campaign => self.enqueue(context),
             Goal::Unlock => {
                 let request = DeleteRangeRequest { key: &self.key, ..Default::default() };
                 let call = admission::delete_range(context, &request);
-                self.ask(Step::Only, call, context)
+                self.submit(Step::Single, call, context)
             }
             Goal::Proclaim | Goal::Resign => self.change_leader(context),
             Goal::Leader | Goal::Observe => self.find_leader(context),
@@ -131,63 +133,65 @@ impl Recipe {
     }
 
     /// The call that was made last is answered.
-    pub fn on_answer(&mut self, outcome: &Outcome, context: &mut Context) -> Said {
-        if let Some(status) = response::refusal(outcome) {
-            return Said::Failure(unknown(status));
+    pub fn on_response(&mut self, outcome: &Outcome, context: &mut Context) -> RecipeOutput {
+        if let Some(status) = response::error_status(outcome) {
+            return RecipeOutput::Failure(with_unknown_code(status));
         }
         match (self.step, outcome) {
             (Step::Grant, Outcome::Applied(Response::LeaseGrant { id, .. })) => {
                 self.lease = *id;
                 match self.goal {
                     Goal::Proclaim => self.change_leader(context),
-                    _ => self.enter(context),
+                    _ => self.enqueue(context),
                 }
             }
-            (Step::Enter, Outcome::Applied(Response::Txn(txn))) => self.on_entered(txn, context),
-            (Step::Renew, Outcome::Applied(Response::Txn(txn))) => match txn.succeeded {
+            (Step::Enqueue, Outcome::Applied(Response::Txn(txn))) => self.on_enqueued(txn, context),
+            (Step::UpdateValue, Outcome::Applied(Response::Txn(txn))) => match txn.succeeded {
                 true => self.find_older(context),
-                false => Said::Failure(NOT_LEADER),
+                false => RecipeOutput::Failure(NOT_LEADER),
             },
             (Step::FindOlder, Outcome::Range(Ok(range))) => self.on_older(range, context),
             // Another call with this lease may have left and come again, at the end of the row.
             (Step::CheckOwn, Outcome::Range(Ok(range))) => match range.kvs.first() {
-                Some(own) if own.create_revision == self.created => {
-                    self.won(range.revision, context)
+                Some(own) if own.create_revision == self.create_revision => {
+                    self.acquired(range.revision, context)
                 }
-                _ => Said::Failure(SESSION_EXPIRED),
+                _ => RecipeOutput::Failure(SESSION_EXPIRED),
             },
-            (Step::Only, Outcome::Applied(response)) => self.on_only(response, context),
+            (Step::Single, Outcome::Applied(response)) => self.on_single(response, context),
             (Step::FindLeader, Outcome::Range(Ok(range))) => self.on_leader(range, context),
             (step, outcome) => unreachable!("{step:?} was answered by {outcome:?}"),
         }
     }
 
-    fn on_entered(&mut self, txn: &TxnResponse, context: &mut Context) -> Said {
-        self.entered = txn.revision;
+    fn on_enqueued(&mut self, txn: &TxnResponse, context: &mut Context) -> RecipeOutput {
+        self.enqueue_revision = txn.revision;
         let own = first_of(&txn.responses[0]);
-        self.created = own.map_or(txn.revision, |own| own.create_revision);
+        self.create_revision = own.map_or(txn.revision, |own| own.create_revision);
         if self.goal == Goal::Campaign {
             return match own {
                 Some(own) if own.value != self.value => {
                     let call = self.change_own(true, context);
-                    self.ask(Step::Renew, call, context)
+                    self.submit(Step::UpdateValue, call, context)
                 }
                 _ => self.find_older(context),
             };
         }
         match txn.responses.get(1).and_then(first_of) {
-            Some(oldest) if oldest.create_revision != self.created => self.find_older(context),
-            _ => self.won(txn.revision, context),
+            Some(oldest) if oldest.create_revision != self.create_revision => {
+                self.find_older(context)
+            }
+            _ => self.acquired(txn.revision, context),
         }
     }
 
-    fn on_older(&mut self, range: &RangeResponse, context: &mut Context) -> Said {
+    fn on_older(&mut self, range: &RangeResponse, context: &mut Context) -> RecipeOutput {
         let Some(older) = range.kvs.first() else {
             return match self.goal {
-                Goal::Campaign => self.won(self.entered, context),
+                Goal::Campaign => self.acquired(self.enqueue_revision, context),
                 _ => {
                     let own = RangeRequest { key: &self.key, ..Default::default() };
-                    self.ask(Step::CheckOwn, admission::range(&own), context)
+                    self.submit(Step::CheckOwn, admission::range(&own), context)
                 }
             };
         };
@@ -195,13 +199,13 @@ impl Recipe {
     }
 
     /// Nobody came before.
-    fn won(&self, revision: i64, context: &Context) -> Said {
+    fn acquired(&self, revision: i64, context: &Context) -> RecipeOutput {
         let header = header(revision, context);
         let key = self.key.clone().into();
-        Said::Last(match self.goal {
+        RecipeOutput::Last(match self.goal {
             Goal::Campaign => {
                 let name = self.prefix[..self.prefix.len() - 1].to_vec().into();
-                let (rev, lease) = (self.created, self.lease);
+                let (rev, lease) = (self.create_revision, self.lease);
                 let leader = Some(v3electionpb::LeaderKey { name, key, rev, lease });
                 message_bytes(&v3electionpb::CampaignResponse { header, leader })
             }
@@ -209,15 +213,15 @@ impl Recipe {
         })
     }
 
-    fn on_only(&self, response: &Response, context: &Context) -> Said {
-        Said::Last(match (self.goal, response) {
+    fn on_single(&self, response: &Response, context: &Context) -> RecipeOutput {
+        RecipeOutput::Last(match (self.goal, response) {
             (Goal::Unlock, Response::DeleteRange(delete)) => {
                 message_bytes(&v3lockpb::UnlockResponse {
                     header: header(delete.revision, context),
                 })
             }
             (Goal::Proclaim, Response::Txn(txn)) if !txn.succeeded => {
-                return Said::Failure(NOT_LEADER);
+                return RecipeOutput::Failure(NOT_LEADER);
             }
             (Goal::Proclaim, Response::Txn(txn)) => {
                 message_bytes(&v3electionpb::ProclaimResponse {
@@ -232,23 +236,30 @@ impl Recipe {
         })
     }
 
-    fn on_leader(&mut self, range: &RangeResponse, context: &mut Context) -> Said {
+    fn on_leader(&mut self, range: &RangeResponse, context: &mut Context) -> RecipeOutput {
         match (self.goal, range.kvs.first()) {
-            (Goal::Leader, None) => Said::Failure(NO_LEADER),
-            (Goal::Leader, Some(leader)) => Said::Last(told(leader, range.revision, context)),
+            (Goal::Leader, None) => RecipeOutput::Failure(NO_LEADER),
+            (Goal::Leader, Some(leader)) => {
+                RecipeOutput::Last(leader_message(leader, range.revision, context))
+            }
             (_, Some(leader)) => self.follow(leader, range.revision, context),
             (_, None) => {
                 let prefix = self.prefix.clone();
                 let from = range.revision + 1;
-                self.watch(Step::AwaitLeader, &prefix, &end_of(&prefix), from, context)
+                self.watch(Step::AwaitLeader, &prefix, &prefix_end(&prefix), from, context)
             }
         }
     }
 
     /// Tells who leads, and watches the key.
-    fn follow(&mut self, leader: KeyValue<'_>, revision: i64, context: &mut Context) -> Said {
+    fn follow(
+        &mut self,
+        leader: KeyValue<'_>,
+        revision: i64,
+        context: &mut Context,
+    ) -> RecipeOutput {
         self.watch(Step::Follow, leader.key, b"", revision + 1, context);
-        Said::Message(told(leader, revision, context))
+        RecipeOutput::Message(leader_message(leader, revision, context))
     }
 
     /// An event of the watch `watch_id`.
@@ -258,10 +269,10 @@ impl Recipe {
         event: &Event<'_>,
         revision: i64,
         context: &mut Context,
-    ) -> Said {
+    ) -> RecipeOutput {
         if watch_id != self.watch_id {
             // It was on its way when the watch ended.
-            return Said::Nothing;
+            return RecipeOutput::Pending;
         }
         let is_deleted = event.event_type == EventType::Delete;
         match self.step {
@@ -270,8 +281,8 @@ impl Recipe {
                 self.follow(event.kv, event.kv.mod_revision, context)
             }
             Step::Follow if is_deleted => self.find_leader(context),
-            Step::Follow => Said::Message(told(event.kv, revision, context)),
-            _ => Said::Nothing,
+            Step::Follow => RecipeOutput::Message(leader_message(event.kv, revision, context)),
+            _ => RecipeOutput::Pending,
         }
     }
 
@@ -281,20 +292,24 @@ impl Recipe {
         watch_id: i64,
         kind: WatchNoticeKind,
         context: &mut Context,
-    ) -> Said {
+    ) -> RecipeOutput {
         match kind {
             // What the watch was to tell is gone: how it stands is read anew.
             WatchNoticeKind::Compacted { .. } if watch_id == self.watch_id => match self.step {
                 Step::AwaitDeletion => self.find_older(context),
                 Step::AwaitLeader | Step::Follow => self.find_leader(context),
-                _ => Said::Nothing,
+                _ => RecipeOutput::Pending,
             },
-            WatchNoticeKind::RefusedTooMany => Said::Failure(unknown(status::TOO_MANY_REQUESTS)),
-            WatchNoticeKind::RefusedStopped => Said::Failure(unknown(status::STOPPED)),
-            WatchNoticeKind::RefusedAuth(reject) => {
-                Said::Failure(unknown(status::from_reject(reject)))
+            WatchNoticeKind::RefusedTooMany => {
+                RecipeOutput::Failure(with_unknown_code(status::TOO_MANY_REQUESTS))
             }
-            _ => Said::Nothing,
+            WatchNoticeKind::RefusedStopped => {
+                RecipeOutput::Failure(with_unknown_code(status::STOPPED))
+            }
+            WatchNoticeKind::RefusedAuth(reject) => {
+                RecipeOutput::Failure(with_unknown_code(status::from_reject(reject)))
+            }
+            _ => RecipeOutput::Pending,
         }
     }
 
@@ -307,7 +322,7 @@ impl Recipe {
         }
         let is_waiting = matches!(
             self.step,
-            Step::Renew | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn
+            Step::UpdateValue | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn
         );
         if is_given_up && is_waiting && !context.is_stopping {
             let call = self.change_own(false, context).expect("it was put before");
@@ -315,12 +330,12 @@ impl Recipe {
         }
     }
 
-    fn enter(&mut self, context: &mut Context) -> Said {
+    fn enqueue(&mut self, context: &mut Context) -> RecipeOutput {
         let sign = if self.lease < 0 { "-" } else { "" };
         let number = format!("{sign}{:x}", self.lease.unsigned_abs());
         self.key = [&self.prefix[..], number.as_bytes()].concat();
         let own = RequestOp::Range(RangeRequest { key: &self.key, ..Default::default() });
-        let end = end_of(&self.prefix);
+        let end = prefix_end(&self.prefix);
         let oldest = RequestOp::Range(oldest_of(&self.prefix, &end));
         let (mut success, mut failure) = (vec![self.put_own()], vec![own]);
         if self.goal == Goal::Lock {
@@ -329,7 +344,7 @@ impl Recipe {
         }
         let txn = TxnRequest { compare: vec![is_created(&self.key, 0)], success, failure };
         let call = admission::txn(context, txn);
-        self.ask(Step::Enter, call, context)
+        self.submit(Step::Enqueue, call, context)
     }
 
     fn put_own(&self) -> RequestOp<'_> {
@@ -338,44 +353,49 @@ impl Recipe {
     }
 
     /// Who leads says something new, or leads no more.
-    fn change_leader(&mut self, context: &mut Context) -> Said {
+    fn change_leader(&mut self, context: &mut Context) -> RecipeOutput {
         let call = self.change_own(self.goal == Goal::Proclaim, context);
-        self.ask(Step::Only, call, context)
+        self.submit(Step::Single, call, context)
     }
 
     /// Puts or deletes the own key if it is still the one that was put.
     fn change_own(&self, is_kept: bool, context: &Context) -> Result<Call, Status> {
         let delete = DeleteRangeRequest { key: &self.key, ..Default::default() };
         let op = if is_kept { self.put_own() } else { RequestOp::DeleteRange(delete) };
-        let compare = vec![is_created(&self.key, self.created)];
+        let compare = vec![is_created(&self.key, self.create_revision)];
         admission::txn(context, TxnRequest { compare, success: vec![op], failure: Vec::new() })
     }
 
-    fn find_older(&mut self, context: &mut Context) -> Said {
-        let end = end_of(&self.prefix);
+    fn find_older(&mut self, context: &mut Context) -> RecipeOutput {
+        let end = prefix_end(&self.prefix);
         let older = RangeRequest {
             sort_order: SortOrder::Descend,
-            max_create_revision: self.created - 1,
+            max_create_revision: self.create_revision - 1,
             ..oldest_of(&self.prefix, &end)
         };
         let call = admission::range(&older);
-        self.ask(Step::FindOlder, call, context)
+        self.submit(Step::FindOlder, call, context)
     }
 
-    fn find_leader(&mut self, context: &mut Context) -> Said {
-        let end = end_of(&self.prefix);
+    fn find_leader(&mut self, context: &mut Context) -> RecipeOutput {
+        let end = prefix_end(&self.prefix);
         let call = admission::range(&oldest_of(&self.prefix, &end));
-        self.ask(Step::FindLeader, call, context)
+        self.submit(Step::FindLeader, call, context)
     }
 
-    fn ask(&mut self, step: Step, call: Result<Call, Status>, context: &mut Context) -> Said {
+    fn submit(
+        &mut self,
+        step: Step,
+        call: Result<Call, Status>,
+        context: &mut Context,
+    ) -> RecipeOutput {
         match call {
             Ok(call) => {
                 self.step = step;
                 context.call_as(self.connection, self.stream, &self.claim, call);
-                Said::Nothing
+                RecipeOutput::Pending
             }
-            Err(status) => Said::Failure(unknown(status)),
+            Err(status) => RecipeOutput::Failure(with_unknown_code(status)),
         }
     }
 
@@ -387,7 +407,7 @@ impl Recipe {
         range_end: &[u8],
         start_revision: i64,
         context: &mut Context,
-    ) -> Said {
+    ) -> RecipeOutput {
         if self.watch_id != 0 {
             let call = Call::WatchCancel { watch_id: self.watch_id };
             context.call(self.connection, self.stream, call);
@@ -404,6 +424,6 @@ impl Recipe {
         };
         let call = Call::WatchCreate(create);
         context.call_as(self.connection, self.stream, &self.claim, call);
-        Said::Nothing
+        RecipeOutput::Pending
     }
 }

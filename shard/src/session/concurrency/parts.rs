@@ -10,7 +10,7 @@ use net::etcd::proto::{etcdserverpb, mvccpb, v3electionpb};
 use crate::session::{Context, grpc};
 
 /// The end of the range of all keys that begin so; the prefix ends with a slash.
-pub(super) fn end_of(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let (slash, name) = prefix.split_last().expect("it has its slash");
     assert!(*slash == b'/');
     [name, &[slash + 1]].concat()
@@ -43,7 +43,7 @@ pub(super) fn first_of(response: &ResponseOp) -> Option<KeyValue<'_>> {
 }
 
 /// etcd's server is its own client here: whatever that is refused arrives without its code.
-pub(super) fn unknown(status: Status) -> Status {
+pub(super) fn with_unknown_code(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
 
@@ -52,7 +52,7 @@ pub(super) fn header(revision: i64, context: &Context) -> Option<etcdserverpb::R
 }
 
 /// Who leads.
-pub(super) fn told(leader: KeyValue<'_>, revision: i64, context: &Context) -> Vec<u8> {
+pub(super) fn leader_message(leader: KeyValue<'_>, revision: i64, context: &Context) -> Vec<u8> {
     let kv = mvccpb::KeyValue {
         key: leader.key.to_vec().into(),
         value: leader.value.to_vec().into(),

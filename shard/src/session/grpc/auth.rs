@@ -10,15 +10,15 @@ use net::etcd::encode::{self, Responder};
 use net::etcd::method::Method;
 use net::etcd::proto::{authpb, etcdserverpb};
 
-use crate::call::{AuthAnswer, AuthCall, Call};
+use crate::call::{AuthCall, AuthResponse, Call};
 use crate::session::{Context, admission};
 
 /// More than hashes of passwords and letters of tokens take.
-const HASH_ROOM_BYTES: usize = 1 << 10;
+const HASH_ALLOWANCE_BYTES: usize = 1 << 10;
 
 pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
     // Names and keys are not longer than the message that holds them; a password's hash joins them.
-    if AUTH_CHANGE_SIZE_BYTES_MAX - HASH_ROOM_BYTES < body.len() {
+    if AUTH_CHANGE_SIZE_BYTES_MAX - HASH_ALLOWANCE_BYTES < body.len() {
         return Err(status::REQUEST_TOO_LARGE);
     }
     Ok(Call::Auth(match method {
@@ -84,7 +84,7 @@ fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Sta
             let request: etcdserverpb::AuthRoleGrantPermissionRequest =
                 decode::decode_message(body)?;
             let permission = request.perm.ok_or(status::PERMISSION_NOT_GIVEN)?;
-            let access = u8::try_from(permission.perm_type).ok().and_then(Access::of);
+            let access = u8::try_from(permission.perm_type).ok().and_then(Access::from_number);
             let (Some(access), [_, ..]) = (access, &permission.key[..]) else {
                 return Err(status::INVALID_AUTH_MANAGEMENT);
             };
@@ -102,9 +102,9 @@ fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Sta
     }
 }
 
-pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthAnswer) {
+pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthResponse) {
     match answer {
-        AuthAnswer::Status { revision, is_enabled, auth_revision } => {
+        AuthResponse::Status { revision, is_enabled, auth_revision } => {
             let message = etcdserverpb::AuthStatusResponse {
                 header: Some(responder.at(*revision).into()),
                 enabled: *is_enabled,
@@ -113,12 +113,12 @@ pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthAnsw
             encode::encode_message(out, &message);
         }
         // Users, roles and a user's roles stand in the same field.
-        AuthAnswer::Names { revision, names } => {
+        AuthResponse::Names { revision, names } => {
             let header = Some(responder.at(*revision).into());
             let message = etcdserverpb::AuthRoleListResponse { header, roles: names.clone() };
             encode::encode_message(out, &message);
         }
-        AuthAnswer::Permissions { revision, permissions } => {
+        AuthResponse::Permissions { revision, permissions } => {
             let perm = permissions.iter().map(|((key, range_end), access)| authpb::Permission {
                 perm_type: i32::from(*access as u8),
                 key: key.clone().into(),
@@ -128,7 +128,7 @@ pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthAnsw
             let message = etcdserverpb::AuthRoleGetResponse { header, perm: perm.collect() };
             encode::encode_message(out, &message);
         }
-        AuthAnswer::LoggedIn { .. } => unreachable!("who comes by gRPC asks for a token"),
+        AuthResponse::LoggedIn { .. } => unreachable!("who comes by gRPC asks for a token"),
     }
 }
 

@@ -54,21 +54,21 @@ pub(crate) fn send(
     if piece.checksum.is_some() {
         return true;
     }
-    stream.owed += 1;
-    stream.owes_piece = true;
+    stream.pending_responses += 1;
+    stream.needs_backup_piece = true;
     if !transmit.congested(StreamId(id)) {
-        go_on((connection, id), stream, context);
+        request_next_piece((connection, id), stream, context);
     }
     false
 }
 
 /// Asks for the next piece, if one is owed.
-pub(crate) fn go_on(
+pub(crate) fn request_next_piece(
     (connection, id): (ConnectionId, u32),
     stream: &mut Stream,
     context: &mut Context,
 ) {
-    if std::mem::take(&mut stream.owes_piece) {
+    if std::mem::take(&mut stream.needs_backup_piece) {
         context.call_as(connection, u64::from(id), &stream.claim, Call::Backup);
     }
 }

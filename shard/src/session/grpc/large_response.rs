@@ -4,23 +4,23 @@
 //! Invariant: what is begun is sent to its end, whatever becomes of deadlines and leaders meanwhile.
 
 use api::{Charge, KvList, RangeResponse, Response};
-use net::etcd::encode::{AnswerPieces, Header, encode_range_stream};
+use net::etcd::encode::{Header, ResponsePieces, encode_range_stream};
 use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};
 
 use super::{OK, Stream, finish, responder};
-use crate::call::{Answer, Outcome, Unavailable};
+use crate::call::{CallResponse, Outcome, Unavailable};
 use crate::session::Context;
 
 /// An answer with this much of key-values is sent in pieces.
-const BIG_ANSWER_BYTES_MIN: usize = 256 << 10;
+const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// Such a piece.
 const PIECE_BYTES: usize = 64 << 10;
 /// A message of a streamed range has about so much of key-values.
 const MESSAGE_BYTES: usize = 512 << 10;
 
 /// See the file's head.
-pub(crate) struct Rest {
+pub(crate) struct LargeResponse {
     body: Body,
     /// For the key-values, which are held until the last piece is encoded.
     _charge: Charge,
@@ -28,21 +28,25 @@ pub(crate) struct Rest {
 
 enum Body {
     /// Of one message.
-    Message(AnswerPieces),
+    Message(ResponsePieces),
     /// Messages of a streamed range.
     Messages(RangeMessages),
 }
 
-impl Rest {
+impl LargeResponse {
     /// Takes the answer if it is a big one.
-    pub fn of(method: Method, answer: &mut Answer, context: &Context) -> Option<Rest> {
+    pub fn take_from(
+        method: Method,
+        answer: &mut CallResponse,
+        context: &Context,
+    ) -> Option<LargeResponse> {
         let has_lists = matches!(
             answer.outcome,
             Outcome::Range(_)
                 | Outcome::ReadTxn(_)
                 | Outcome::Applied(Response::DeleteRange(_) | Response::Txn(_))
         );
-        if !has_lists || answer.outcome.size().bytes < BIG_ANSWER_BYTES_MIN {
+        if !has_lists || answer.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
             return None;
         }
         let responder = responder(context, answer.raft_term);
@@ -50,18 +54,18 @@ impl Rest {
         let body = match outcome {
             Outcome::Range(Ok(range)) if method == Method::RangeStream => {
                 let header = responder.at(range.revision);
-                Body::Messages(RangeMessages { header, answer: range, offset: 0 })
+                Body::Messages(RangeMessages { header, range, offset: 0 })
             }
-            Outcome::Range(Ok(range)) => Body::Message(AnswerPieces::of_range(&responder, range)),
+            Outcome::Range(Ok(range)) => Body::Message(ResponsePieces::of_range(&responder, range)),
             Outcome::Applied(Response::DeleteRange(delete)) => {
-                Body::Message(AnswerPieces::of_delete_range(&responder, delete))
+                Body::Message(ResponsePieces::of_delete_range(&responder, delete))
             }
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
-                Body::Message(AnswerPieces::of_txn(&responder, txn))
+                Body::Message(ResponsePieces::of_txn(&responder, txn))
             }
             _ => unreachable!("measured above"),
         };
-        Some(Rest { body, _charge: std::mem::take(&mut answer.charge) })
+        Some(LargeResponse { body, _charge: std::mem::take(&mut answer.charge) })
     }
 
     /// Bytes that wait here.
@@ -75,7 +79,7 @@ impl Rest {
     /// False if nothing is to follow: the stream is gone, or the message above the limit.
     fn begin(&self, transmit: &mut Transmit, id: StreamId) -> bool {
         match &self.body {
-            Body::Message(pieces) => transmit.begin(id, pieces.size_bytes()),
+            Body::Message(pieces) => transmit.begin_message(id, pieces.size_bytes()),
             Body::Messages(_) => transmit.is_open(id),
         }
     }
@@ -83,7 +87,9 @@ impl Rest {
     /// Sends the next piece; false for a stream that is gone.
     fn send_next(&mut self, transmit: &mut Transmit, id: StreamId) -> bool {
         match &mut self.body {
-            Body::Message(pieces) => transmit.go_on(id, |out| pieces.encode_some(out, PIECE_BYTES)),
+            Body::Message(pieces) => {
+                transmit.continue_message(id, |out| pieces.encode_some(out, PIECE_BYTES))
+            }
             Body::Messages(messages) => {
                 let (header, message) = messages.take_message();
                 transmit.send(id, |out| encode_range_stream(out, header.as_ref(), &message));
@@ -96,26 +102,26 @@ impl Rest {
 /// The messages that a streamed range has yet to send.
 struct RangeMessages {
     header: Header,
-    answer: RangeResponse,
+    range: RangeResponse,
     /// Where the key-values begin that were not sent.
     offset: usize,
 }
 
 impl RangeMessages {
     fn size_bytes(&self) -> usize {
-        self.answer.kvs.size_bytes() - self.offset
+        self.range.kvs.size_bytes() - self.offset
     }
 
     /// All messages but the last carry keys only; the last one tells header, count and more.
     fn take_message(&mut self) -> (Option<Header>, RangeResponse) {
         let mut kvs = KvList::default();
         while kvs.size_bytes() < MESSAGE_BYTES
-            && let Some((kv, next)) = self.answer.kvs.at(self.offset)
+            && let Some((kv, next)) = self.range.kvs.at(self.offset)
         {
             kvs.push(kv);
             self.offset = next;
         }
-        let RangeResponse { revision, more, count, .. } = self.answer;
+        let RangeResponse { revision, more, count, .. } = self.range;
         let header = (self.size_bytes() == 0).then_some(self.header);
         (header, RangeResponse { revision, more, count, kvs })
     }
@@ -126,25 +132,25 @@ pub(crate) fn begin(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
-    rest: Rest,
+    rest: LargeResponse,
     context: &mut Context,
 ) -> bool {
     if rest.begin(transmit, StreamId(id)) {
-        stream.rest = Some(Box::new(rest));
-        return go_on(transmit, id, stream, context);
+        stream.large_response = Some(Box::new(rest));
+        return resume(transmit, id, stream, context);
     }
     finish(transmit, id, stream, &OK, context);
     true
 }
 
 /// Sends more of a big answer, as much as has room. True when all of it is sent and the stream over.
-pub(crate) fn go_on(
+pub(crate) fn resume(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
     context: &mut Context,
 ) -> bool {
-    let rest = stream.rest.as_mut().expect("a big answer is on its way");
+    let rest = stream.large_response.as_mut().expect("a big answer is on its way");
     while 0 < rest.size_bytes() {
         if transmit.congested(StreamId(id)) {
             return false;
@@ -153,7 +159,7 @@ pub(crate) fn go_on(
             break;
         }
     }
-    stream.rest = None;
+    stream.large_response = None;
     context.metrics.grpc_sent(stream.method.id() as usize - 1);
     finish(transmit, id, stream, &OK, context);
     true

@@ -13,7 +13,7 @@ pub(crate) mod shared_events;
 
 use api::status;
 use api::status::{Code, Status};
-use large_response::Rest;
+use large_response::LargeResponse;
 use net::etcd::encode::{Responder, encode_header_only};
 use net::etcd::method::{Kind, Method};
 use net::grpc::Metadata;
@@ -23,12 +23,12 @@ use net::http2::{
 use shared_events::SharedEvents;
 
 use super::Context;
-use super::concurrency::{Recipe, Said};
+use super::concurrency::{Recipe, RecipeOutput};
 use super::context::INPUT_BUDGET_BYTES;
 use super::http::CORS_FIELDS;
 use super::http::http2_streams::PlainStreams;
 use crate::call::{
-    Answer, Call, Claim, PutAnswer, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+    Call, CallResponse, Claim, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
@@ -66,9 +66,9 @@ pub(super) struct Stream {
     /// The caller's deadline.
     deadline_us: Option<u64>,
     /// The call needs a leader as long as it runs.
-    has_leader: bool,
+    requires_leader: bool,
     /// Answers owed on a keep-alive stream.
-    pub owed: u32,
+    pub pending_responses: u32,
     is_half_closed: bool,
     /// Bytes of events taken and not credited yet.
     pub uncredited_bytes: usize,
@@ -76,13 +76,13 @@ pub(super) struct Stream {
     watches: u32,
     /// What is left of a big answer: it is sent to its end, whatever becomes of deadlines and
     /// leaders meanwhile.
-    pub rest: Option<Box<Rest>>,
+    pub large_response: Option<Box<LargeResponse>>,
     /// The client has yet to take what it was sent of a backup, before the next piece is asked for.
-    pub owes_piece: bool,
+    pub needs_backup_piece: bool,
     /// Its answer takes several calls.
     recipe: Option<Box<Recipe>>,
     /// The peer has gone; the stream lingers until its answer comes.
-    is_gone: bool,
+    is_reset: bool,
 }
 
 impl Stream {
@@ -92,15 +92,15 @@ impl Stream {
             claim,
             begun_us: now_us,
             deadline_us: metadata.timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us)),
-            has_leader: metadata.has_leader,
-            owed: 0,
+            requires_leader: metadata.has_leader,
+            pending_responses: 0,
             is_half_closed: false,
             uncredited_bytes: 0,
             watches: 0,
-            rest: None,
-            owes_piece: false,
+            large_response: None,
+            needs_backup_piece: false,
             recipe: None,
-            is_gone: false,
+            is_reset: false,
         }
     }
 }
@@ -108,18 +108,18 @@ impl Stream {
 impl Stream {
     /// Whether the caller's deadline is over.
     fn is_late(&self, now_us: u64) -> bool {
-        self.rest.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
+        self.large_response.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
     }
 
     /// Whether the call ends when there is no leader. One with a single answer was looked at when it
     /// began: what it writes may be in the log by now.
-    fn is_needy(&self) -> bool {
-        self.has_leader && self.rest.is_none() && self.method.kind() != Kind::Unary
+    fn ends_without_leader(&self) -> bool {
+        self.requires_leader && self.large_response.is_none() && self.method.kind() != Kind::Unary
     }
 
     /// Whether nothing can come on it any more: the client ended its side, and with it the right to ask
     /// for another watch. etcd keeps such a stream open for ever.
-    fn is_watched_out(&self) -> bool {
+    fn is_exhausted_watch(&self) -> bool {
         self.method == Method::Watch && self.is_half_closed && self.watches == 0
     }
 }
@@ -141,7 +141,7 @@ impl GrpcSession {
         let GrpcSession { connection: http2, caller, streams, plain } = self;
         http2.set_time(context.now_us / 1_000);
         http2.transmit().set_memory_low(context.memory.is_low());
-        http2.feed(bytes, &mut Program { connection, caller, streams, plain, context })
+        http2.feed(bytes, &mut Handler { connection, caller, streams, plain, context })
     }
 
     /// Bytes to send; after them the connection may frame more.
@@ -150,31 +150,37 @@ impl GrpcSession {
         if output.is_empty() {
             return Vec::new();
         }
-        let room = super::room_after(output);
+        let room = super::next_output_buffer(output);
         let bytes = std::mem::replace(output, room);
         let GrpcSession { connection: http2, caller, streams, plain } = self;
         http2.transmit().set_memory_low(context.memory.is_low());
-        http2.flushed(&mut Program { connection, caller, streams, plain, context });
+        http2.flushed(&mut Handler { connection, caller, streams, plain, context });
         bytes
     }
 
     pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
         let now_ms = context.now_us / 1_000;
         let GrpcSession { connection: http2, caller, streams, plain } = self;
-        http2.tick(now_ms, &mut Program { connection, caller, streams, plain, context });
+        http2.tick(now_ms, &mut Handler { connection, caller, streams, plain, context });
         self.plain.tick(self.connection.transmit(), context);
         for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
-            self.cut(connection, id, &DEADLINE_EXCEEDED, context);
+            self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
         }
         if context.is_leader_lost() {
-            for id in ids_where(&self.streams, Stream::is_needy) {
-                self.cut(connection, id, &status::NO_LEADER, context);
+            for id in ids_where(&self.streams, Stream::ends_without_leader) {
+                self.end_stream(connection, id, &status::NO_LEADER, context);
             }
         }
     }
 
     /// Ends a stream from our side.
-    fn cut(&mut self, connection: ConnectionId, id: u32, status: &Status, context: &mut Context) {
+    fn end_stream(
+        &mut self,
+        connection: ConnectionId,
+        id: u32,
+        status: &Status,
+        context: &mut Context,
+    ) {
         let Some(stream) = self.streams.remove(id) else { return };
         end_at_replica(connection, id, &stream, context);
         finish(self.connection.transmit(), id, &stream, status, context);
@@ -188,7 +194,7 @@ impl GrpcSession {
 
     /// Bytes of answers that wait for the client.
     pub fn held_bytes(&self) -> usize {
-        let rests = self.streams.iter().filter_map(|(_, stream)| stream.rest.as_ref());
+        let rests = self.streams.iter().filter_map(|(_, stream)| stream.large_response.as_ref());
         self.connection.unsent_bytes() + rests.map(|rest| rest.size_bytes()).sum::<usize>()
     }
 
@@ -202,7 +208,7 @@ impl GrpcSession {
     }
 
     pub fn is_finished(&self) -> bool {
-        self.connection.is_finished() || self.connection.is_broken()
+        self.connection.is_finished() || self.connection.is_aborted()
     }
 
     pub fn drain(&mut self) {
@@ -214,7 +220,7 @@ impl GrpcSession {
         self.plain.end_all(self.connection.transmit(), context);
         let mut streams = std::mem::take(&mut self.streams);
         // No status can stand in the middle of an answer: the connection's end is its own.
-        for id in ids_where(&streams, |stream| stream.rest.is_none()) {
+        for id in ids_where(&streams, |stream| stream.large_response.is_none()) {
             let stream = streams.remove(id).expect("just listed");
             // Whoever is told that a watch was canceled does not ask another member for it.
             finish(self.connection.transmit(), id, &stream, &status::STOPPED, context);
@@ -223,7 +229,7 @@ impl GrpcSession {
 
     pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
         let GrpcSession { connection: http2, caller, streams, plain } = self;
-        http2.closed(&mut Program { connection, caller, streams, plain, context });
+        http2.closed(&mut Handler { connection, caller, streams, plain, context });
         plain.forget_all(context);
         for id in ids_where(streams, |_| true) {
             let stream = streams.remove(id).expect("just listed");
@@ -232,7 +238,7 @@ impl GrpcSession {
     }
 
     /// The answer to a put. Not every one belongs to a call of that name: others go the way of all answers.
-    pub fn on_put(&mut self, answer: &PutAnswer, context: &mut Context) {
+    pub fn on_put(&mut self, answer: &PutAck, context: &mut Context) {
         let id = answer.origin.stream as u32;
         match self.streams.get(id) {
             Some(stream) if stream.method == Method::Put => {
@@ -240,26 +246,30 @@ impl GrpcSession {
                 let encode = |out: &mut Vec<u8>, _: &Context| {
                     encode_header_only(out, Some(&header));
                 };
-                reply(self.connection.transmit(), id, stream, context, encode);
+                respond(self.connection.transmit(), id, stream, context, encode);
                 self.streams.forget(id);
             }
-            _ => self.on_answer(&mut Answer::from(*answer), context),
+            _ => self.on_response(&mut CallResponse::from(*answer), context),
         }
     }
 
     #[inline(never)]
-    pub fn on_answer(&mut self, answer: &mut Answer, context: &mut Context) {
+    pub fn on_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
         let id = answer.origin.stream as u32;
         let transmit = self.connection.transmit();
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.plain.on_answer(transmit, answer, context);
+            return self.plain.on_response(transmit, answer, context);
         };
         if let Some(recipe) = &mut stream.recipe {
-            let said = recipe.on_answer(&answer.outcome, context);
-            return say(transmit, &mut self.streams, id, said, context);
+            let said = recipe.on_response(&answer.outcome, context);
+            return send_recipe_output(transmit, &mut self.streams, id, said, context);
         }
         let mut is_over = response::send(transmit, id, stream, answer, context);
-        if !is_over && stream.is_half_closed && stream.owed == 0 && is_keep_alive(stream) {
+        if !is_over
+            && stream.is_half_closed
+            && stream.pending_responses == 0
+            && is_keep_alive(stream)
+        {
             finish(transmit, id, stream, &OK, context);
             is_over = true;
         }
@@ -285,7 +295,7 @@ impl GrpcSession {
                 response::send_events(transmit, id as u32, batch, delivery, shared, context);
             }
             Some(_) => {
-                tell_recipe(transmit, &mut self.streams, id as u32, batch, delivery, context)
+                feed_recipe(transmit, &mut self.streams, id as u32, batch, delivery, context)
             }
         }
         let Some(stream) = self.streams.get_mut(id as u32) else { return };
@@ -311,13 +321,13 @@ impl GrpcSession {
                     | WatchNoticeKind::CanceledCompacted
             );
             stream.watches -= u32::from(is_end);
-            if stream.is_watched_out() {
-                self.cut(notice.origin.connection, id, &OK, context);
+            if stream.is_exhausted_watch() {
+                self.end_stream(notice.origin.connection, id, &OK, context);
             }
             return;
         };
         let said = recipe.on_notice(notice.watch_id, notice.kind, context);
-        say(transmit, &mut self.streams, id, said, context);
+        send_recipe_output(transmit, &mut self.streams, id, said, context);
     }
 
     pub fn on_metrics(&mut self, text: Vec<u8>) {
@@ -348,7 +358,7 @@ pub(super) fn finish(
 }
 
 /// Answers a call with its one message, and counts both.
-pub(super) fn reply(
+pub(super) fn respond(
     transmit: &mut Transmit,
     id: u32,
     stream: &Stream,
@@ -357,7 +367,7 @@ pub(super) fn reply(
 ) {
     context.metrics.grpc_sent(stream.method.id() as usize - 1);
     context.on_call_ended(stream.method, Code::Ok as u32, stream.begun_us);
-    transmit.answer(StreamId(id), |out| encode(out, context));
+    transmit.send_unary(StreamId(id), |out| encode(out, context));
 }
 
 /// Who answers, as headers say.
@@ -373,12 +383,18 @@ fn credit(connection: ConnectionId, id: u32, stream: &mut Stream, context: &mut 
 }
 
 /// Sends what a recipe says, and ends the stream if that was all.
-fn say(transmit: &mut Transmit, streams: &mut Streams, id: u32, said: Said, context: &mut Context) {
+fn send_recipe_output(
+    transmit: &mut Transmit,
+    streams: &mut Streams,
+    id: u32,
+    said: RecipeOutput,
+    context: &mut Context,
+) {
     let (message, status) = match said {
-        Said::Nothing => return,
-        Said::Message(message) => (Some(message), None),
-        Said::Last(message) => (Some(message), Some(OK)),
-        Said::Failure(status) => (None, Some(status)),
+        RecipeOutput::Pending => return,
+        RecipeOutput::Message(message) => (Some(message), None),
+        RecipeOutput::Last(message) => (Some(message), Some(OK)),
+        RecipeOutput::Failure(status) => (None, Some(status)),
     };
     let stream = streams.get(id).expect("a recipe has its stream");
     if let Some(message) = message {
@@ -395,7 +411,7 @@ fn say(transmit: &mut Transmit, streams: &mut Streams, id: u32, said: Said, cont
 }
 
 /// Hands events to a recipe, which may be done before the last of them.
-fn tell_recipe(
+fn feed_recipe(
     transmit: &mut Transmit,
     streams: &mut Streams,
     id: u32,
@@ -407,7 +423,7 @@ fn tell_recipe(
         let stream = streams.get_mut(id);
         let Some(recipe) = stream.and_then(|stream| stream.recipe.as_mut()) else { return };
         let said = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
-        say(transmit, streams, id, said, context);
+        send_recipe_output(transmit, streams, id, said, context);
     }
 }
 
@@ -419,13 +435,13 @@ fn end_at_replica(connection: ConnectionId, id: u32, stream: &Stream, context: &
     if stream.method == Method::Watch {
         context.metrics.subtract(Scalar::WatchStreams, 1);
     }
-    if let Some(call) = request::farewell_of(stream.method) {
+    if let Some(call) = request::cancellation_of(stream.method) {
         context.call(connection, u64::from(id), call);
     }
 }
 
 /// The program behind one connection, for the time of one call into it.
-struct Program<'a> {
+struct Handler<'a> {
     connection: ConnectionId,
     caller: &'a Claim,
     streams: &'a mut Streams,
@@ -433,7 +449,7 @@ struct Program<'a> {
     context: &'a mut Context,
 }
 
-impl Program<'_> {
+impl Handler<'_> {
     /// Ends a call at once.
     fn refuse(&mut self, transmit: &mut Transmit, id: StreamId, status: &Status) {
         if let Some(stream) = self.streams.remove(id.0) {
@@ -443,7 +459,7 @@ impl Program<'_> {
     }
 }
 
-impl Application for Program<'_> {
+impl Application for Handler<'_> {
     fn route(&mut self, path: &[u8]) -> u32 {
         Method::from_path(path).map_or(0, Method::id)
     }
@@ -464,8 +480,8 @@ impl Application for Program<'_> {
         let is_unary = method.kind() == Kind::Unary;
         self.context.metrics.client_request(is_unary, metadata.client_minor);
         // A token counts more than a certificate, a wrong one too.
-        let claim = match Claim::of_token(metadata.token) {
-            Claim::Nobody => self.caller.clone(),
+        let claim = match Claim::from_token(metadata.token) {
+            Claim::Anonymous => self.caller.clone(),
             claim => claim,
         };
         let stream = Stream::new(method, claim, metadata, self.context.now_us);
@@ -481,46 +497,48 @@ impl Application for Program<'_> {
     fn message(&mut self, transmit: &mut Transmit, id: StreamId, method: u32, body: &[u8]) {
         let method = Method::from_id(method).expect("the number came from route");
         self.context.metrics.grpc_received(method.id() as usize - 1);
-        let Some(stream) = self.streams.get_mut(id.0).filter(|stream| stream.rest.is_none()) else {
+        let Some(stream) =
+            self.streams.get_mut(id.0).filter(|stream| stream.large_response.is_none())
+        else {
             return;
         };
-        if method.kind() != Kind::BidiStream && 0 < stream.owed {
+        if method.kind() != Kind::BidiStream && 0 < stream.pending_responses {
             return self.refuse(transmit, id, &SECOND_MESSAGE);
         }
-        stream.owed += 1;
+        stream.pending_responses += 1;
         // Most messages are these.
-        if method == Method::Put && stream.claim.is_nobody() && !self.context.is_learner {
+        if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
             let place = (self.connection, u64::from(id.0));
             if let Err(status) = request::call_put(place, body, self.context) {
                 self.refuse(transmit, id, &status);
             }
             return;
         }
-        let made = request::call_of(method, body, self.context);
+        let made = request::action_of(method, body, self.context);
         match made {
-            Ok(request::Made::Call(mut call)) => {
+            Ok(request::Action::Call(mut call)) => {
                 if let Call::WatchCreate(create) = &mut call {
                     stream.watches += 1;
                     create.shares_events = !create.fragment;
                 }
                 self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
             }
-            Ok(request::Made::Answer(bytes)) => {
+            Ok(request::Action::Respond(bytes)) => {
                 let Some(stream) = self.streams.remove(id.0) else { return };
                 let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
-                reply(transmit, id.0, &stream, self.context, encode);
+                respond(transmit, id.0, &stream, self.context, encode);
             }
-            Ok(request::Made::Stay(bytes)) => {
+            Ok(request::Action::SendAndKeepOpen(bytes)) => {
                 self.context.metrics.grpc_sent(method.id() as usize - 1);
                 transmit.send(id, |out| out.extend_from_slice(&bytes));
             }
-            Ok(request::Made::Recipe(recipe)) => {
+            Ok(request::Action::Recipe(recipe)) => {
                 let recipe = stream.recipe.insert(recipe);
                 let place = (self.connection, u64::from(id.0));
                 let said = recipe.begin(place, &stream.claim, self.context);
-                say(transmit, self.streams, id.0, said, self.context);
+                send_recipe_output(transmit, self.streams, id.0, said, self.context);
             }
-            Ok(request::Made::Nothing) => {}
+            Ok(request::Action::Nothing) => {}
             Err(status) => self.refuse(transmit, id, &status),
         }
     }
@@ -528,18 +546,18 @@ impl Application for Program<'_> {
     fn half_close(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
         let Some(stream) = self.streams.get_mut(id.0) else { return };
         stream.is_half_closed = true;
-        if stream.rest.is_some() {
+        if stream.large_response.is_some() {
             return;
         }
-        if stream.is_watched_out() {
+        if stream.is_exhausted_watch() {
             self.refuse(transmit, id, &OK);
-        } else if stream.owed == 0 && stream.method != Method::Watch {
+        } else if stream.pending_responses == 0 && stream.method != Method::Watch {
             let status = if is_keep_alive(stream) { OK } else { NO_MESSAGE };
             self.refuse(transmit, id, &status);
         }
     }
 
-    fn gone(&mut self, id: StreamId, _method: u32) -> Work {
+    fn aborted(&mut self, id: StreamId, _method: u32) -> Work {
         let Some(stream) = self.streams.get_mut(id.0) else {
             self.plain.forget(id.0, self.context);
             return Work::Cancelled;
@@ -548,8 +566,8 @@ impl Application for Program<'_> {
             stream.method,
             Method::Put | Method::DeleteRange | Method::Txn | Method::Compact
         );
-        if is_write && 0 < stream.owed {
-            stream.is_gone = true;
+        if is_write && 0 < stream.pending_responses {
+            stream.is_reset = true;
             return Work::Lingers;
         }
         let stream = self.streams.remove(id.0).expect("just found");
@@ -563,8 +581,10 @@ impl Application for Program<'_> {
             return self.plain.on_writable(id.0, self.context);
         };
         credit(self.connection, id.0, stream, self.context);
-        backup::go_on((self.connection, id.0), stream, self.context);
-        if stream.rest.is_some() && large_response::go_on(transmit, id.0, stream, self.context) {
+        backup::request_next_piece((self.connection, id.0), stream, self.context);
+        if stream.large_response.is_some()
+            && large_response::resume(transmit, id.0, stream, self.context)
+        {
             self.streams.forget(id.0);
         }
     }

@@ -20,24 +20,28 @@ use crate::session::concurrency::Recipe;
 use crate::session::{Context, admission};
 
 /// What a message comes to.
-pub(crate) enum Made {
+pub(crate) enum Action {
     /// Ask the replica.
     Call(Call),
     /// Answer with this message, and end.
-    Answer(Vec<u8>),
+    Respond(Vec<u8>),
     /// Send this message and stay open.
-    Stay(Vec<u8>),
+    SendAndKeepOpen(Vec<u8>),
     /// Follow this, one call after the other.
     Recipe(Box<Recipe>),
     /// Nothing is to be done.
     Nothing,
 }
 
-pub(crate) fn call_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, Status> {
-    let made = made_of(method, body, context);
+pub(crate) fn action_of(
+    method: Method,
+    body: &[u8],
+    context: &mut Context,
+) -> Result<Action, Status> {
+    let made = decode_action(method, body, context);
     // A learner does not look at what is wrong with a call that it does not take.
     let is_for_learners = match &made {
-        Ok(Made::Call(call)) => call.is_for_learners(),
+        Ok(Action::Call(call)) => call.is_served_by_learners(),
         Ok(_) => false,
         Err(_) => method == Method::Range,
     };
@@ -69,7 +73,7 @@ fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
 }
 
 /// What the replica is told when a call of this method is over before its answer, or never has one.
-pub(crate) fn farewell_of(method: Method) -> Option<Call> {
+pub(crate) fn cancellation_of(method: Method) -> Option<Call> {
     match method {
         Method::Watch => Some(Call::WatchStreamClosed),
         Method::Range
@@ -84,7 +88,7 @@ pub(crate) fn farewell_of(method: Method) -> Option<Call> {
     }
 }
 
-fn made_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, Status> {
+fn decode_action(method: Method, body: &[u8], context: &mut Context) -> Result<Action, Status> {
     let call = match method {
         Method::Range => admission::range(&decode::decode_range(body)?)?,
         Method::RangeStream => {
@@ -144,7 +148,7 @@ fn made_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, S
         | Method::Observe
         | Method::Resign
         | Method::Lock
-        | Method::Unlock => return Ok(Made::Recipe(Box::new(Recipe::new(method, body)?))),
+        | Method::Unlock => return Ok(Action::Recipe(Box::new(Recipe::new(method, body)?))),
         Method::Snapshot => Call::Backup,
         Method::AuthStatus
         | Method::Authenticate
@@ -168,17 +172,17 @@ fn made_of(method: Method, body: &[u8], context: &mut Context) -> Result<Made, S
     if let Call::Propose { .. } = call {
         check_size(body, context)?;
     }
-    Ok(Made::Call(call))
+    Ok(Action::Call(call))
 }
 
-fn watch(request: WatchRequest<'_>) -> Made {
+fn watch(request: WatchRequest<'_>) -> Action {
     match request {
-        WatchRequest::Missing => Made::Nothing,
-        WatchRequest::Cancel { watch_id } => Made::Call(Call::WatchCancel { watch_id }),
-        WatchRequest::Progress => Made::Call(Call::WatchProgress { waits: false }),
+        WatchRequest::Missing => Action::Nothing,
+        WatchRequest::Cancel { watch_id } => Action::Call(Call::WatchCancel { watch_id }),
+        WatchRequest::Progress => Action::Call(Call::WatchProgress { waits: false }),
         WatchRequest::Create(create) => {
             let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
-            Made::Call(Call::WatchCreate(WatchCreate {
+            Action::Call(Call::WatchCreate(WatchCreate {
                 key,
                 range_end: create.range_end.to_vec(),
                 start_revision: create.start_revision,
@@ -194,18 +198,18 @@ fn watch(request: WatchRequest<'_>) -> Made {
     }
 }
 
-fn alarm(body: &[u8], context: &mut Context) -> Result<Made, Status> {
+fn alarm(body: &[u8], context: &mut Context) -> Result<Action, Status> {
     let request: etcdserverpb::AlarmRequest = decode::decode_message(body)?;
     match AlarmRequest::try_from(&request)? {
-        AlarmRequest::Show { alarm } => Ok(Made::Call(Call::AlarmList { alarm })),
+        AlarmRequest::Show { alarm } => Ok(Action::Call(Call::AlarmList { alarm })),
         AlarmRequest::Change { action, member_id, alarm } => {
-            admission::alarm_change(context, action, member_id, alarm).map(Made::Call)
+            admission::alarm_change(context, action, member_id, alarm).map(Action::Call)
         }
         AlarmRequest::Nothing => {
             let mut out = Vec::new();
             let header = super::responder(context, context.raft_term).at(context.revision);
             encode::encode_alarms(&mut out, &header, []);
-            Ok(Made::Answer(out))
+            Ok(Action::Respond(out))
         }
     }
 }
@@ -222,7 +226,7 @@ fn downgrade(body: &[u8]) -> Result<Call, Status> {
     let is_version = parts.iter().all(|part| part.parse::<u32>().is_ok());
     Ok(Call::Downgrade(Err(match parts.len() {
         2 | 3 if is_version => Unavailable::BadDowngradeTarget,
-        _ => Unavailable::NoVersion,
+        _ => Unavailable::BadDowngradeVersion,
     })))
 }
 
@@ -279,18 +283,18 @@ pub(crate) fn check_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
     Ok(sorted)
 }
 
-fn health_list() -> Made {
+fn health_list() -> Action {
     let serving = health::HealthCheckResponse {
         status: health::health_check_response::ServingStatus::Serving as i32,
     };
     let statuses = std::iter::once((String::new(), serving)).collect();
     let mut out = Vec::new();
     encode::encode_message(&mut out, &health::HealthListResponse { statuses });
-    Made::Answer(out)
+    Action::Respond(out)
 }
 
 /// The standard health service: only the empty name is registered.
-fn health(method: Method, body: &[u8]) -> Result<Made, Status> {
+fn health(method: Method, body: &[u8]) -> Result<Action, Status> {
     let request: health::HealthCheckRequest = decode::decode_message(body)?;
     if !request.service.is_empty() && method == Method::HealthCheck {
         return Err(status::HEALTH_UNKNOWN_SERVICE);
@@ -301,7 +305,11 @@ fn health(method: Method, body: &[u8]) -> Result<Made, Status> {
     } else {
         encode::encode_health_unknown_service(&mut out);
     }
-    Ok(if method == Method::HealthCheck { Made::Answer(out) } else { Made::Stay(out) })
+    Ok(if method == Method::HealthCheck {
+        Action::Respond(out)
+    } else {
+        Action::SendAndKeepOpen(out)
+    })
 }
 
 #[cfg(test)]

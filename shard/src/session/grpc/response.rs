@@ -12,11 +12,12 @@ use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb;
 use net::http2::{StreamId, Transmit};
 
-use super::large_response::Rest;
+use super::large_response::LargeResponse;
 use super::shared_events::SharedEvents;
-use super::{OK, Stream, auth, backup, finish, large_response, reply, responder};
+use super::{OK, Stream, auth, backup, finish, large_response, respond, responder};
 use crate::call::{
-    Answer, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+    CallResponse, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
+    WatchNoticeKind,
 };
 use crate::session::{Context, status_of};
 
@@ -25,12 +26,12 @@ pub(crate) fn send(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
-    answer: &mut Answer,
+    answer: &mut CallResponse,
     context: &mut Context,
 ) -> bool {
-    stream.owed = stream.owed.saturating_sub(1);
+    stream.pending_responses = stream.pending_responses.saturating_sub(1);
     let method = stream.method;
-    if let Some(rest) = Rest::of(method, answer, context) {
+    if let Some(rest) = LargeResponse::take_from(method, answer, context) {
         return large_response::begin(transmit, id, stream, rest, context);
     }
     if let Outcome::Backup(Ok(piece)) = &answer.outcome {
@@ -41,7 +42,7 @@ pub(crate) fn send(
         }
         return is_over;
     }
-    if let Some(status) = refusal(&answer.outcome) {
+    if let Some(status) = error_status(&answer.outcome) {
         finish(transmit, id, stream, &status, context);
         return true;
     }
@@ -58,12 +59,12 @@ pub(crate) fn send(
         transmit.send(StreamId(id), |out| write(out, context));
         return false;
     }
-    reply(transmit, id, stream, context, write);
+    respond(transmit, id, stream, context, write);
     true
 }
 
 /// The status of an outcome that is none.
-pub(crate) fn refusal(outcome: &Outcome) -> Option<Status> {
+pub(crate) fn error_status(outcome: &Outcome) -> Option<Status> {
     match outcome {
         Outcome::Applied(Response::Rejected { reject, .. })
         | Outcome::Refused(reject)
@@ -124,7 +125,7 @@ pub(crate) fn encode(
         Outcome::MemberList(members) => {
             let message = etcdserverpb::MemberListResponse {
                 header: Some(responder.at(0).into()),
-                members: told(members),
+                members: proto_members(members),
             };
             encode::encode_message(out, &message);
         }
@@ -216,7 +217,7 @@ fn encode_status(
     encode::encode_message(out, &message);
 }
 
-fn told(members: &[Member]) -> Vec<etcdserverpb::Member> {
+fn proto_members(members: &[Member]) -> Vec<etcdserverpb::Member> {
     let members = members.iter().map(|member| etcdserverpb::Member {
         id: member.id,
         name: member.name.clone(),
@@ -234,7 +235,7 @@ fn encode_members_changed(
     members: &[Member],
 ) {
     let header = Some(responder.at(0).into());
-    let members = told(members);
+    let members = proto_members(members);
     match kind {
         MemberChangeKind::Added { id } => {
             let member = members.iter().find(|member| member.id == id).cloned();
@@ -376,16 +377,18 @@ mod tests {
     use net::etcd::encode::Ids;
 
     use super::*;
-    use crate::call::{Origin, PutAnswer};
+    use crate::call::{Origin, PutAck};
     use crate::input::{ConnectionId, CoreId};
 
     #[test]
-    fn a_put_is_answered_by_a_header_alone() {
+    fn a_put_response_is_only_a_header() {
         let responder = Responder { ids: Ids::new(7, 1 << 60), raft_term: 300 };
         let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
         for revision in [1, 127, 128, 1 << 40] {
-            let answer = PutAnswer { origin, raft_term: 300, revision };
-            let Outcome::Applied(response) = Answer::from(answer).outcome else { unreachable!() };
+            let answer = PutAck { origin, raft_term: 300, revision };
+            let Outcome::Applied(response) = CallResponse::from(answer).outcome else {
+                unreachable!()
+            };
             let (mut like_others, mut short) = (Vec::new(), Vec::new());
             encode_applied(&mut like_others, &responder, &response);
             encode::encode_header_only(&mut short, Some(&responder.at(revision)));

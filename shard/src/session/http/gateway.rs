@@ -14,12 +14,12 @@ use net::grpc::metadata::MalformedTimeout;
 use net::http1::Http1;
 
 use crate::call::{
-    Answer, Call, Claim, Outcome, Unavailable, WatchBatch, WatchDelivery, WatchNotice,
+    Call, CallResponse, Claim, Outcome, Unavailable, WatchBatch, WatchDelivery, WatchNotice,
 };
 use crate::input::ConnectionId;
 use crate::limits::GATEWAY_LIST_BYTES_MAX;
-use crate::session::concurrency::{Recipe, Said};
-use crate::session::grpc::request::Made;
+use crate::session::concurrency::{Recipe, RecipeOutput};
+use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
 use crate::session::{Context, grpc, status_of};
 
@@ -28,12 +28,12 @@ const OK: Status = Status::fixed(Code::Ok, "");
 /// Requests of one body that are not answered yet.
 const REQUESTS_MAX: usize = 1_024;
 /// Of a body, for the names of fields.
-const BODY_ROOM_BYTES: usize = 64 << 10;
+const BODY_OVERHEAD_BYTES: usize = 64 << 10;
 /// Making JSON of a list takes about so many times its size.
 const JSON_COPIES: usize = 4;
 
 /// Where a call's answer goes: a request of HTTP/1, or a stream of HTTP/2.
-pub(crate) trait Reply {
+pub(crate) trait ResponseWriter {
     /// The answer in full.
     fn respond(&mut self, status: u16, content_type: &str, body: &[u8]);
     /// The beginning of an answer whose size is not known.
@@ -50,7 +50,7 @@ pub(crate) trait Reply {
     }
 }
 
-impl Reply for Http1 {
+impl ResponseWriter for Http1 {
     fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
         Http1::respond(self, status, content_type, body);
     }
@@ -108,12 +108,12 @@ impl GatewayRequest {
         let timeout_us =
             timeout.transpose().map_err(malformed)?.filter(|timeout_us| 0 < *timeout_us);
         let deadline_us = timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us));
-        Ok(GatewayRequest { method, claim: Claim::of_token(token), deadline_us })
+        Ok(GatewayRequest { method, claim: Claim::from_token(token), deadline_us })
     }
 }
 
 /// Answers a request of which no call is made, or that has no answer yet, with an error.
-pub(crate) fn refuse(http: &mut dyn Reply, status: &Status) {
+pub(crate) fn refuse(http: &mut dyn ResponseWriter, status: &Status) {
     let mut body = Vec::new();
     json::write_error(&mut body, status);
     http.respond(status.code.http_status(), JSON, &body);
@@ -122,7 +122,7 @@ pub(crate) fn refuse(http: &mut dyn Reply, status: &Status) {
 /// Largest body of a request: any message that gRPC would take, as JSON writes its bytes.
 pub(crate) fn body_size_bytes_max(context: &Context) -> usize {
     (context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES).div_ceil(3) * 4
-        + BODY_ROOM_BYTES
+        + BODY_OVERHEAD_BYTES
 }
 
 /// What answers a larger one.
@@ -142,10 +142,10 @@ fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailabl
         return None;
     }
     match outcome {
-        Outcome::Range(_) | Outcome::ReadTxn(_) => Some(Unavailable::AnswerTooLarge),
+        Outcome::Range(_) | Outcome::ReadTxn(_) => Some(Unavailable::ResponseTooLarge),
         _ if size.bytes <= context.memory.limit_bytes() / JSON_COPIES => None,
-        Outcome::Applied(response) => Some(Unavailable::of_lost(response)),
-        _ => Some(Unavailable::AnswerTooLarge),
+        Outcome::Applied(response) => Some(Unavailable::for_lost_response(response)),
+        _ => Some(Unavailable::ResponseTooLarge),
     }
 }
 
@@ -162,13 +162,13 @@ pub(crate) struct GatewayCall {
     begun_us: u64,
     recipe: Option<Box<Recipe>>,
     /// Requests of a stream that are not answered yet.
-    owed: usize,
+    pending_responses: usize,
     /// The head of a stream's answer was sent.
     is_begun: bool,
     is_over: bool,
     uncredited_bytes: usize,
     /// The next piece of a backup is asked for once the output was taken.
-    owes_piece: bool,
+    needs_backup_piece: bool,
 }
 
 impl GatewayCall {
@@ -177,7 +177,7 @@ impl GatewayCall {
         request: GatewayRequest,
         body: &[u8],
         (connection, number): (ConnectionId, u64),
-        http: &mut dyn Reply,
+        http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) -> GatewayCall {
         let GatewayRequest { method, claim, deadline_us } = request;
@@ -189,35 +189,40 @@ impl GatewayCall {
             deadline_us,
             begun_us: context.now_us,
             recipe: None,
-            owed: 0,
+            pending_responses: 0,
             is_begun: false,
             is_over: false,
             uncredited_bytes: 0,
-            owes_piece: false,
+            needs_backup_piece: false,
         };
         context.metrics.grpc_started(method.id() as usize - 1);
-        call.ask_all(body, http, context);
+        call.submit_all(body, http, context);
         call
     }
 
     /// A later message of an open-ended call. To one that has a single request it means nothing.
-    pub fn on_more(&mut self, message: &[u8], http: &mut dyn Reply, context: &mut Context) {
+    pub fn on_more(
+        &mut self,
+        message: &[u8],
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
         assert!(http.is_open_ended() && self.takes_more());
         if self.method.kind() == Kind::BidiStream {
-            self.ask_all(message, http, context);
+            self.submit_all(message, http, context);
         }
     }
 
     /// Whether there is room for such a message; answers make it.
     pub fn takes_more(&self) -> bool {
-        self.owed < REQUESTS_MAX
+        self.pending_responses < REQUESTS_MAX
     }
 
-    fn ask_all(&mut self, body: &[u8], http: &mut dyn Reply, context: &mut Context) {
+    fn submit_all(&mut self, body: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         let is_bidi = self.method.kind() == Kind::BidiStream;
-        let (mut rest, owed_before) = (body, self.owed);
+        let (mut rest, owed_before) = (body, self.pending_responses);
         while !self.is_over {
-            if REQUESTS_MAX <= self.owed - owed_before {
+            if REQUESTS_MAX <= self.pending_responses - owed_before {
                 self.fail(&status::TOO_MANY_REQUESTS, http, context);
                 break;
             }
@@ -235,7 +240,7 @@ impl GatewayCall {
                 Err(status) => self.fail(&status, http, context),
             }
             if !self.is_over {
-                self.ask(&message, http, context);
+                self.submit(&message, http, context);
             }
             if !is_bidi {
                 break;
@@ -243,13 +248,13 @@ impl GatewayCall {
         }
         if self.method == Method::Watch {
             // Not each of its requests has an answer: they are counted body by body.
-            self.owed = 0;
+            self.pending_responses = 0;
         }
-        self.end_if_answered(http, context);
+        self.end_if_complete(http, context);
     }
 
-    fn end_if_answered(&mut self, http: &mut dyn Reply, context: &mut Context) {
-        let is_answered = self.method == Method::LeaseKeepAlive && self.owed == 0;
+    fn end_if_complete(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
+        let is_answered = self.method == Method::LeaseKeepAlive && self.pending_responses == 0;
         if is_answered && !self.is_over && !http.is_open_ended() {
             self.end_stream(http, context);
         }
@@ -270,41 +275,46 @@ impl GatewayCall {
         self.number == number
     }
 
-    fn ask(&mut self, message: &[u8], http: &mut dyn Reply, context: &mut Context) {
+    fn submit(&mut self, message: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         context.metrics.grpc_received(self.method.id() as usize - 1);
-        self.owed += 1;
-        match request::call_of(self.method, message, context) {
-            Ok(Made::Call(call)) => {
+        self.pending_responses += 1;
+        match request::action_of(self.method, message, context) {
+            Ok(Action::Call(call)) => {
                 context.call_as(self.connection, self.number, &self.claim, call);
             }
-            Ok(Made::Answer(message)) => self.tell(&message, http, context),
-            Ok(Made::Recipe(recipe)) => {
+            Ok(Action::Respond(message)) => self.send_message(&message, http, context),
+            Ok(Action::Recipe(recipe)) => {
                 let recipe = self.recipe.insert(recipe);
                 let place = (self.connection, self.number);
                 let said = recipe.begin(place, &self.claim, context);
-                self.say(said, http, context);
+                self.send_recipe_output(said, http, context);
             }
             // An empty watch request; health has no path here.
-            Ok(Made::Stay(_) | Made::Nothing) => {}
+            Ok(Action::SendAndKeepOpen(_) | Action::Nothing) => {}
             Err(status) => self.fail(&status, http, context),
         }
     }
 
     /// A call is answered.
-    pub fn on_answer(&mut self, answer: &Answer, http: &mut dyn Reply, context: &mut Context) {
+    pub fn on_response(
+        &mut self,
+        answer: &CallResponse,
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
         if let Some(recipe) = &mut self.recipe {
-            let said = recipe.on_answer(&answer.outcome, context);
-            return self.say(said, http, context);
+            let said = recipe.on_response(&answer.outcome, context);
+            return self.send_recipe_output(said, http, context);
         }
-        if let Some(status) = response::refusal(&answer.outcome) {
+        if let Some(status) = response::error_status(&answer.outcome) {
             return self.fail(&status, http, context);
         }
         if let Outcome::Backup(Ok(piece)) = &answer.outcome {
             backup::for_each_message(piece, context, |message, context| {
-                self.tell(message, http, context);
+                self.send_message(message, http, context);
             });
-            self.owes_piece = piece.checksum.is_none();
-            if !self.owes_piece {
+            self.needs_backup_piece = piece.checksum.is_none();
+            if !self.needs_backup_piece {
                 self.end_stream(http, context);
             }
             return;
@@ -319,9 +329,9 @@ impl GatewayCall {
         let mut message = Vec::new();
         let responder = grpc::responder(context, answer.raft_term);
         response::encode(&mut message, &responder, &answer.outcome, context);
-        self.tell(&message, http, context);
-        self.owed = self.owed.saturating_sub(1);
-        self.end_if_answered(http, context);
+        self.send_message(&message, http, context);
+        self.pending_responses = self.pending_responses.saturating_sub(1);
+        self.end_if_complete(http, context);
     }
 
     /// Events of a watch of this call.
@@ -329,36 +339,41 @@ impl GatewayCall {
         &mut self,
         batch: &WatchBatch,
         delivery: &WatchDelivery,
-        http: &mut dyn Reply,
+        http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
         self.uncredited_bytes += delivery.size_bytes;
         if self.recipe.is_none() {
             let mut message = Vec::new();
             response::encode_events(&mut message, batch, delivery, context);
-            return self.tell(&message, http, context);
+            return self.send_message(&message, http, context);
         }
         for event in delivery.events(batch) {
             let Some(recipe) = self.recipe.as_mut().filter(|_| !self.is_over) else { return };
             let said = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
-            self.say(said, http, context);
+            self.send_recipe_output(said, http, context);
         }
     }
 
     /// Something else about a watch of this call.
-    pub fn on_notice(&mut self, notice: &WatchNotice, http: &mut dyn Reply, context: &mut Context) {
+    pub fn on_notice(
+        &mut self,
+        notice: &WatchNotice,
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
         if let Some(recipe) = &mut self.recipe {
             let said = recipe.on_notice(notice.watch_id, notice.kind, context);
-            return self.say(said, http, context);
+            return self.send_recipe_output(said, http, context);
         }
         let mut message = Vec::new();
         response::encode_notice(&mut message, notice, context);
-        self.tell(&message, http, context);
+        self.send_message(&message, http, context);
     }
 
     /// The output was taken: there is room for more.
     pub fn credit(&mut self, context: &mut Context) {
-        if std::mem::take(&mut self.owes_piece) && !self.is_over {
+        if std::mem::take(&mut self.needs_backup_piece) && !self.is_over {
             context.call_as(self.connection, self.number, &self.claim, Call::Backup);
         }
         let size_bytes = std::mem::take(&mut self.uncredited_bytes);
@@ -375,16 +390,28 @@ impl GatewayCall {
         }
     }
 
-    fn say(&mut self, said: Said, http: &mut dyn Reply, context: &mut Context) {
+    fn send_recipe_output(
+        &mut self,
+        said: RecipeOutput,
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
         match said {
-            Said::Nothing => {}
-            Said::Message(message) | Said::Last(message) => self.tell(&message, http, context),
-            Said::Failure(status) => self.fail(&status, http, context),
+            RecipeOutput::Pending => {}
+            RecipeOutput::Message(message) | RecipeOutput::Last(message) => {
+                self.send_message(&message, http, context)
+            }
+            RecipeOutput::Failure(status) => self.fail(&status, http, context),
         }
     }
 
     /// A message for the client; of a unary call the only one.
-    fn tell(&mut self, message: &[u8], http: &mut dyn Reply, context: &mut Context) {
+    fn send_message(
+        &mut self,
+        message: &[u8],
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
         context.metrics.grpc_sent(self.method.id() as usize - 1);
         let mut body = Vec::new();
         let write = match self.method.kind() {
@@ -401,7 +428,7 @@ impl GatewayCall {
     }
 
     /// Ends it with a status.
-    pub fn fail(&mut self, status: &Status, http: &mut dyn Reply, context: &mut Context) {
+    pub fn fail(&mut self, status: &Status, http: &mut dyn ResponseWriter, context: &mut Context) {
         if self.method.kind() == Kind::Unary {
             refuse(http, status);
             return self.finish(status, context);
@@ -417,14 +444,14 @@ impl GatewayCall {
         self.finish(status, context);
     }
 
-    fn begin_stream(&mut self, http: &mut dyn Reply) {
+    fn begin_stream(&mut self, http: &mut dyn ResponseWriter) {
         if !self.is_begun {
             self.is_begun = true;
             http.begin_chunks(200, JSON);
         }
     }
 
-    fn end_stream(&mut self, http: &mut dyn Reply, context: &mut Context) {
+    fn end_stream(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
         if !self.is_begun {
             // Nothing was asked: an empty answer is of no type.
             http.begin_chunks(200, "");
@@ -444,7 +471,7 @@ impl GatewayCall {
         if let Some(recipe) = &self.recipe {
             return recipe.end(is_given_up, context);
         }
-        match request::farewell_of(self.method) {
+        match request::cancellation_of(self.method) {
             Some(Call::Abandon) if !is_given_up => {}
             farewell => {
                 let call = |call| context.call(self.connection, self.number, call);

@@ -11,19 +11,19 @@ use api::status::Status;
 use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpRequest, StreamId, Transmit};
 
-use super::gateway::{self, GatewayCall, GatewayRequest, Reply};
-use super::probe::{self, HttpReply, Probe};
-use crate::call::{Answer, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
+use super::gateway::{self, GatewayCall, GatewayRequest, ResponseWriter};
+use super::probe::{self, HttpResponse, Probe};
+use crate::call::{CallResponse, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
 use crate::input::ConnectionId;
 use crate::session::Context;
 use crate::session::grpc::DEADLINE_EXCEEDED;
 
 /// Those of one connection, by stream.
 #[derive(Default)]
-pub(crate) struct PlainStreams(BTreeMap<u32, Asked>);
+pub(crate) struct PlainStreams(BTreeMap<u32, Pending>);
 
 /// What a stream waits for.
-enum Asked {
+enum Pending {
     /// The answer to a probe.
     Probe(Probe),
     /// The rest of a call's request.
@@ -62,13 +62,13 @@ impl PlainStreams {
             };
             let deadline_us = now_us + REQUEST_MS_MAX * 1_000;
             let body = Body { request, bytes: Vec::new(), deadline_us };
-            self.0.insert(id.0, Asked::Body(body));
+            self.0.insert(id.0, Pending::Body(body));
             return;
         }
-        let probe = probe::parse(request.verb, request.path).of_clients();
-        match probe.ask((connection, u64::from(id.0)), context) {
+        let probe = probe::parse(request.verb, request.path).on_client_port();
+        match probe.start((connection, u64::from(id.0)), context) {
             Some(reply) => respond(transmit, id, &reply),
-            None => drop(self.0.insert(id.0, Asked::Probe(probe))),
+            None => drop(self.0.insert(id.0, Pending::Probe(probe))),
         }
     }
 
@@ -81,7 +81,7 @@ impl PlainStreams {
         context: &mut Context,
     ) {
         // Nobody reads what comes with a probe.
-        let Some(Asked::Body(body)) = self.0.get_mut(&id.0) else { return };
+        let Some(Pending::Body(body)) = self.0.get_mut(&id.0) else { return };
         if gateway::body_size_bytes_max(context) < body.bytes.len() + piece.len() {
             self.forget(id.0, context);
             return refuse(transmit, id, &status::REQUEST_TOO_LARGE);
@@ -94,26 +94,31 @@ impl PlainStreams {
         if !ends {
             return;
         }
-        let Some(Asked::Body(body)) = self.0.remove(&id.0) else { unreachable!("just seen") };
+        let Some(Pending::Body(body)) = self.0.remove(&id.0) else { unreachable!("just seen") };
         context.release_input(body.bytes.len());
         let place = (connection, u64::from(id.0));
-        let reply = &mut StreamReply { transmit, id };
+        let reply = &mut StreamWriter { transmit, id };
         let call = GatewayCall::begin(body.request, &body.bytes, place, reply, context);
         if !call.is_over() {
-            self.0.insert(id.0, Asked::Call(Box::new(call)));
+            self.0.insert(id.0, Pending::Call(Box::new(call)));
         }
     }
 
     /// The replica answers one of these, or a stream that is gone.
-    pub fn on_answer(&mut self, transmit: &mut Transmit, answer: &Answer, context: &mut Context) {
+    pub fn on_response(
+        &mut self,
+        transmit: &mut Transmit,
+        answer: &CallResponse,
+        context: &mut Context,
+    ) {
         let id = answer.origin.stream as u32;
-        if let Some(Asked::Probe(probe)) = self.0.get(&id) {
-            respond(transmit, StreamId(id), &probe.reply_to(answer, context));
+        if let Some(Pending::Probe(probe)) = self.0.get(&id) {
+            respond(transmit, StreamId(id), &probe.response_from(answer, context));
             self.0.remove(&id);
             return;
         }
-        self.go_on(transmit, id, context, |call, reply, context| {
-            call.on_answer(answer, reply, context);
+        self.with_call(transmit, id, context, |call, reply, context| {
+            call.on_response(answer, reply, context);
         });
     }
 
@@ -125,7 +130,7 @@ impl PlainStreams {
         (batch, delivery): (&WatchBatch, &WatchDelivery),
         context: &mut Context,
     ) {
-        self.go_on(transmit, id, context, |call, reply, context| {
+        self.with_call(transmit, id, context, |call, reply, context| {
             call.on_events(batch, delivery, reply, context);
         });
     }
@@ -138,23 +143,23 @@ impl PlainStreams {
         context: &mut Context,
     ) {
         let id = notice.origin.stream as u32;
-        self.go_on(transmit, id, context, |call, reply, context| {
+        self.with_call(transmit, id, context, |call, reply, context| {
             call.on_notice(notice, reply, context);
         });
     }
 
     /// There is room again for what a call says.
     pub fn on_writable(&mut self, id: u32, context: &mut Context) {
-        if let Some(Asked::Call(call)) = self.0.get_mut(&id) {
+        if let Some(Pending::Call(call)) = self.0.get_mut(&id) {
             call.credit(context);
         }
     }
 
     /// Metrics go to the streams that asked for them.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
-        let reply = probe::metrics_reply(text);
+        let reply = probe::metrics_response(text);
         self.0.retain(|id, asked| {
-            let is_answered = matches!(asked, Asked::Probe(Probe::Metrics));
+            let is_answered = matches!(asked, Pending::Probe(Probe::Metrics));
             if is_answered && transmit.is_full() {
                 transmit.respond(StreamId(*id), 503, "", b"");
             } else if is_answered {
@@ -168,16 +173,17 @@ impl PlainStreams {
     pub fn tick(&mut self, transmit: &mut Transmit, context: &mut Context) {
         let now_us = context.now_us;
         let is_late =
-            |asked: &Asked| matches!(asked, Asked::Body(body) if body.deadline_us <= now_us);
+            |asked: &Pending| matches!(asked, Pending::Body(body) if body.deadline_us <= now_us);
         let late = self.0.iter().filter(|(_, asked)| is_late(asked));
         for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.forget(id, context);
             refuse(transmit, StreamId(id), &DEADLINE_EXCEEDED);
         }
-        let is_late = |asked: &Asked| matches!(asked, Asked::Call(call) if call.is_late(now_us));
+        let is_late =
+            |asked: &Pending| matches!(asked, Pending::Call(call) if call.is_late(now_us));
         let late = self.0.iter().filter(|(_, asked)| is_late(asked));
         for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.go_on(transmit, id, context, |call, reply, context| {
+            self.with_call(transmit, id, context, |call, reply, context| {
                 call.fail(&DEADLINE_EXCEEDED, reply, context);
             });
         }
@@ -188,15 +194,15 @@ impl PlainStreams {
         for (id, asked) in std::mem::take(&mut self.0) {
             let id = StreamId(id);
             match asked {
-                Asked::Probe(_) => {
-                    respond(transmit, id, &probe::failed_reply(Unavailable::Stopped));
+                Pending::Probe(_) => {
+                    respond(transmit, id, &probe::failed_response(Unavailable::Stopped));
                 }
-                Asked::Body(body) => {
+                Pending::Body(body) => {
                     context.release_input(body.bytes.len());
                     refuse(transmit, id, &status::STOPPED);
                 }
-                Asked::Call(mut call) => {
-                    call.fail(&status::STOPPED, &mut StreamReply { transmit, id }, context);
+                Pending::Call(mut call) => {
+                    call.fail(&status::STOPPED, &mut StreamWriter { transmit, id }, context);
                 }
             }
         }
@@ -205,9 +211,9 @@ impl PlainStreams {
     /// The client gave a request up, or is sent away.
     pub fn forget(&mut self, id: u32, context: &mut Context) {
         match self.0.remove(&id) {
-            Some(Asked::Body(body)) => context.release_input(body.bytes.len()),
-            Some(Asked::Call(call)) => call.abandon(context),
-            Some(Asked::Probe(_)) | None => {}
+            Some(Pending::Body(body)) => context.release_input(body.bytes.len()),
+            Some(Pending::Call(call)) => call.abandon(context),
+            Some(Pending::Probe(_)) | None => {}
         }
     }
 
@@ -219,15 +225,15 @@ impl PlainStreams {
     }
 
     /// Goes on with a call, if there is one.
-    fn go_on(
+    fn with_call(
         &mut self,
         transmit: &mut Transmit,
         id: u32,
         context: &mut Context,
-        work: impl FnOnce(&mut GatewayCall, &mut dyn Reply, &mut Context),
+        work: impl FnOnce(&mut GatewayCall, &mut dyn ResponseWriter, &mut Context),
     ) {
-        let Some(Asked::Call(call)) = self.0.get_mut(&id) else { return };
-        work(call, &mut StreamReply { transmit, id: StreamId(id) }, context);
+        let Some(Pending::Call(call)) = self.0.get_mut(&id) else { return };
+        work(call, &mut StreamWriter { transmit, id: StreamId(id) }, context);
         if call.is_over() {
             self.0.remove(&id);
         } else if !transmit.congested(StreamId(id)) {
@@ -236,22 +242,22 @@ impl PlainStreams {
     }
 }
 
-fn respond(transmit: &mut Transmit, id: StreamId, reply: &HttpReply) {
+fn respond(transmit: &mut Transmit, id: StreamId, reply: &HttpResponse) {
     transmit.respond(id, reply.status, reply.content_type, &reply.body);
 }
 
 /// Refuses a call that was not made.
 fn refuse(transmit: &mut Transmit, id: StreamId, status: &Status) {
-    gateway::refuse(&mut StreamReply { transmit, id }, status);
+    gateway::refuse(&mut StreamWriter { transmit, id }, status);
 }
 
 /// The answer on one stream.
-struct StreamReply<'a> {
+struct StreamWriter<'a> {
     transmit: &'a mut Transmit,
     id: StreamId,
 }
 
-impl Reply for StreamReply<'_> {
+impl ResponseWriter for StreamWriter<'_> {
     fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
         self.transmit.respond(self.id, status, content_type, body);
     }

@@ -8,19 +8,19 @@ pub(crate) mod http2_streams;
 pub(crate) mod probe;
 
 use api::status::{STOPPED, Status};
-use gateway::{GatewayCall, GatewayRequest, Reply};
+use gateway::{GatewayCall, GatewayRequest, ResponseWriter};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
-use net::http1::{BodyBound, Http1, HttpFields};
-use probe::{HttpReply, Probe};
+use net::http1::{BodyLimit, Http1, HttpFields};
+use probe::{HttpResponse, Probe};
 
 use super::Context;
 use super::grpc::DEADLINE_EXCEEDED;
-use crate::call::{Answer, WatchBatch, WatchDelivery, WatchNotice};
+use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
-use crate::input::{ConnectionId, Door};
+use crate::input::{ConnectionId, ListenerKind};
 
 /// What a request may hold besides the core's budget.
-const FREE_SIZE_BYTES: usize = 8 << 10;
+const UNCHARGED_SIZE_BYTES: usize = 8 << 10;
 
 /// An HTTP/1 session.
 pub(super) struct HttpSession {
@@ -32,13 +32,13 @@ pub(super) struct HttpSession {
     /// Bytes taken from the core's budget for what a request holds.
     reserved_bytes: usize,
     /// What waits for an answer.
-    asked: Option<Asked>,
+    pending: Option<Pending>,
     /// Of the newest request; answers to earlier ones are not waited for any more.
     number: u64,
 }
 
 /// What the newest request is.
-enum Asked {
+enum Pending {
     Probe(Probe),
     /// A call over WebSocket, before its first message.
     Upgraded(GatewayRequest),
@@ -46,20 +46,20 @@ enum Asked {
 }
 
 impl HttpSession {
-    pub fn new(door: Door, context: &Context) -> HttpSession {
-        let is_peers_port = door == Door::Peer;
+    pub fn new(door: ListenerKind, context: &Context) -> HttpSession {
+        let is_peers_port = door == ListenerKind::Peer;
         let fields = if is_peers_port { &[][..] } else { CORS_FIELDS };
         let mut http = Http1::with_fields(fields);
-        if door == Door::Client {
+        if door == ListenerKind::Client {
             let size_bytes_max = gateway::body_size_bytes_max(context);
-            http.bound_bodies(BodyBound { size_bytes_max, refusal: gateway::too_large() });
+            http.set_body_limit(BodyLimit { size_bytes_max, refusal: gateway::too_large() });
         }
         HttpSession {
             http,
             is_peers_port,
-            is_clients_port: door == Door::Client,
+            is_clients_port: door == ListenerKind::Client,
             reserved_bytes: 0,
-            asked: None,
+            pending: None,
             number: 0,
         }
     }
@@ -74,7 +74,7 @@ impl HttpSession {
     /// Takes what the request holds from the core's budget, or gives it back. A probe is never refused
     /// for what others hold.
     fn reserve(&mut self, context: &mut Context) {
-        let held_bytes = self.http.held_size_bytes().saturating_sub(FREE_SIZE_BYTES);
+        let held_bytes = self.http.held_size_bytes().saturating_sub(UNCHARGED_SIZE_BYTES);
         if held_bytes <= self.reserved_bytes {
             context.release_input(self.reserved_bytes - held_bytes);
         } else if !context.reserve_input(held_bytes - self.reserved_bytes) {
@@ -93,18 +93,18 @@ impl HttpSession {
     }
 
     fn take_messages(&mut self, connection: ConnectionId, context: &mut Context) {
-        while !matches!(&self.asked, Some(Asked::Gateway(call)) if !call.takes_more())
+        while !matches!(&self.pending, Some(Pending::Gateway(call)) if !call.takes_more())
             && let Some(message) = self.http.next_message()
         {
-            match self.asked.take() {
-                Some(Asked::Upgraded(request)) => {
+            match self.pending.take() {
+                Some(Pending::Upgraded(request)) => {
                     self.call(Ok(request), &message, connection, context)
                 }
-                Some(Asked::Gateway(mut call)) => {
+                Some(Pending::Gateway(mut call)) => {
                     call.on_more(&message, &mut self.http, context);
-                    self.asked = (!call.is_over()).then_some(Asked::Gateway(call));
+                    self.pending = (!call.is_over()).then_some(Pending::Gateway(call));
                 }
-                Some(Asked::Probe(_)) | None => unreachable!("a WebSocket ends with its call"),
+                Some(Pending::Probe(_)) | None => unreachable!("a WebSocket ends with its call"),
             }
         }
         if self.http.is_finished() {
@@ -114,7 +114,7 @@ impl HttpSession {
 
     /// Takes requests until one has to wait.
     fn take_requests(&mut self, connection: ConnectionId, context: &mut Context) {
-        while self.asked.is_none() {
+        while self.pending.is_none() {
             let Some(request) = self.http.next_request() else { return };
             self.number += 1;
             if request.verb == "OPTIONS" && !self.is_peers_port {
@@ -128,13 +128,13 @@ impl HttpSession {
                 let timeout =
                     Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
                 let asked = GatewayRequest::new(
-                    if request.asks_for_websocket { "POST" } else { request.verb },
+                    if request.wants_websocket { "POST" } else { request.verb },
                     request.path,
                     strip_bearer(request.authorization.as_bytes()),
                     timeout.map(decode_timeout),
                     context.now_us,
                 );
-                if request.asks_for_websocket {
+                if request.wants_websocket {
                     return self.upgrade(asked);
                 }
                 let body = request.body.to_vec();
@@ -146,10 +146,11 @@ impl HttpSession {
                 query => format!("{}?{query}", request.path),
             };
             let probe = probe::parse(request.verb.as_bytes(), target.as_bytes());
-            let probe = if self.is_peers_port { probe.of_peers() } else { probe.of_clients() };
-            match probe.ask((connection, self.number), context) {
+            let probe =
+                if self.is_peers_port { probe.on_peer_port() } else { probe.on_client_port() };
+            match probe.start((connection, self.number), context) {
                 Some(reply) => self.respond(&reply),
-                None => self.asked = Some(Asked::Probe(probe)),
+                None => self.pending = Some(Pending::Probe(probe)),
             }
         }
     }
@@ -158,7 +159,7 @@ impl HttpSession {
     fn upgrade(&mut self, asked: Result<GatewayRequest, Status>) {
         if self.http.upgrade() {
             match asked {
-                Ok(request) => self.asked = Some(Asked::Upgraded(request)),
+                Ok(request) => self.pending = Some(Pending::Upgraded(request)),
                 Err(status) => gateway::refuse(&mut self.http, &status),
             }
         }
@@ -176,7 +177,7 @@ impl HttpSession {
         match asked {
             Ok(request) => {
                 let call = GatewayCall::begin(request, body, place, &mut self.http, context);
-                self.asked = (!call.is_over()).then(|| Asked::Gateway(Box::new(call)));
+                self.pending = (!call.is_over()).then(|| Pending::Gateway(Box::new(call)));
             }
             Err(status) => gateway::refuse(&mut self.http, &status),
         }
@@ -184,19 +185,19 @@ impl HttpSession {
 
     /// Goes on with the gateway's call, if it is the one of request `number`; once it is over, with the
     /// next request.
-    fn go_on(
+    fn with_call(
         &mut self,
         (connection, number): (ConnectionId, u64),
         context: &mut Context,
-        work: impl FnOnce(&mut GatewayCall, &mut dyn Reply, &mut Context),
+        work: impl FnOnce(&mut GatewayCall, &mut dyn ResponseWriter, &mut Context),
     ) {
-        let Some(Asked::Gateway(call)) = &mut self.asked else { return };
+        let Some(Pending::Gateway(call)) = &mut self.pending else { return };
         if !call.is_for(number) {
             return;
         }
         work(call, &mut self.http, context);
         if call.is_over() {
-            self.asked = None;
+            self.pending = None;
             self.run(connection, context);
         }
     }
@@ -208,10 +209,10 @@ impl HttpSession {
         context: &mut Context,
     ) {
         let place = (delivery.origin.connection, delivery.origin.stream);
-        self.go_on(place, context, |call, http, context| {
+        self.with_call(place, context, |call, http, context| {
             call.on_events(batch, delivery, http, context);
         });
-        if let Some(Asked::Gateway(call)) = &mut self.asked
+        if let Some(Pending::Gateway(call)) = &mut self.pending
             && self.http.output().is_empty()
         {
             // Nothing will be taken that could tell of room.
@@ -221,29 +222,29 @@ impl HttpSession {
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
         let place = (notice.origin.connection, notice.origin.stream);
-        self.go_on(place, context, |call, http, context| call.on_notice(notice, http, context));
+        self.with_call(place, context, |call, http, context| call.on_notice(notice, http, context));
     }
 
     /// The client is gone, or is sent away: nothing waits for it any more.
     pub fn on_closed(&mut self, context: &mut Context) {
         context.release_input(std::mem::take(&mut self.reserved_bytes));
-        if let Some(Asked::Gateway(call)) = self.asked.take() {
+        if let Some(Pending::Gateway(call)) = self.pending.take() {
             call.abandon(context);
         }
     }
 
     #[inline(never)]
-    pub fn on_answer(&mut self, answer: &Answer, context: &mut Context) {
+    pub fn on_response(&mut self, answer: &CallResponse, context: &mut Context) {
         if answer.origin.stream != self.number {
             return;
         }
-        let Some(Asked::Probe(asked)) = &self.asked else {
+        let Some(Pending::Probe(asked)) = &self.pending else {
             let place = (answer.origin.connection, answer.origin.stream);
-            return self.go_on(place, context, |call, http, context| {
-                call.on_answer(answer, http, context);
+            return self.with_call(place, context, |call, http, context| {
+                call.on_response(answer, http, context);
             });
         };
-        let reply = asked.reply_to(answer, context);
+        let reply = asked.response_from(answer, context);
         if let Probe::Members = asked {
             let cluster_id = format!("{:x}", context.config.cluster_id);
             self.http.set_header("X-Etcd-Cluster-Id", cluster_id);
@@ -253,15 +254,15 @@ impl HttpSession {
                 self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
             }
         }
-        self.asked = None;
+        self.pending = None;
         self.respond(&reply);
         self.run(answer.origin.connection, context);
     }
 
     pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {
-        if let Some(Asked::Probe(Probe::Metrics)) = self.asked {
-            self.asked = None;
-            self.respond(&probe::metrics_reply(text));
+        if let Some(Pending::Probe(Probe::Metrics)) = self.pending {
+            self.pending = None;
+            self.respond(&probe::metrics_response(text));
             self.run(connection, context);
         }
     }
@@ -270,7 +271,7 @@ impl HttpSession {
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let bytes = std::mem::take(self.http.output());
         if !bytes.is_empty() {
-            if let Some(Asked::Gateway(call)) = &mut self.asked {
+            if let Some(Pending::Gateway(call)) = &mut self.pending {
                 call.credit(context);
             }
             // Requests behind the one that was answered may have waited for room.
@@ -282,7 +283,7 @@ impl HttpSession {
 
     pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
         self.http.tick(context.now_us / 1_000);
-        self.go_on((connection, self.number), context, |call, http, context| {
+        self.with_call((connection, self.number), context, |call, http, context| {
             if call.is_late(context.now_us) {
                 call.fail(&DEADLINE_EXCEEDED, http, context);
             }
@@ -297,20 +298,20 @@ impl HttpSession {
     /// No call begins any more.
     pub fn drain(&mut self) {
         self.http.drain();
-        if self.asked.take_if(|asked| matches!(asked, Asked::Upgraded(_))).is_some() {
+        if self.pending.take_if(|asked| matches!(asked, Pending::Upgraded(_))).is_some() {
             gateway::refuse(&mut self.http, &STOPPED);
         }
     }
 
     /// Tells a call that still runs that the member stops.
     pub fn end_call(&mut self, connection: ConnectionId, context: &mut Context) {
-        self.go_on((connection, self.number), context, |call, http, context| {
+        self.with_call((connection, self.number), context, |call, http, context| {
             call.fail(&STOPPED, http, context);
         });
     }
 
     pub fn is_finished(&self) -> bool {
-        self.asked.is_none() && self.http.is_finished()
+        self.pending.is_none() && self.http.is_finished()
     }
 
     /// Bytes of answers that wait for the client.
@@ -319,15 +320,15 @@ impl HttpSession {
     }
 
     /// Whether a probe waits for its answer.
-    pub fn is_probed(&self) -> bool {
-        matches!(self.asked, Some(Asked::Probe(_)))
+    pub fn has_pending_probe(&self) -> bool {
+        matches!(self.pending, Some(Pending::Probe(_)))
     }
 
     pub fn wants_input(&self) -> bool {
-        !self.is_probed() && self.http.wants_input()
+        !self.has_pending_probe() && self.http.wants_input()
     }
 
-    fn respond(&mut self, reply: &HttpReply) {
+    fn respond(&mut self, reply: &HttpResponse) {
         if reply.status == 405 {
             self.http.set_header("Allow", "GET".to_string());
         }

@@ -6,7 +6,7 @@
 
 use api::{AlarmType, Member};
 
-use crate::call::{Answer, Call, Claim, HealthReport, Outcome, Status, Unavailable};
+use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable};
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
@@ -51,7 +51,7 @@ pub struct Checks {
 /// An HTTP answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct HttpReply {
+pub struct HttpResponse {
     pub status: u16,
     pub content_type: &'static str,
     pub body: Vec<u8>,
@@ -112,12 +112,12 @@ fn checks_of(path: &str) -> Option<Vec<&'static str>> {
 
 impl Probe {
     /// What it is on the clients' port: members are told on the peers' alone.
-    pub fn of_clients(self) -> Probe {
+    pub fn on_client_port(self) -> Probe {
         if self == Probe::Members { Probe::NotFound } else { self }
     }
 
     /// What it is on the peers' port, where there are members and versions only.
-    pub fn of_peers(self) -> Probe {
+    pub fn on_peer_port(self) -> Probe {
         match self {
             Probe::Version | Probe::Members | Probe::MethodNotAllowed => self,
             _ => Probe::NotFound,
@@ -125,16 +125,16 @@ impl Probe {
     }
 
     /// Asks for what the answer is made of; the answer itself, if it needs nothing.
-    pub(crate) fn ask(
+    pub(crate) fn start(
         &self,
         (connection, number): (ConnectionId, u64),
         context: &mut Context,
-    ) -> Option<HttpReply> {
+    ) -> Option<HttpResponse> {
         let as_member = |call| Call::Claimed(Claim::Member, Box::new(call));
         let call = match self {
-            Probe::Version => return Some(version_reply(context)),
-            Probe::NotFound => return Some(not_found_reply()),
-            Probe::MethodNotAllowed => return Some(method_not_allowed_reply()),
+            Probe::Version => return Some(version_response(context)),
+            Probe::NotFound => return Some(not_found_response()),
+            Probe::MethodNotAllowed => return Some(method_not_allowed_response()),
             Probe::Metrics => {
                 // One text answers all streams of a connection.
                 if context.metrics_reads.last() != Some(&connection.0) {
@@ -146,7 +146,7 @@ impl Probe {
             Probe::Members => as_member(Call::MemberList { serializable: true }),
             Probe::Health { .. } | Probe::Checks(_) => {
                 let serializable = !self.needs_linearizable_read();
-                Call::Health { serializable, spared_by: self.alarms_that_count() }
+                Call::Health { serializable, skip_read_on: self.alarms_that_count() }
             }
         };
         context.call(connection, number, call);
@@ -154,19 +154,23 @@ impl Probe {
     }
 
     /// The answer, made of what the replica says.
-    pub(crate) fn reply_to(&self, answer: &Answer, context: &mut Context) -> HttpReply {
+    pub(crate) fn response_from(
+        &self,
+        answer: &CallResponse,
+        context: &mut Context,
+    ) -> HttpResponse {
         match (self, &answer.outcome) {
-            (Probe::Members, Outcome::MemberList(members)) => members_reply(members),
-            (_, Outcome::Failed(why)) => failed_reply(*why),
+            (Probe::Members, Outcome::MemberList(members)) => members_response(members),
+            (_, Outcome::Failed(why)) => failed_response(*why),
             (Probe::Vars, Outcome::Status(status)) => {
-                vars_reply(context.config.member_id, answer.raft_term, status)
+                vars_response(context.config.member_id, answer.raft_term, status)
             }
             (Probe::Health { exclude, serializable }, Outcome::Health(report)) => {
-                let reply = health_reply(exclude, !serializable, report);
+                let reply = health_response(exclude, !serializable, report);
                 context.metrics.add(health_scalar(&reply), 1);
                 reply
             }
-            (Probe::Checks(checks), Outcome::Health(report)) => checks_reply(checks, report),
+            (Probe::Checks(checks), Outcome::Health(report)) => checks_response(checks, report),
             (asked, outcome) => unreachable!("{outcome:?} is no answer to {asked:?}"),
         }
     }
@@ -192,7 +196,7 @@ impl Probe {
 }
 
 /// The answer of /version.
-fn version_reply(context: &Context) -> HttpReply {
+fn version_response(context: &Context) -> HttpResponse {
     let server_version = &context.config.server_version;
     let (release, version) = (crate::config::RELEASE, context.cluster_version);
     let version_max = api::ClusterVersion::NEWEST;
@@ -202,11 +206,11 @@ fn version_reply(context: &Context) -> HttpReply {
          \"storage\":\"{cluster}\",\"corestone\":{{\"release\":\"{release}\",\
          \"clusterVersion\":{version},\"clusterVersionMax\":{version_max}}}}}"
     );
-    HttpReply { status: 200, content_type: JSON, body: body.into_bytes() }
+    HttpResponse { status: 200, content_type: JSON, body: body.into_bytes() }
 }
 
 /// The answer of /debug/vars: of Go's variables those that are Raft's.
-fn vars_reply(member_id: u64, raft_term: u64, status: &Status) -> HttpReply {
+fn vars_response(member_id: u64, raft_term: u64, status: &Status) -> HttpResponse {
     let state = match status.leader {
         leader if leader == member_id => "StateLeader",
         0 => "StateCandidate",
@@ -217,14 +221,14 @@ fn vars_reply(member_id: u64, raft_term: u64, status: &Status) -> HttpReply {
          \"lead\":\"{:x}\",\"raftState\":\"{state}\",\"applied\":{}}}}}\n",
         status.raft_index, status.leader, status.raft_applied_index
     );
-    HttpReply { status: 200, content_type: JSON, body: body.into_bytes() }
+    HttpResponse { status: 200, content_type: JSON, body: body.into_bytes() }
 }
 
 /// The answer of /members.
-fn members_reply(members: &[Member]) -> HttpReply {
+fn members_response(members: &[Member]) -> HttpResponse {
     let listed: Vec<_> = members.iter().map(member_json).collect();
     let body = format!("[{}]\n", listed.join(","));
-    HttpReply { status: 200, content_type: JSON, body: body.into_bytes() }
+    HttpResponse { status: 200, content_type: JSON, body: body.into_bytes() }
 }
 
 fn member_json(member: &Member) -> String {
@@ -263,28 +267,32 @@ fn quoted(text: &str) -> String {
 }
 
 /// The answer for a path that is not there.
-fn not_found_reply() -> HttpReply {
-    HttpReply { status: 404, content_type: TEXT, body: b"404 page not found\n".to_vec() }
+fn not_found_response() -> HttpResponse {
+    HttpResponse { status: 404, content_type: TEXT, body: b"404 page not found\n".to_vec() }
 }
 
 /// The answer for what cannot be told now.
-pub fn failed_reply(why: Unavailable) -> HttpReply {
+pub fn failed_response(why: Unavailable) -> HttpResponse {
     let body = format!("{}\n", crate::session::status_of(why).message);
-    HttpReply { status: 503, content_type: TEXT, body: body.into_bytes() }
+    HttpResponse { status: 503, content_type: TEXT, body: body.into_bytes() }
 }
 
 /// The answer for another verb than GET.
-fn method_not_allowed_reply() -> HttpReply {
-    HttpReply { status: 405, content_type: TEXT, body: b"Method Not Allowed\n".to_vec() }
+fn method_not_allowed_response() -> HttpResponse {
+    HttpResponse { status: 405, content_type: TEXT, body: b"Method Not Allowed\n".to_vec() }
 }
 
 /// The answer of /metrics.
-pub fn metrics_reply(text: Vec<u8>) -> HttpReply {
-    HttpReply { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body: text }
+pub fn metrics_response(text: Vec<u8>) -> HttpResponse {
+    HttpResponse {
+        status: 200,
+        content_type: "text/plain; version=0.0.4; charset=utf-8",
+        body: text,
+    }
 }
 
 /// What an answer of /health counts as.
-fn health_scalar(reply: &HttpReply) -> Scalar {
+fn health_scalar(reply: &HttpResponse) -> Scalar {
     match reply.status {
         200 => Scalar::HealthSuccess,
         _ => Scalar::HealthFailures,
@@ -292,7 +300,7 @@ fn health_scalar(reply: &HttpReply) -> Scalar {
 }
 
 /// The answer of /health: its value is a string, as in etcd.
-fn health_reply(exclude: &[String], needs_leader: bool, report: &HealthReport) -> HttpReply {
+fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport) -> HttpResponse {
     let alarm = report.alarms.iter().find(|alarm| {
         let name = alarm_name(**alarm);
         !exclude.iter().any(|excluded| excluded == name)
@@ -310,11 +318,11 @@ fn health_reply(exclude: &[String], needs_leader: bool, report: &HealthReport) -
     let body = format!("{{\"health\":\"{is_well}\",\"reason\":\"{reason}\"}}");
     let status = if is_well { 200 } else { 503 };
     // etcd sends this JSON as text.
-    HttpReply { status, content_type: TEXT, body: body.into_bytes() }
+    HttpResponse { status, content_type: TEXT, body: body.into_bytes() }
 }
 
 /// The answer of /livez and /readyz.
-fn checks_reply(checks: &Checks, report: &HealthReport) -> HttpReply {
+fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
     let mut lines = String::new();
     let mut is_well = true;
     for name in &checks.names {
@@ -337,7 +345,7 @@ fn checks_reply(checks: &Checks, report: &HealthReport) -> HttpReply {
         "ok\n".to_string()
     };
     let status = if is_well { 200 } else { 503 };
-    HttpReply { status, content_type: TEXT, body: body.into_bytes() }
+    HttpResponse { status, content_type: TEXT, body: body.into_bytes() }
 }
 
 fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
@@ -364,36 +372,36 @@ fn alarm_name(alarm: AlarmType) -> &'static str {
 mod tests {
     use super::*;
 
-    fn body(reply: &HttpReply) -> &str {
+    fn body(reply: &HttpResponse) -> &str {
         std::str::from_utf8(&reply.body).unwrap()
     }
 
     #[test]
     fn health_names_the_first_reason() {
         let mut report = HealthReport { has_leader: true, ..HealthReport::default() };
-        assert_eq!(body(&health_reply(&[], true, &report)), r#"{"health":"true","reason":""}"#);
+        assert_eq!(body(&health_response(&[], true, &report)), r#"{"health":"true","reason":""}"#);
         report.alarms.push(AlarmType::NoSpace);
-        let reply = health_reply(&[], true, &report);
+        let reply = health_response(&[], true, &report);
         assert_eq!(
             (reply.status, body(&reply)),
             (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#)
         );
-        assert_eq!(health_reply(&["NOSPACE".to_string()], true, &report).status, 200);
+        assert_eq!(health_response(&["NOSPACE".to_string()], true, &report).status, 200);
     }
 
     #[test]
-    fn checks_show_their_lines_when_asked_or_when_bad() {
+    fn checks_are_listed_when_verbose_or_failing() {
         let Probe::Checks(checks) = parse(b"GET", b"/readyz?verbose&exclude=non_learner") else {
             panic!("a check");
         };
         let mut report = HealthReport { has_leader: true, ..HealthReport::default() };
-        let well = checks_reply(&checks, &report);
+        let well = checks_response(&checks, &report);
         assert_eq!(
             body(&well),
             "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
         );
         report.alarms.push(AlarmType::Corrupt);
-        let bad = checks_reply(&checks, &report);
+        let bad = checks_response(&checks, &report);
         assert_eq!(bad.status, 503);
         assert!(body(&bad).starts_with("[-]data_corruption failed: "));
         let Probe::Checks(checks) = parse(b"GET", b"/readyz/non_learner") else {
@@ -401,7 +409,7 @@ mod tests {
         };
         let report = HealthReport { is_learner: true, ..HealthReport::default() };
         let line = "[-]non_learner failed: not supported for learner\n";
-        assert_eq!(body(&checks_reply(&checks, &report)), line);
+        assert_eq!(body(&checks_response(&checks, &report)), line);
     }
 
     #[test]
@@ -416,14 +424,14 @@ mod tests {
         };
         let fresh = Member { id: 6, is_learner: true, ..Member::default() };
         assert_eq!(
-            body(&members_reply(&[started, fresh])),
+            body(&members_response(&[started, fresh])),
             "[{\"id\":5,\"peerURLs\":[\"http://a:1\"],\"name\":\"a\\\"b\",\
              \"clientURLs\":[\"http://a:2\"]},{\"id\":6,\"peerURLs\":[],\"isLearner\":true}]\n"
         );
     }
 
     #[test]
-    fn other_paths_and_verbs_are_told_apart() {
+    fn unknown_paths_and_wrong_verbs_are_distinguished() {
         assert_eq!(parse(b"GET", b"/v2/keys"), Probe::NotFound);
         assert_eq!(parse(b"POST", b"/livez"), Probe::MethodNotAllowed);
         assert_eq!(parse(b"GET", b"/livez/nothing"), Probe::NotFound);

@@ -10,61 +10,64 @@ use net::etcd::proto::{etcdserverpb as pb, mvccpb};
 use pb::response_op::Response as OneOp;
 use prost::Message;
 
-use crate::model::{Answer, OpAnswer, RangeAnswer};
+use crate::model::{OpResponse, RangeResponse, Response};
 
 /// Revision and answer in the message of a call.
-pub fn answer_of(method: Method, message: &[u8]) -> (i64, Answer) {
+pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
     match method {
         Method::Range => {
             let told: pb::RangeResponse = decode(message);
-            (revision(&told.header), Answer::Range(range(told)))
+            (revision(&told.header), Response::Range(range(told)))
         }
         Method::Put => {
             let told: pb::PutResponse = decode(message);
-            (revision(&told.header), Answer::Put { previous: kvs(&told.prev_kv) })
+            (revision(&told.header), Response::Put { previous: kvs(&told.prev_kv) })
         }
         Method::DeleteRange => {
             let told: pb::DeleteRangeResponse = decode(message);
             let previous = kvs(&told.prev_kvs);
-            (revision(&told.header), Answer::Delete { deleted: told.deleted, previous })
+            (revision(&told.header), Response::Delete { deleted: told.deleted, previous })
         }
         Method::Txn => {
             let told: pb::TxnResponse = decode(message);
             let answers = told.responses.into_iter().map(op).collect();
-            (revision(&told.header), Answer::Txn { is_success: told.succeeded, answers })
+            (
+                revision(&told.header),
+                Response::Txn { is_success: told.succeeded, responses: answers },
+            )
         }
         Method::Compact => {
             let told: pb::CompactionResponse = decode(message);
-            (revision(&told.header), Answer::Compact)
+            (revision(&told.header), Response::Compact)
         }
-        lease => lease_answer(lease, message),
+        lease => lease_response(lease, message),
     }
 }
 
-fn lease_answer(method: Method, message: &[u8]) -> (i64, Answer) {
+fn lease_response(method: Method, message: &[u8]) -> (i64, Response) {
     match method {
         Method::LeaseGrant => {
             let told: pb::LeaseGrantResponse = decode(message);
             assert_eq!(told.error, "", "never set");
-            (revision(&told.header), Answer::LeaseGrant { id: told.id, ttl_s: told.ttl })
+            (revision(&told.header), Response::LeaseGrant { id: told.id, ttl_s: told.ttl })
         }
         Method::LeaseRevoke => {
             let told: pb::LeaseRevokeResponse = decode(message);
-            (revision(&told.header), Answer::LeaseRevoke)
+            (revision(&told.header), Response::LeaseRevoke)
         }
         Method::LeaseKeepAlive => {
             let told: pb::LeaseKeepAliveResponse = decode(message);
-            (revision(&told.header), Answer::LeaseKeepAlive { id: told.id, ttl_s: told.ttl })
+            (revision(&told.header), Response::LeaseKeepAlive { id: told.id, ttl_s: told.ttl })
         }
         Method::LeaseTimeToLive => {
             let told: pb::LeaseTimeToLiveResponse = decode(message);
             let (id, ttl_s, granted_ttl_s) = (told.id, told.ttl, told.granted_ttl);
-            (revision(&told.header), Answer::LeaseTimeToLive { id, ttl_s, granted_ttl_s })
+            (revision(&told.header), Response::LeaseTimeToLive { id, ttl_s, granted_ttl_s })
         }
         Method::LeaseLeases => {
             let told: pb::LeaseLeasesResponse = decode(message);
             let ids = told.leases.iter().map(|lease| lease.id).collect();
-            (revision(&told.header), Answer::Leases(ids))
+            (revision(&told.header), Response::Leases(ids))
         }
         other => panic!("nobody calls {other:?}"),
     }
@@ -111,8 +114,8 @@ fn kv(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
     }
 }
 
-fn range(told: pb::RangeResponse) -> RangeAnswer {
-    RangeAnswer { kvs: kvs(&told.kvs), is_more: told.more, count: told.count }
+fn range(told: pb::RangeResponse) -> RangeResponse {
+    RangeResponse { kvs: kvs(&told.kvs), is_more: told.more, count: told.count }
 }
 
 /// Headers of single operations name a revision and nobody.
@@ -120,23 +123,23 @@ fn op_revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("every answer has a header").revision
 }
 
-fn op(told: pb::ResponseOp) -> OpAnswer {
+fn op(told: pb::ResponseOp) -> OpResponse {
     match told.response.expect("an answer of one kind") {
         OneOp::ResponseRange(told) => {
-            OpAnswer::Range { revision: op_revision(&told.header), range: range(told) }
+            OpResponse::Range { revision: op_revision(&told.header), range: range(told) }
         }
         OneOp::ResponsePut(told) => {
             let revision = op_revision(&told.header);
-            OpAnswer::Put { revision, previous: kvs(&told.prev_kv) }
+            OpResponse::Put { revision, previous: kvs(&told.prev_kv) }
         }
-        OneOp::ResponseDeleteRange(told) => OpAnswer::Delete {
+        OneOp::ResponseDeleteRange(told) => OpResponse::Delete {
             revision: op_revision(&told.header),
             deleted: told.deleted,
             previous: kvs(&told.prev_kvs),
         },
-        OneOp::ResponseTxn(told) => OpAnswer::Txn {
+        OneOp::ResponseTxn(told) => OpResponse::Txn {
             is_success: told.succeeded,
-            answers: told.responses.into_iter().map(op).collect(),
+            responses: told.responses.into_iter().map(op).collect(),
         },
     }
 }

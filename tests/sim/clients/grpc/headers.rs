@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_what_a_decoder_reads_while_its_table_turns_over() {
+    fn header_blocks_decode_while_the_dynamic_table_evicts() {
         for uses_table in [false, true] {
             let mut headers = CallHeaders::new(uses_table);
             let mut decoder = Decoder::new(HEADER_TABLE_SIZE_BYTES_MAX, 1);

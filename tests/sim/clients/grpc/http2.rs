@@ -17,7 +17,7 @@ use super::headers::CallHeaders;
 
 /// How a client uses the protocol.
 #[derive(Clone, Debug)]
-pub struct Manners {
+pub struct Http2Options {
     /// It keeps header fields in the member's table.
     pub uses_table: bool,
     /// It lets the member keep some in its own.
@@ -55,12 +55,12 @@ struct Stream {
     is_closed: bool,
     /// What the member may send yet, and what was taken and is not given back.
     credit_bytes: i64,
-    taken_bytes: i64,
+    consumed_bytes: i64,
 }
 
 /// See the file's head.
 pub struct Http2 {
-    manners: Manners,
+    options: Http2Options,
     headers: CallHeaders,
     decoder: Decoder,
     output: Vec<u8>,
@@ -75,13 +75,13 @@ pub struct Http2 {
     window_bytes: i64,
     frame_size_bytes_max: usize,
     credit_bytes: i64,
-    taken_bytes: i64,
-    is_greeted: bool,
+    consumed_bytes: i64,
+    is_established: bool,
 }
 
 impl Http2 {
     /// A connection at its beginning: preface and settings are in the output.
-    pub fn new(manners: Manners) -> Http2 {
+    pub fn new(manners: Http2Options) -> Http2 {
         let table = if manners.allows_table { HEADER_TABLE_SIZE_BYTES_MAX } else { 0 };
         let mut output = frame::PREFACE.to_vec();
         let settings = [
@@ -98,7 +98,7 @@ impl Http2 {
             headers: CallHeaders::new(manners.uses_table),
             decoder: Decoder::new(table, 1),
             credit_bytes: manners.connection_window_bytes,
-            manners,
+            options: manners,
             output,
             inbound: Vec::new(),
             block: None,
@@ -107,14 +107,14 @@ impl Http2 {
             window_bytes_initial: DEFAULT_WINDOW_BYTES,
             window_bytes: DEFAULT_WINDOW_BYTES,
             frame_size_bytes_max: FRAME_SIZE_BYTES_MAX,
-            taken_bytes: 0,
-            is_greeted: false,
+            consumed_bytes: 0,
+            is_established: false,
         }
     }
 
     /// Whether the member's settings came.
-    pub fn is_greeted(&self) -> bool {
-        self.is_greeted
+    pub fn is_established(&self) -> bool {
+        self.is_established
     }
 
     /// Opens a stream and returns its number.
@@ -129,8 +129,8 @@ impl Http2 {
             unsent: Vec::new(),
             is_last: false,
             is_closed: false,
-            credit_bytes: i64::from(self.manners.window_bytes),
-            taken_bytes: 0,
+            credit_bytes: i64::from(self.options.window_bytes),
+            consumed_bytes: 0,
         };
         self.streams.insert(id, stream);
         id
@@ -156,20 +156,20 @@ impl Http2 {
 
     /// Time has passed.
     pub fn tick(&mut self) {
-        self.make_room();
+        self.send_window_updates();
     }
 
     /// Bytes to send.
     pub fn take_output(&mut self) -> Vec<u8> {
-        if !self.manners.is_slow {
-            self.make_room();
+        if !self.options.is_slow {
+            self.send_window_updates();
         }
         std::mem::take(&mut self.output)
     }
 
     /// Gives back what was taken, in portions. Not as soon as a frame came: a member that sends
     /// more than it may would be given the right to while it is read.
-    fn make_room(&mut self) {
+    fn send_window_updates(&mut self) {
         let output = &mut self.output;
         let mut portion = |id: u32, taken_bytes: &mut i64, window_bytes: i64| {
             if 2 * *taken_bytes < window_bytes {
@@ -178,11 +178,11 @@ impl Http2 {
             frame::write_window_update(StreamId(id), *taken_bytes, output);
             std::mem::take(taken_bytes)
         };
-        let window_bytes = self.manners.connection_window_bytes;
-        self.credit_bytes += portion(0, &mut self.taken_bytes, window_bytes);
+        let window_bytes = self.options.connection_window_bytes;
+        self.credit_bytes += portion(0, &mut self.consumed_bytes, window_bytes);
         for (id, stream) in &mut self.streams {
-            let window_bytes = i64::from(self.manners.window_bytes);
-            stream.credit_bytes += portion(*id, &mut stream.taken_bytes, window_bytes);
+            let window_bytes = i64::from(self.options.window_bytes);
+            stream.credit_bytes += portion(*id, &mut stream.consumed_bytes, window_bytes);
         }
     }
 
@@ -206,7 +206,7 @@ impl Http2 {
         let id = header.stream.0;
         let is_block = self.block.is_some();
         assert_eq!(is_block, header.kind == kind::CONTINUATION, "blocks stay whole: {header:?}");
-        assert!(self.is_greeted || header.kind == kind::SETTINGS, "settings first: {header:?}");
+        assert!(self.is_established || header.kind == kind::SETTINGS, "settings first: {header:?}");
         assert!(id < self.next_stream, "a stream that nobody opened: {header:?}");
         match header.kind {
             kind::DATA => self.on_data(header, payload, on_event),
@@ -247,12 +247,12 @@ impl Http2 {
         let (id, size_bytes) = (header.stream.0, payload.len() as i64);
         self.credit_bytes -= size_bytes;
         assert!(0 <= self.credit_bytes, "more than the connection's window");
-        self.taken_bytes += size_bytes;
+        self.consumed_bytes += size_bytes;
         // Streams that were given up are still sent to for a while.
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.credit_bytes -= size_bytes;
         assert!(0 <= stream.credit_bytes, "more than the window of stream {id}");
-        stream.taken_bytes += size_bytes;
+        stream.consumed_bytes += size_bytes;
         on_event(Event::Data(id, payload.to_vec()));
     }
 
@@ -312,7 +312,7 @@ impl Http2 {
                 _ => {}
             }
         }
-        self.is_greeted = true;
+        self.is_established = true;
         frame::write(kind::SETTINGS, flag::ACK, StreamId(0), &[], &mut self.output);
         self.pump_all();
     }

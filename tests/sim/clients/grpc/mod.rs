@@ -12,4 +12,4 @@ pub mod http2;
 pub mod request;
 pub mod session;
 
-pub use session::{Habits, Session};
+pub use session::{GrpcOptions, Session};

@@ -11,7 +11,7 @@ use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use prost::Message;
 
-use crate::model::watch::Interest;
+use crate::model::watch::WatchSpec;
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 
 /// The method that a request calls, and its message.
@@ -44,7 +44,7 @@ pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
 }
 
 /// A watch under a number.
-pub fn watch(interest: &Interest, start_revision: i64, watch_id: i64) -> Vec<u8> {
+pub fn watch(interest: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8> {
     let mut filters = Vec::new();
     if interest.is_without_puts {
         filters.push(FilterType::Noput as i32);

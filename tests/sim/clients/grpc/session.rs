@@ -11,44 +11,44 @@ use api::EventList;
 use net::etcd::method::Method;
 use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 
-use super::http2::{Event, Http2, Manners};
+use super::http2::{Event, Http2, Http2Options};
 use super::{answer, request};
-use crate::check::watches::Told;
-use crate::model::watch::Interest;
+use crate::check::watches::WatchMessage;
+use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request};
-use crate::sim::clients::protocol::Said;
+use crate::sim::clients::protocol::Incoming;
 use crate::sim::random::Random;
 
 /// How a client calls.
 #[derive(Clone, Debug)]
-pub struct Habits {
+pub struct GrpcOptions {
     /// How it uses the protocol below.
-    pub manners: Manners,
+    pub http2: Http2Options,
     /// Its calls need a leader.
-    pub has_leader: bool,
+    pub requires_leader: bool,
     /// Each renewal has a stream of its own.
-    pub renews_apart: bool,
+    pub has_stream_per_renewal: bool,
 }
 
-impl Habits {
+impl GrpcOptions {
     /// Those of some client. One that takes in much at a time (`is_vast`) has windows to match:
     /// through small ones a read of everything takes a round trip for each.
-    pub fn draw(random: &mut Random, is_vast: bool) -> Habits {
+    pub fn draw(random: &mut Random, is_vast: bool) -> GrpcOptions {
         let windows: &[(u32, i64)] = match is_vast {
             true => &[(1 << 20, 4 << 20), (4 << 20, 200_000)],
             false => &[(65_535, 65_535), (65_535, 65_535), (4_096, 65_535), (1 << 20, 65_535)],
         };
         let (window_bytes, connection_window_bytes) = *random.pick(windows);
-        Habits {
-            manners: Manners {
+        GrpcOptions {
+            http2: Http2Options {
                 uses_table: random.chance(500),
                 allows_table: random.chance(700),
                 window_bytes,
                 connection_window_bytes,
                 is_slow: !is_vast && random.chance(300),
             },
-            has_leader: random.chance(300),
-            renews_apart: random.chance(300),
+            requires_leader: random.chance(300),
+            has_stream_per_renewal: random.chance(300),
         }
     }
 }
@@ -70,12 +70,12 @@ struct Stream {
     purpose: Purpose,
     /// What came of a message that is not whole.
     partial: Vec<u8>,
-    answers: usize,
+    responses: usize,
 }
 
 /// See the file's head.
 pub struct Session {
-    habits: Habits,
+    options: GrpcOptions,
     http2: Http2,
     streams: BTreeMap<u32, Stream>,
     /// The stream that renewals share, once there is one.
@@ -97,10 +97,10 @@ const WATCH_ID: i64 = 7;
 
 impl Session {
     /// A connection at its beginning.
-    pub fn new(habits: Habits) -> Session {
+    pub fn new(habits: GrpcOptions) -> Session {
         Session {
-            http2: Http2::new(habits.manners.clone()),
-            habits,
+            http2: Http2::new(habits.http2.clone()),
+            options: habits,
             streams: BTreeMap::new(),
             renewals: None,
             watch: None,
@@ -110,17 +110,17 @@ impl Session {
     }
 
     /// Whether requests may be made.
-    pub fn is_greeted(&self) -> bool {
-        self.http2.is_greeted()
+    pub fn is_established(&self) -> bool {
+        self.http2.is_established()
     }
 
     /// How it calls.
-    pub fn habits(&self) -> &Habits {
-        &self.habits
+    pub fn options(&self) -> &GrpcOptions {
+        &self.options
     }
 
     /// Whether the member takes more calls.
-    pub fn takes_calls(&self) -> bool {
+    pub fn accepts_calls(&self) -> bool {
         !self.is_over
     }
 
@@ -142,7 +142,7 @@ impl Session {
         if method != Method::LeaseKeepAlive {
             let stream = self.open(method, Purpose::Call { id, method }, timeout_ms);
             self.send(stream, &message, true);
-        } else if self.habits.renews_apart {
+        } else if self.options.has_stream_per_renewal {
             let only = Purpose::Renewals(VecDeque::from([id]));
             let stream = self.open(method, only, timeout_ms);
             self.send(stream, &message, true);
@@ -173,7 +173,7 @@ impl Session {
     }
 
     /// Opens the watch.
-    pub fn watch(&mut self, interest: &Interest, start_revision: i64) {
+    pub fn watch(&mut self, interest: &WatchSpec, start_revision: i64) {
         assert_eq!(self.watch, None, "one on a connection");
         let stream = self.open(Method::Watch, Purpose::Watch, None);
         self.watch = Some(stream);
@@ -181,7 +181,7 @@ impl Session {
     }
 
     /// Asks the watch how far it is.
-    pub fn ask_progress(&mut self) {
+    pub fn request_progress(&mut self) {
         if let Some(stream) = self.watch {
             self.send(stream, &request::progress(), false);
         }
@@ -189,14 +189,14 @@ impl Session {
 
     fn open(&mut self, method: Method, purpose: Purpose, timeout_ms: Option<u64>) -> u32 {
         let mut metadata = Vec::new();
-        if self.habits.has_leader {
+        if self.options.requires_leader {
             metadata.push(("hasleader", "true".to_string()));
         }
         if let Some(timeout_ms) = timeout_ms {
             metadata.push(("grpc-timeout", format!("{timeout_ms}m")));
         }
         let id = self.http2.open(method.path(), &metadata);
-        self.streams.insert(id, Stream { purpose, partial: Vec::new(), answers: 0 });
+        self.streams.insert(id, Stream { purpose, partial: Vec::new(), responses: 0 });
         id
     }
 
@@ -207,7 +207,7 @@ impl Session {
     }
 
     /// Takes bytes of the member.
-    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Said)) {
+    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) {
         let mut events = Vec::new();
         self.http2.feed(bytes, &mut |event| events.push(event));
         for event in events {
@@ -223,11 +223,11 @@ impl Session {
         }
         // What is under way is answered before the member closes.
         if self.is_over && self.streams.is_empty() {
-            on_said(Said::Over);
+            on_said(Incoming::Finished);
         }
     }
 
-    fn on_data(&mut self, id: u32, bytes: &[u8], on_said: &mut dyn FnMut(Said)) {
+    fn on_data(&mut self, id: u32, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.partial.extend_from_slice(bytes);
         while let Some(stream) = self.streams.get_mut(&id) {
@@ -238,49 +238,49 @@ impl Session {
                 return;
             }
             let message: Vec<u8> = stream.partial.drain(..end).skip(PREFIX_SIZE_BYTES).collect();
-            stream.answers += 1;
+            stream.responses += 1;
             match &mut stream.purpose {
                 Purpose::Call { id, method } => {
-                    assert_eq!(stream.answers, 1, "one call, one answer");
-                    let (revision, answer) = answer::answer_of(*method, &message);
-                    on_said(Said::Done { id: *id, revision, answer });
+                    assert_eq!(stream.responses, 1, "one call, one answer");
+                    let (revision, answer) = answer::response_of(*method, &message);
+                    on_said(Incoming::Done { id: *id, revision, response: answer });
                 }
                 Purpose::Renewals(ids) => {
-                    let (revision, answer) = answer::answer_of(Method::LeaseKeepAlive, &message);
+                    let (revision, answer) = answer::response_of(Method::LeaseKeepAlive, &message);
                     let id = ids.pop_front().expect("an answer for each renewal");
-                    on_said(Said::Done { id, revision, answer });
+                    on_said(Incoming::Done { id, revision, response: answer });
                 }
                 Purpose::Watch => self.on_watch(&message, on_said),
             }
         }
     }
 
-    fn on_watch(&mut self, message: &[u8], on_said: &mut dyn FnMut(Said)) {
+    fn on_watch(&mut self, message: &[u8], on_said: &mut dyn FnMut(Incoming)) {
         let told = answer::watch(message);
         let revision = answer::revision(&told.header);
         let is_for_all = told.watch_id == -1 && !told.created && !told.canceled;
         if told.watch_id == -1 && told.created && told.canceled {
             // There is no watch, so nothing to judge.
-            return on_said(Said::Over);
+            return on_said(Incoming::Finished);
         }
         assert!(told.watch_id == WATCH_ID || is_for_all, "told of another watch: {told:?}");
         assert!(!told.fragment, "nobody asked for pieces");
         let events: EventList = told.events.iter().map(answer::event).collect();
         if told.created {
             assert!(events.is_empty(), "a watch begins with nothing");
-            on_said(Said::Watch(Told::Created(revision)));
+            on_said(Incoming::Watch(WatchMessage::Created(revision)));
         }
         if told.canceled {
             assert!(events.is_empty(), "a watch ends with nothing");
-            on_said(Said::Watch(Told::Canceled(told.compact_revision)));
-            return on_said(Said::Over);
+            on_said(Incoming::Watch(WatchMessage::Canceled(told.compact_revision)));
+            return on_said(Incoming::Finished);
         }
         if told.created {
             return;
         }
-        on_said(Said::Watch(match events.is_empty() {
-            true => Told::Progress(revision),
-            false => Told::Events(revision, events),
+        on_said(Incoming::Watch(match events.is_empty() {
+            true => WatchMessage::Progress(revision),
+            false => WatchMessage::Events(revision, events),
         }));
     }
 
@@ -289,7 +289,7 @@ impl Session {
         id: u32,
         fields: &[(String, String)],
         is_last: bool,
-        on_said: &mut dyn FnMut(Said),
+        on_said: &mut dyn FnMut(Incoming),
     ) {
         let field = |name: &str| fields.iter().find(|field| field.0 == name).map(|field| &*field.1);
         if !is_last {
@@ -305,16 +305,16 @@ impl Session {
     }
 
     /// A stream is over.
-    fn end(&mut self, id: u32, failure: Option<Failure>, on_said: &mut dyn FnMut(Said)) {
+    fn end(&mut self, id: u32, failure: Option<Failure>, on_said: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.remove(&id) else { return };
         assert!(failure.is_some() || stream.partial.is_empty(), "an answer was cut off");
         match stream.purpose {
             Purpose::Call { id, .. } => match failure {
-                None => assert_eq!(stream.answers, 1, "no answer, and all is well"),
+                None => assert_eq!(stream.responses, 1, "no answer, and all is well"),
                 // A status behind an answer takes it back, which no member does.
                 Some(failure) => {
-                    assert_eq!(stream.answers, 0, "answered, then {failure:?}");
-                    on_said(Said::Failed { id, failure });
+                    assert_eq!(stream.responses, 0, "answered, then {failure:?}");
+                    on_said(Incoming::Failed { id, failure });
                 }
             },
             Purpose::Renewals(ids) => {
@@ -324,10 +324,10 @@ impl Session {
                 assert!(failure.is_some() || ids.is_empty(), "renewals without an answer");
                 for id in ids {
                     let failure = failure.clone().expect("just looked");
-                    on_said(Said::Failed { id, failure });
+                    on_said(Incoming::Failed { id, failure });
                 }
             }
-            Purpose::Watch => on_said(Said::Over),
+            Purpose::Watch => on_said(Incoming::Finished),
         }
     }
 }

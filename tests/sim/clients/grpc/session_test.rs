@@ -1,28 +1,29 @@
 //! The client's side against the shipped one: one member, no world.
 
 use api::{EventType, KvList};
-use shard::input::{ConnectionId, Door};
+use shard::input::{ConnectionId, ListenerKind};
 
 use super::*;
-use crate::model::{Answer, Delete, Put, Range};
+use crate::model::{Delete, Put, Range, Response};
 use crate::sim::member::{SimMember, Storage, config};
 
-struct Talk {
+struct Fixture {
     member: SimMember,
     connection: ConnectionId,
     session: Session,
-    said: Vec<Said>,
+    received: Vec<Incoming>,
 }
 
-impl Talk {
-    fn new(habits: Habits) -> Talk {
+impl Fixture {
+    fn new(habits: GrpcOptions) -> Fixture {
         let storage = Storage::default();
         let mut member = SimMember::start(config(), storage, 1_000_000).expect("it starts");
         member.settle();
-        let connection = member.connect(Door::Client);
-        let mut talk = Talk { member, connection, session: Session::new(habits), said: Vec::new() };
+        let connection = member.connect(ListenerKind::Client);
+        let mut talk =
+            Fixture { member, connection, session: Session::new(habits), received: Vec::new() };
         talk.exchange();
-        assert!(talk.session.is_greeted());
+        assert!(talk.session.is_established());
         talk
     }
 
@@ -38,7 +39,7 @@ impl Talk {
             self.member.settle();
             let bytes = self.member.take_sent(self.connection);
             for piece in bytes.chunks(10_000) {
-                self.session.feed(piece, &mut |said| self.said.push(said));
+                self.session.feed(piece, &mut |said| self.received.push(said));
             }
             if is_quiet && bytes.is_empty() {
                 return;
@@ -46,21 +47,24 @@ impl Talk {
         }
     }
 
-    fn call(&mut self, request: &Request) -> Result<(i64, Answer), Failure> {
+    fn call(&mut self, request: &Request) -> Result<(i64, Response), Failure> {
         let asked = self.session.call(request, None);
         self.exchange();
-        match self.said.pop().expect("the member answers") {
-            Said::Done { id, revision, answer } if id == asked => Ok((revision, answer)),
-            Said::Failed { id, failure } if id == asked => Err(failure),
+        match self.received.pop().expect("the member answers") {
+            Incoming::Done { id, revision, response: answer } if id == asked => {
+                Ok((revision, answer))
+            }
+            Incoming::Failed { id, failure } if id == asked => Err(failure),
             other => panic!("asked {request:?}, told {other:?}"),
         }
     }
 }
 
-fn every_habit() -> Vec<Habits> {
+fn option_samples() -> Vec<GrpcOptions> {
     let mut random = Random::new(1);
-    let mut drawn: Vec<Habits> = (0..6).map(|_| Habits::draw(&mut random, false)).collect();
-    drawn.extend((0..2).map(|_| Habits::draw(&mut random, true)));
+    let mut drawn: Vec<GrpcOptions> =
+        (0..6).map(|_| GrpcOptions::draw(&mut random, false)).collect();
+    drawn.extend((0..2).map(|_| GrpcOptions::draw(&mut random, true)));
     drawn
 }
 
@@ -70,35 +74,35 @@ fn put(key: &str, size_bytes: usize) -> Request {
 }
 
 #[test]
-fn calls_of_every_habit_are_answered_through_windows_of_every_size() {
-    for habits in every_habit() {
-        let mut talk = Talk::new(habits);
+fn calls_succeed_with_all_options_and_window_sizes() {
+    for habits in option_samples() {
+        let mut talk = Fixture::new(habits);
         let revision = talk.call(&put("a", 200_000)).expect("it fits").0;
         let told = talk.call(&put("a", 3)).expect("it fits");
         assert_eq!(told.0, revision + 1);
-        let Answer::Put { previous } = &told.1 else { panic!("{told:?}") };
+        let Response::Put { previous } = &told.1 else { panic!("{told:?}") };
         let previous = previous.first().expect("it was asked for");
         assert_eq!((previous.value.len(), previous.mod_revision), (200_000, revision));
         let range = Range { revision, ..Range::key(b"a") };
         let (_, answer) = talk.call(&Request::Range(range)).expect("it is kept");
-        let Answer::Range(range) = answer else { panic!("{answer:?}") };
+        let Response::Range(range) = answer else { panic!("{answer:?}") };
         assert_eq!((range.count, range.kvs.first().expect("one").value.len()), (1, 200_000));
         let delete = Delete { key: b"b".to_vec(), ..Delete::default() };
         let (_, answer) = talk.call(&Request::Delete(delete)).expect("nothing to do is done");
-        assert_eq!(answer, Answer::Delete { deleted: 0, previous: KvList::default() });
+        assert_eq!(answer, Response::Delete { deleted: 0, previous: KvList::default() });
         let failure = talk.call(&put("", 1)).expect_err("a key is missing");
         assert_eq!((failure.code, &*failure.message), (3, "etcdserver: key is not provided"));
     }
 }
 
 #[test]
-fn renewals_are_answered_in_their_order_on_one_stream_or_many() {
-    for habits in every_habit() {
-        let mut talk = Talk::new(habits);
+fn renewals_complete_in_order_on_one_stream_or_many() {
+    for habits in option_samples() {
+        let mut talk = Fixture::new(habits);
         talk.call(&Request::LeaseGrant { id: 5, ttl_s: 60 }).expect("the id is free");
         let ids = [5, 6, 5].map(|id| talk.session.call(&Request::LeaseKeepAlive { id }, None));
         talk.exchange();
-        let told: Vec<_> = talk.said.drain(..).map(|said| format!("{said:?}")).collect();
+        let told: Vec<_> = talk.received.drain(..).map(|said| format!("{said:?}")).collect();
         for (id, ttl_s) in ids.iter().zip([60, 0, 60]) {
             let is_it = |line: &&String| {
                 line.contains(&format!("id: {id},")) && line.contains(&format!("ttl_s: {ttl_s} }}"))
@@ -109,20 +113,24 @@ fn renewals_are_answered_in_their_order_on_one_stream_or_many() {
 }
 
 #[test]
-fn a_watch_hears_of_changes_and_how_far_it_is() {
-    for habits in every_habit() {
-        let mut talk = Talk::new(habits);
-        talk.session.watch(&Interest::everything(), 0);
+fn a_watch_receives_events_and_progress() {
+    for habits in option_samples() {
+        let mut talk = Fixture::new(habits);
+        talk.session.watch(&WatchSpec::everything(), 0);
         talk.exchange();
-        let Some(Said::Watch(Told::Created(from))) = talk.said.pop() else { panic!("no watch") };
+        let Some(Incoming::Watch(WatchMessage::Created(from))) = talk.received.pop() else {
+            panic!("no watch")
+        };
         let id = talk.session.call(&put("a", 50_000), None);
         talk.exchange();
         let mut heard = None;
         let mut is_done = false;
-        for said in talk.said.drain(..) {
+        for said in talk.received.drain(..) {
             match said {
-                Said::Watch(Told::Events(revision, events)) => heard = Some((revision, events)),
-                Said::Done { id: of, .. } => is_done = of == id,
+                Incoming::Watch(WatchMessage::Events(revision, events)) => {
+                    heard = Some((revision, events))
+                }
+                Incoming::Done { id: of, .. } => is_done = of == id,
                 other => panic!("told {other:?}"),
             }
         }
@@ -131,23 +139,23 @@ fn a_watch_hears_of_changes_and_how_far_it_is() {
         let event = events.event(0);
         assert_eq!((revision, events.len(), event.kv.mod_revision), (from + 1, 1, from + 1));
         assert_eq!((event.event_type, event.kv.value.len()), (EventType::Put, 50_000));
-        talk.session.ask_progress();
+        talk.session.request_progress();
         talk.exchange();
-        let said = talk.said.pop();
+        let said = talk.received.pop();
         assert!(
-            matches!(said, Some(Said::Watch(Told::Progress(at))) if at == from + 1),
+            matches!(said, Some(Incoming::Watch(WatchMessage::Progress(at))) if at == from + 1),
             "{said:?}"
         );
     }
 }
 
 #[test]
-fn a_call_that_is_given_up_is_not_told() {
-    let mut talk = Talk::new(every_habit().remove(0));
+fn an_abandoned_call_gets_no_result() {
+    let mut talk = Fixture::new(option_samples().remove(0));
     let id = talk.session.call(&put("a", 10), None);
     assert!(talk.session.abandon(id) && !talk.session.abandon(id));
     talk.exchange();
-    assert!(talk.said.is_empty(), "{:?}", talk.said);
+    assert!(talk.received.is_empty(), "{:?}", talk.received);
     talk.call(&put("a", 10)).expect("the connection goes on");
 }
 
