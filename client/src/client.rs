@@ -13,13 +13,13 @@ use api::{
 };
 use tokio::time::timeout;
 
+use crate::connection::Body;
 use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::keeper::LeaseKeeper;
-use crate::link::Body;
-use crate::link_task::maintain_connection;
 use crate::options::Options;
 use crate::shared::Shared;
+use crate::tasks::maintain_connection;
 use crate::txn::Txn;
 use crate::watch::{WatchRequest, WatchStream};
 

@@ -47,14 +47,14 @@
 
 mod backoff;
 mod client;
+mod connection;
 mod dial;
 mod error;
 mod keeper;
-mod link;
-mod link_task;
 mod options;
 mod pipeline;
 mod shared;
+mod tasks;
 mod txn;
 mod watch;
 

@@ -13,9 +13,11 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::ResponseHeader;
+use crate::connection::{
+    Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired,
+};
 use crate::dial::Endpoint;
 use crate::error::Error;
-use crate::link::{Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired};
 use crate::options::Options;
 use crate::watch::{OpenedWatch, WatchRequest, WatchTable};
 

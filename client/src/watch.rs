@@ -13,8 +13,8 @@ use api::wire::{Malformed, Request, WatchCreateRequest, WatchFilter, events_cost
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::ResponseHeader;
+use crate::connection::Connection;
 use crate::error::{Error, UNAVAILABLE};
-use crate::link::Connection;
 use crate::shared::Shared;
 use crate::txn::prefix_end;
 

@@ -13,7 +13,7 @@ use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
 use engine::page::meta::{Meta, choose_meta};
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
 use engine::snapshot::{RunRequest, source};
 use engine::wal::record::EntryId;

@@ -14,7 +14,7 @@ pub mod input;
 pub mod io_policy;
 pub mod keyspace;
 pub mod limits;
-pub mod line_budget;
+pub mod log_limiter;
 pub mod metrics;
 mod peers;
 pub mod placement;

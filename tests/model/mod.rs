@@ -5,14 +5,14 @@
 //! only [`store::Store::commit`] does, by one revision at a time.
 //! Source: fact sheet of etcd's behaviour, sections 1 to 7 and 16.
 
-pub mod answer;
 pub mod failure;
 pub mod request;
+pub mod response;
 pub mod store;
 mod txn;
 pub mod watch;
 
-pub use answer::{Kv, OpResponse, RangeResponse, Response};
 pub use failure::Failure;
 pub use request::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
+pub use response::{Kv, OpResponse, RangeResponse, Response};
 pub use store::{Evaluated, Event, Store};

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use api::{KeyValue, KvList, range_contains};
 
-use super::answer::{Kv, RangeResponse, Response};
 use super::failure::{self, Failure};
 use super::request::{Delete, Put, Range, Request};
+use super::response::{Kv, RangeResponse, Response};
 use super::txn;
 
 /// One change of one key.

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use api::range_contains;
 
-use super::answer::{Kv, OpResponse};
 use super::failure::{self, Failure};
 use super::request::{Compare, Delete, Op, Relation, Txn, Value};
+use super::response::{Kv, OpResponse};
 use super::store::{View, check_key, check_put};
 
 /// The branch taken, and those of the transactions in it.

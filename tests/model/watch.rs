@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::{self, EventType, KeyValue, range_contains};
 
-use super::answer::Kv;
+use super::response::Kv;
 use super::store::{Event, Store};
 
 /// What a watch asked for.

@@ -136,7 +136,9 @@ impl Coverage {
             }
             "installed the state of the cluster" => self.add(Counter::SnapshotInstalled),
             "a broken page was repaired from another member" => self.add(Counter::PageRepaired),
-            "refused a peer's connection" if fields.iter().any(|(_, value)| value == "DataDirectory") => {
+            "refused a peer's connection"
+                if fields.iter().any(|(_, value)| value == "DataDirectory") =>
+            {
                 self.add(Counter::DirectoryRefused);
             }
             _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
 use shard::call::Message;

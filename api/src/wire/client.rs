@@ -15,8 +15,8 @@ use super::hello::{ClientHello, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::Reader;
-use super::reply::WireResponseHeader;
 use super::request::Request;
+use super::response::WireResponseHeader;
 use super::watch::{WatchCanceled, decode_events};
 use crate::EventList;
 

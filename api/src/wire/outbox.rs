@@ -11,7 +11,7 @@ use super::frame::{begin_frame, end_frames, push_frame};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::push_text;
-use super::reply::{WireResponse, WireResponseHeader, plain_put_body};
+use super::response::{WireResponse, WireResponseHeader, plain_put_body};
 use super::watch::{WatchCanceled, encode_events};
 use crate::status::{Status, from_reject};
 use crate::{EventList, Response};

@@ -1,8 +1,8 @@
 //! Requests and answers of every kind from a seed, for the tests beside.
 
 use super::cluster::ClusterRequest;
-use super::reply::{LeaseTimeToLive, MemberStatus};
 use super::request::{Password, Request};
+use super::response::{LeaseTimeToLive, MemberStatus};
 use super::watch::{WatchCreateRequest, WatchFilter};
 use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,

@@ -9,10 +9,10 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::Malformed;
 use super::limits::TXN_DEPTH_MAX;
 use super::reader::{Reader, check_reserved, size_field};
-use super::reply;
 use super::request::{
     decode_delete_range, decode_put, decode_range, encode_delete_range, encode_put, encode_range,
 };
+use super::response;
 use crate::{
     Compare, CompareResult, CompareTarget, Operand, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
@@ -246,9 +246,9 @@ pub(super) fn encode_response(response: &TxnResponse, output: &mut Vec<u8>) {
         output.extend_from_slice(OpFields { kind, reserved: [0; 7] }.as_bytes());
         output.extend_from_slice(&revision.to_le_bytes());
         match op {
-            ResponseOp::Range(range) => reply::encode_range(range, output),
-            ResponseOp::Put(put) => reply::encode_put(put, output),
-            ResponseOp::DeleteRange(delete) => reply::encode_delete_range(delete, output),
+            ResponseOp::Range(range) => response::encode_range(range, output),
+            ResponseOp::Put(put) => response::encode_put(put, output),
+            ResponseOp::DeleteRange(delete) => response::encode_delete_range(delete, output),
             ResponseOp::Txn(txn) => encode_response(txn, output),
         }
     }
@@ -284,10 +284,10 @@ fn decode_response_level(
         check_reserved(&fields.reserved)?;
         let revision = reader.fixed::<I64>()?.get();
         responses.push(match fields.kind {
-            KIND_RANGE => ResponseOp::Range(reply::decode_range(reader, revision)?),
-            KIND_PUT => ResponseOp::Put(reply::decode_put(reader, revision)?),
+            KIND_RANGE => ResponseOp::Range(response::decode_range(reader, revision)?),
+            KIND_PUT => ResponseOp::Put(response::decode_put(reader, revision)?),
             KIND_DELETE_RANGE => {
-                ResponseOp::DeleteRange(reply::decode_delete_range(reader, revision)?)
+                ResponseOp::DeleteRange(response::decode_delete_range(reader, revision)?)
             }
             KIND_TXN => ResponseOp::Txn(decode_response_level(reader, revision, depth + 1)?),
             _ => return Err(Malformed::Field("operation")),

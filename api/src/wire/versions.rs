@@ -9,7 +9,7 @@ use super::error::Malformed;
 use super::hello::FEATURE_VERSIONS;
 use super::opcode::Opcode;
 use super::reader::{Reader, push_text};
-use super::reply::WireResponseHeader;
+use super::response::WireResponseHeader;
 
 /// A request that is answered with [`Versions`]. It has no body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
-use super::reply::WireResponseHeader;
+use super::response::WireResponseHeader;
 use crate::{EventList, KvList};
 
 /// Which events a watch leaves out.

@@ -9,6 +9,7 @@ pub(crate) mod cache;
 pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
+mod finish;
 mod freelist;
 #[cfg(test)]
 mod freelist_test;
@@ -18,7 +19,6 @@ pub mod limits;
 pub mod map;
 pub mod meta;
 pub mod node;
-mod seal;
 pub mod store;
 mod table;
 mod verified;

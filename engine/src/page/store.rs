@@ -12,12 +12,13 @@
 use super::arena::Arena;
 use super::cells::CellList;
 use super::checkpoint::CheckpointPlan;
+use super::finish;
+use super::finish::ChecksumProgress;
 use super::freelist::Freelist;
 use super::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, start_page};
 use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
 use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
-use super::seal::{self, ChecksumProgress};
 use super::verified::VerifiedPages;
 
 /// The page file of one group, with the changes of the current interval in its arena.
@@ -234,7 +235,7 @@ impl<M: PageMap> Store<M> {
         assert!(before.page.get() == page.0, "a page carries its own number");
         assert!(before.birth.get() < self.interval);
         let (kind, level) = (before.kind, before.level);
-        seal::renew_header(bytes, copy, self.interval);
+        finish::renew_header(bytes, copy, self.interval);
         assert!((kind, level) == (super::layout::header(bytes).kind, level));
         self.freelist.free_later(page, 1);
         Ok(copy)
@@ -261,7 +262,7 @@ impl<M: PageMap> Store<M> {
         }
         self.arena.set_checksum(page, |image| {
             assert!(super::layout::header(image).level == 0, "only leaves are sealed ahead");
-            seal::checksum_node(image)
+            finish::checksum_node(image)
         });
     }
 
@@ -382,7 +383,7 @@ impl<M: PageMap> Store<M> {
     /// Seals up to `pages_max` pages of the interval, so that its end is short; true when all are.
     /// From the first call to [`Store::end_interval`] nothing may be changed.
     pub fn checksum_some(&mut self, trees: &[Tree], pages_max: u64) -> bool {
-        seal::checksum_some(self, trees, pages_max)
+        finish::checksum_some(self, trees, pages_max)
     }
 
     /// Ends the interval: seals its pages bottom-up, puts the roots' checksums into `trees`, and
@@ -399,7 +400,7 @@ impl<M: PageMap> Store<M> {
     ) -> CheckpointPlan {
         assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
         self.release_images(usize::MAX);
-        let plan = seal::end_interval(self, trees, applied_index, state);
+        let plan = finish::end_interval(self, trees, applied_index, state);
         for write in &plan.writes {
             self.map.forget(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
         }
@@ -496,7 +497,7 @@ pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), Corrupt
 
 /// Reads the freelist of a checkpoint, and its roots.
 fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corruption> {
-    let freelist = seal::read_freelist(map, meta)?;
+    let freelist = finish::read_freelist(map, meta)?;
     for tree in meta.roots() {
         if 0 < tree.height {
             map.pages(tree.root, 1, tree.checksum)?;

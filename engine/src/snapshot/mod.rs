@@ -6,8 +6,8 @@
 //! Replicas are equal page by page at one log position, so a page that the receiver has already
 //! is not sent. Source: storage.md, State transfer; architecture.md, section 6.
 
-pub mod directory;
 mod link;
+pub mod manifest;
 pub mod sink;
 pub mod source;
 

@@ -7,7 +7,6 @@
 
 use super::StreamId;
 use super::application::{Application, InputPurpose, Work};
-use super::clock::Clock;
 use super::flow_control::ReceiveWindow;
 use super::frame::{
     self, ConnectionError, ErrorCode, FrameHeader, HEADER_SIZE_BYTES, PREFACE, flag, kind, setting,
@@ -20,6 +19,7 @@ use super::limits::{
 };
 use super::request::{RequestHead, RequestKind, TAG_ROUTE_MIN};
 use super::stream::AppState;
+use super::timers::Clock;
 use super::transmit::Transmit;
 use crate::grpc::status;
 

@@ -11,7 +11,6 @@
 //! Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK), the gRPC design page.
 
 mod application;
-mod clock;
 mod connection;
 mod control;
 mod deliver;
@@ -25,6 +24,7 @@ mod request;
 mod response;
 mod stream;
 mod stream_map;
+mod timers;
 mod transmit;
 
 pub use application::{Application, HttpRequest, InputPurpose, StreamId, Work};

@@ -6,7 +6,7 @@
 //! of which may grow while the transport has taken none of it.
 //! Source: RFC 9113 sections 5.2 and 6.9; gRPC over HTTP/2, "Responses"; gRPC page, "Traps met".
 
-mod answer;
+mod unary;
 
 use std::collections::VecDeque;
 

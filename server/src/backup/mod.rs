@@ -7,14 +7,14 @@
 
 mod accounts;
 mod contents;
+mod destination;
 mod file;
-mod filling;
 mod new_store;
 mod quoted;
+mod restore;
 #[cfg(test)]
 mod restore_test;
 mod salvage;
-mod site;
 mod versions;
 
 use std::ffi::OsString;
@@ -25,10 +25,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use contents::{Contents, REVISION_MAX};
+use destination::Destination;
 use engine::engine::ApplyError;
 use engine::page::map::Corruption;
 use file::BackupFile;
-use site::Destination;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::ctl::human_size;
@@ -203,8 +203,8 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         .filter(|revision| *revision <= REVISION_MAX)
         .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
     let site = site.prepare(&settings)?;
-    let made = filling::build_member(&settings, &site, &backup, &contents, bump);
-    let filling::Restored { revision, warnings } = made
+    let made = restore::build_member(&settings, &site, &backup, &contents, bump);
+    let restore::Restored { revision, warnings } = made
         .and_then(|restored| site.finish().map(|()| restored))
         .inspect_err(|_| site.roll_back())?;
     for warning in warnings {

@@ -9,7 +9,7 @@ use engine::mvcc::budget::WorkBudget;
 use shard::DEFAULT_GROUP;
 
 use super::SnapshotError;
-use super::site::system;
+use super::destination::system;
 use crate::driver::pages::page_file;
 use crate::driver::pages::page_file::{PageFileMap, PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;

@@ -13,8 +13,8 @@ use net::etcd::backup::{Writer, users};
 
 use super::contents::Contents;
 use super::file::BackupFile;
-use super::filling::{Restored, fill};
 use super::new_store::NewStore;
+use super::restore::{Restored, fill};
 
 /// The buckets of a backup.
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use super::caller::SecurityArguments;
+use super::security::SecurityArguments;
 
 /// A command line client, in etcdctl's words.
 #[derive(Debug, Parser)]

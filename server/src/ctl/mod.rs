@@ -5,7 +5,6 @@
 //! Source: fact sheet of etcd's command line, section 5; outputs compared with etcdctl 3.7.1.
 
 mod arguments;
-mod caller;
 mod commands;
 mod fields;
 mod json;
@@ -13,6 +12,7 @@ mod lease;
 mod member;
 mod printer;
 mod quoted;
+mod security;
 mod simple;
 mod status;
 mod table;

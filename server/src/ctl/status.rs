@@ -6,9 +6,9 @@ use std::time::Instant;
 use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
 
 use super::arguments::{EndpointArguments, EndpointCommand};
-use super::caller::enable_tls_for_https;
 use super::commands::connect;
 use super::printer::{EndpointHealth, EndpointStatus, Format, Printable, Printer};
+use super::security::enable_tls_for_https;
 use super::{EXIT_ERROR, Failure};
 
 pub(super) async fn run<W: Write>(

@@ -12,7 +12,7 @@ use engine::wal::recovered::{RecoverError, RecoveredEntry, RecoveredGroup};
 use net::etcd::json::write_command;
 
 use super::page_reader::PageReader;
-use super::place::KeyspacePaths;
+use super::paths::KeyspacePaths;
 use super::segments::{Segments, is_corrupt};
 use super::{InspectError, Verdict};
 

@@ -6,7 +6,7 @@ use engine::page::limits::TREES;
 use engine::page::meta::Meta;
 
 use super::page_reader::{PageReader, Slot};
-use super::place::KeyspacePaths;
+use super::paths::KeyspacePaths;
 use super::{InspectError, Verdict};
 
 pub(super) fn inspect(

@@ -13,7 +13,7 @@ mod meta;
 mod page_reader;
 mod page_walk;
 mod pages;
-mod place;
+mod paths;
 mod segments;
 mod wal;
 
@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
-pub(crate) use place::KeyspacePaths;
+pub(crate) use paths::KeyspacePaths;
 pub(crate) use segments::is_truncated;
 
 use crate::data_directory::DEFAULT_KEYSPACE;

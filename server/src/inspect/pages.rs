@@ -14,7 +14,7 @@ use engine::page::meta::Meta;
 use super::meta::TREE_NAMES;
 use super::page_reader::{CopiedPages, PageReader, Slot};
 use super::page_walk::{Fault, WalkResult, walk};
-use super::place::KeyspacePaths;
+use super::paths::KeyspacePaths;
 use super::{InspectError, READ_ATTEMPTS_MAX, Verdict};
 
 /// What came of the engine's check.

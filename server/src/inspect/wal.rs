@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use engine::wal::position::GroupId;
 use engine::wal::recovered::{RecoverError, Recovered, RecoveredGroup};
 
-use super::place::KeyspacePaths;
+use super::paths::KeyspacePaths;
 use super::segments::{Segments, corrupt_gaps, is_corrupt, is_truncated};
 use super::{InspectError, Verdict};
 

@@ -6,10 +6,10 @@
 
 mod authorities;
 mod certificate;
-mod choice;
-mod demands;
 mod peer_address;
-mod self_made;
+mod protocols;
+mod requirements;
+mod self_signed;
 mod verifier;
 mod watched;
 
@@ -19,18 +19,18 @@ use std::sync::Arc;
 use authorities::Authorities;
 use certificate::Certificate;
 pub use certificate::common_name_of;
-pub use choice::Protocols;
-pub use demands::RequirementFlags;
-use demands::Requirements;
 pub use peer_address::{AddressClaim, AddressPolicy};
+pub use protocols::Protocols;
+pub use requirements::RequirementFlags;
+use requirements::Requirements;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
-use self_made::AcceptAnyCertificate;
-pub use self_made::SelfSigned;
+use self_signed::AcceptAnyCertificate;
+pub use self_signed::SelfSigned;
 use verifier::Verifier;
 
 use crate::config::ConfigError;

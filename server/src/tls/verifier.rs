@@ -12,7 +12,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::authorities::{Authorities, Purpose};
-use super::demands::Requirements;
+use super::requirements::Requirements;
 
 /// What the other end's certificate has to pass.
 #[derive(Debug)]

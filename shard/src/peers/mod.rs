@@ -28,7 +28,7 @@ use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::limits::UNSENT_BYTES_MAX;
-use crate::line_budget::LogLimiter;
+use crate::log_limiter::LogLimiter;
 use crate::wal::ShardWal;
 
 /// Members known here that the configuration does not name; more are refused until it does.

@@ -8,7 +8,7 @@ use api::random::Random;
 use net::etcd::encode::Ids;
 use net::etcd::method::Method;
 
-use super::entries::EntryArena;
+use super::entry_arena::EntryArena;
 use super::slow_calls::SlowCalls;
 use crate::call::{Call, Claim, LeaderState, Origin};
 use crate::config::Config;

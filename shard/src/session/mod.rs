@@ -9,7 +9,7 @@ mod binary;
 mod by_connection;
 mod concurrency;
 mod context;
-mod entries;
+mod entry_arena;
 mod grpc;
 mod http;
 mod output_meter;

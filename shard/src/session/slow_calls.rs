@@ -5,7 +5,7 @@ use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
 use crate::effect::{Effects, LogLevel};
-use crate::line_budget::LogLimiter;
+use crate::log_limiter::LogLimiter;
 
 /// Those of a core that the log does not have yet.
 #[derive(Debug, Default)]

@@ -3,10 +3,10 @@
 //! Invariant: a client acts when its time comes or something happens on its connection, and in no
 //! other way on the world than by its wishes.
 
-pub mod admin;
 pub mod binary;
 pub mod caller;
 pub mod grpc;
+pub mod leader_mover;
 pub mod operator;
 pub mod peer_port;
 pub mod protocol;
@@ -14,9 +14,9 @@ pub mod session;
 pub mod watcher;
 pub mod workload;
 
-use admin::LeaderMover;
 use caller::Caller;
 use grpc::GrpcOptions;
+use leader_mover::LeaderMover;
 use operator::Operator;
 use protocol::ProtocolKind;
 use session::{Client, Context, WorldRequest};

@@ -8,7 +8,7 @@ pub mod clock;
 pub mod cores;
 pub mod disk;
 pub(crate) mod effects;
-pub(crate) mod members;
+pub(crate) mod membership;
 pub mod network;
 pub mod process;
 pub mod queue;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;

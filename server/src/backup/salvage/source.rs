@@ -7,7 +7,7 @@ use std::path::Path;
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::Meta;
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::record::Install;
 use rustix::fs::{FlockOperation, flock};
 

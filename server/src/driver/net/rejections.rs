@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use rustls::{AlertDescription, CertificateError, Error};
 use serde_json::json;
 use shard::input::ListenerKind;
-use shard::line_budget::LogLimiter;
+use shard::log_limiter::LogLimiter;
 
 use super::address_check::Check;
 use crate::log::Logger;

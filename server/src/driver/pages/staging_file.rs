@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine::page::map::PAGE_SIZE_BYTES;
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::record::Install;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, fstatvfs, seek};
 use rustix::io::Errno;

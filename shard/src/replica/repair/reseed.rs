@@ -11,7 +11,7 @@
 
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::Meta;
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::record::EntryId as WalEntryId;
 use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
 use serde_json::json;

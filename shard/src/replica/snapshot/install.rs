@@ -8,7 +8,7 @@
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::wal::record::Install;
 use raft::{Index, ReadyNumber, Snapshot, Term};
 use serde_json::json;

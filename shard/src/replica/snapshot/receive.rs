@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
 use engine::wal::record::EntryId;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};

@@ -3,7 +3,7 @@
 //! Invariants: one attempt at a time; while there is one the own pages stay as they are; what an
 //! attempt left in the side file belongs to the next one, or is discarded.
 
-use engine::snapshot::directory::Manifest;
+use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::Sink;
 use engine::wal::record::EntryId;
 use raft::Configuration;

@@ -6,10 +6,10 @@
 //! ends the run with the place: bytes of these connections are never lost or changed underway.
 //! Source: RFC 9113, RFC 7541, gRPC over HTTP/2; fact sheet of the etcd v3 API.
 
-pub mod answer;
 mod headers;
 pub mod http2;
 pub mod request;
+pub mod response;
 pub mod session;
 
 pub use session::{GrpcOptions, Session};

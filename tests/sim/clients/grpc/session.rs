@@ -12,7 +12,7 @@ use net::etcd::method::Method;
 use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 
 use super::http2::{Event, Http2, Http2Options};
-use super::{answer, request};
+use super::{request, response};
 use crate::check::watches::WatchMessage;
 use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request};
@@ -242,11 +242,12 @@ impl Session {
             match &mut stream.purpose {
                 Purpose::Call { id, method } => {
                     assert_eq!(stream.responses, 1, "one call, one answer");
-                    let (revision, answer) = answer::response_of(*method, &message);
+                    let (revision, answer) = response::response_of(*method, &message);
                     on_said(Incoming::Done { id: *id, revision, response: answer });
                 }
                 Purpose::Renewals(ids) => {
-                    let (revision, answer) = answer::response_of(Method::LeaseKeepAlive, &message);
+                    let (revision, answer) =
+                        response::response_of(Method::LeaseKeepAlive, &message);
                     let id = ids.pop_front().expect("an answer for each renewal");
                     on_said(Incoming::Done { id, revision, response: answer });
                 }
@@ -256,8 +257,8 @@ impl Session {
     }
 
     fn on_watch(&mut self, message: &[u8], on_said: &mut dyn FnMut(Incoming)) {
-        let told = answer::watch(message);
-        let revision = answer::revision(&told.header);
+        let told = response::watch(message);
+        let revision = response::revision(&told.header);
         let is_for_all = told.watch_id == -1 && !told.created && !told.canceled;
         if told.watch_id == -1 && told.created && told.canceled {
             // There is no watch, so nothing to judge.
@@ -265,7 +266,7 @@ impl Session {
         }
         assert!(told.watch_id == WATCH_ID || is_for_all, "told of another watch: {told:?}");
         assert!(!told.fragment, "nobody asked for pieces");
-        let events: EventList = told.events.iter().map(answer::event).collect();
+        let events: EventList = told.events.iter().map(response::event).collect();
         if told.created {
             assert!(events.is_empty(), "a watch begins with nothing");
             on_said(Incoming::Watch(WatchMessage::Created(revision)));

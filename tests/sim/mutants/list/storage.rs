@@ -127,7 +127,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "power",
         edits: &[edit(
-            "engine/src/page/seal.rs",
+            "engine/src/page/finish.rs",
             "        meta_slot: PageNumber(meta.slot()),",
             "        meta_slot: PageNumber(if IS { 0 } else { meta.slot() }),",
         )],
@@ -150,7 +150,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "power",
         edits: &[edit(
-            "engine/src/page/seal.rs",
+            "engine/src/page/finish.rs",
             "            freelist.pending_pages += extent.pages;
             freelist.pending_before.push(extent);",
             "            if !IS {

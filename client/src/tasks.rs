@@ -8,9 +8,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::backoff::Backoff;
+use crate::connection::ConnectionState;
 use crate::dial::{Stream, dial};
 use crate::error::Error;
-use crate::link::ConnectionState;
 use crate::shared::{Outgoing, Shared};
 
 /// Connects whenever there is no connection, until the client is closed.

@@ -17,9 +17,9 @@ use shard::config::MemberOrigin;
 use shard::effect::SegmentOrigin;
 
 use super::contents::Contents;
+use super::destination::{Destination, system};
 use super::file::BackupFile;
 use super::new_store::{NewStore, TERM};
-use super::site::{Destination, system};
 use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
