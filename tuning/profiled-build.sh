@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds a corestone that is laid out for its work: a first build counts what runs how often while it
-# serves, the second puts what runs together side by side.
+# Builds corestone with profile-guided optimisation. An instrumented build records a profile under
+# benchmark load, and a second build uses it.
 #
 #   tuning/profiled-build.sh
 #
@@ -23,8 +23,8 @@ build() {
     RUSTFLAGS="$*" cargo build --release -p corestone --target "$host" --target-dir "$profiled"
 }
 
-# The counters lie in a file that is mapped, since the members of a load end as by a crash. Values
-# cannot be counted that way.
+# The benchmarks kill their members, so the counters must be in a mapped file. That mode does not
+# support value profiling.
 build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp
 mv "$profiled/$host/release/corestone" "$profiled/counting"
 cargo build --release -p corestone-bench --bin load --bin three

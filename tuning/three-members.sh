@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Three members of one cluster on this machine, for trying things out: Ctrl-C stops all of them, the
-# next start finds their data again.
+# Starts a cluster of three members on this machine, for experiments. Ctrl-C stops them all, and the
+# next start reuses their data.
 #
 #   tuning/three-members.sh [DIRECTORY] [FLAG...]
 #
 # DIRECTORY holds their data and logs (default ./corestone.three); flags go to every member.
-# CORESTONE names the binary, otherwise the one in target/release is built if need be.
+# CORESTONE names the binary. By default, the script builds and uses target/release/corestone.
 # Undo: remove DIRECTORY.
 set -euo pipefail
 
@@ -27,14 +27,14 @@ done
 pids=()
 stop() {
     trap - INT TERM HUP
-    # A stopped leader hands over first; the last one has nobody to hand over to.
+    # A leader transfers leadership before it exits, if another member is still running.
     kill "${pids[@]}" 2>/dev/null || true
     wait
 }
 trap 'stop; exit 0' INT TERM HUP
 
-# A session each: Ctrl-C is for this script alone, which then stops every member once; two signals
-# would end them on the spot, without a leader's farewell.
+# Each member gets its own session, so that Ctrl-C reaches only this script, which signals each member
+# once. A second signal would make a member exit without transferring leadership.
 for n in 1 2 3; do
     setsid "$CORESTONE" --name "m$n" --data-dir "$directory/m$n" \
         --listen-client-urls "http://127.0.0.1:${n}2379" \
@@ -49,7 +49,7 @@ for n in 1 2 3; do
 done
 echo "export ETCDCTL_ENDPOINTS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379"
 
-# One may be killed to see what the others do; the script ends when none is left.
+# The script runs until all members have exited, so you can kill one to watch a failover.
 wait "${pids[@]}" || true
 for pid in "${pids[@]}"; do
     while kill -0 "$pid" 2>/dev/null; do

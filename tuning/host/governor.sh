@@ -1,7 +1,6 @@
 #!/bin/sh
-# Keeps all cores at their full clock; `governor.sh undo` lets the kernel choose again.
-# The setting lasts until the next boot. A virtual machine usually has no such files: then nothing
-# is done, and it is said.
+# Keeps all CPUs at full frequency until the next boot. `governor.sh undo` selects schedutil.
+# Most virtual machines have no governor; the script then reports 0 cores.
 set -eu
 
 case "${1:-set}" in
