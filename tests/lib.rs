@@ -1,6 +1,7 @@
-//! Models, the simulated world, and tests with real processes and real clients.
+//! Shared test code: a reference model of etcd, checkers for recorded histories, the deterministic
+//! simulator, and helpers that run real server processes.
 //!
-//! Which harness finds which bug: README.md beside this file.
+//! README.md in this directory says which harness finds which kind of bug.
 
 pub mod check;
 pub mod model;

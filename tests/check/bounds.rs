@@ -1,24 +1,24 @@
-//! Queues and buffers stay within their bounds.
+//! Checks that a member's queues and buffers stay within their limits.
 //!
-//! What a world sees of them: bytes that a member wants sent and the other side does not take,
-//! effects of one step, WAL writes in flight, and steps without time passing.
-//! Source: architecture.md section 9; shard/src/limits.rs, api/src/wire/limits.rs.
+//! The simulator can observe four of them: unsent bytes per connection, WAL writes in flight,
+//! effects per step, and consecutive steps that each request another step at once.
 
 use super::history::Violation;
 
 const CHECK: &str = "bounds";
 
-/// Bytes of a connection that were transmitted and not taken: the shard's bound, and one answer
-/// that may pass it whole.
+/// Limit on the bytes of a connection that the socket has not accepted yet: the shard's own limit,
+/// plus one response that may exceed it.
 pub const UNSENT_BYTES_MAX: usize = shard::limits::UNSENT_BYTES_MAX + (16 << 20);
-/// WAL writes in flight.
+/// Limit on WAL writes in flight.
 pub const WAL_WRITES_MAX: usize = 1;
-/// Effects of a step: a bounded number of calls, each with a bounded number of consequences.
+/// Limit on the effects of one step: a bounded number of calls, each with a bounded number of
+/// effects.
 pub const EFFECTS_MAX: usize = 4 * shard::limits::STEP_CALLS_MAX;
-/// Steps that ask for another one at once.
+/// Limit on consecutive steps that each request another step at once.
 pub const CONSECUTIVE_STEPS_MAX: usize = 20_000;
 
-/// Something that has a bound.
+/// A quantity that has a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Bound {
@@ -28,10 +28,10 @@ pub enum Bound {
     ConsecutiveSteps,
 }
 
-/// Judges one figure of one member.
+/// Checks one value observed at one member.
 ///
 /// # Errors
-/// It is above its bound.
+/// The value is above its limit.
 pub fn check(member: u64, bound: Bound, value: usize) -> Result<(), Violation> {
     let max = match bound {
         Bound::UnsentBytes => UNSENT_BYTES_MAX,

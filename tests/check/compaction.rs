@@ -1,9 +1,9 @@
-//! What is compacted is refused, what is not is served, and the mark only rises.
+//! Checks that compacted revisions are refused, that other revisions are served, and that the
+//! compact revision never decreases.
 //!
-//! The compact revision is a register that only grows, with calls that set it and calls that show
-//! it. At any moment it is at least the highest mark whose call had returned, and at most the
-//! highest whose call had been made; a compaction of unknown outcome counts for the second only.
-//! Source: fact sheet of etcd's behaviour, sections 3 and 6.
+//! At any moment the compact revision is at least the highest revision of a compaction that has
+//! returned, and at most the highest revision of one that has been invoked. A compaction with an
+//! unknown outcome counts only for the upper bound.
 
 use super::history::{Call, History, Outcome, Violation};
 use crate::model::failure::COMPACTED;
@@ -11,15 +11,15 @@ use crate::model::{Op, Request};
 
 const CHECK: &str = "compaction";
 
-/// Compactions of a run.
+/// The compactions of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Compactions {
-    /// (revision, made at, certain at) of every compaction that may have happened.
+    /// (revision, invocation time, return time) of every compaction that may have taken effect.
     calls: Vec<(i64, u64, u64)>,
 }
 
 impl Compactions {
-    /// Takes them out of a history.
+    /// Collects the compactions of a history.
     pub fn of(history: &History) -> Compactions {
         let mark = |call: &Call| match (&call.request, &call.outcome) {
             (Request::Compact { .. }, Outcome::Refused(_)) => None,
@@ -34,20 +34,20 @@ impl Compactions {
         Compactions { calls: history.calls.iter().filter_map(mark).collect() }
     }
 
-    /// What the mark is at least, at a time.
+    /// The lowest possible compact revision at `at_us`.
     pub fn lower_bound(&self, at_us: u64) -> i64 {
         let done = self.calls.iter().filter(|(_, _, certain_us)| *certain_us < at_us);
         done.map(|(revision, _, _)| *revision).fold(NONE, i64::max)
     }
 
-    /// What the mark is at most, at a time.
+    /// The highest possible compact revision at `at_us`.
     pub fn upper_bound(&self, at_us: u64) -> i64 {
         let made = self.calls.iter().filter(|(_, made_us, _)| *made_us <= at_us);
         made.map(|(revision, _, _)| *revision).fold(NONE, i64::max)
     }
 }
 
-/// Judges every compaction, and every read of a named revision.
+/// Checks every compaction, and every read of an explicit revision.
 ///
 /// # Errors
 /// The first call that contradicts the compactions.
@@ -108,7 +108,7 @@ fn check_read(call: &Call, revisions: &[i64], marks: &Compactions) -> Result<(),
     Ok(())
 }
 
-/// Nothing was compacted.
+/// The compact revision before the first compaction.
 const NONE: i64 = -1;
 
 #[cfg(test)]

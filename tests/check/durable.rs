@@ -1,12 +1,13 @@
-//! No acknowledged write is lost, none is done twice, nobody's hand makes a revision.
+//! Checks that no acknowledged write is lost, that none is applied twice, and that every revision
+//! has a cause.
 //!
-//! Takes the calls and, revision by revision, what a watch of everything heard. Every revision must
-//! have one maker whose request, evaluated by the model one revision earlier, makes exactly these
-//! events and, if it was answered, gives exactly this answer. What nobody knows the outcome of may
-//! have made one revision or none; where several such calls explain several revisions, some way of
-//! giving each revision its own is enough. A revision without a call's hand must be the end of a lease:
-//! all its keys, nothing else.
-//! Source: fact sheet of etcd's behaviour, sections 1, 7 and 15.
+//! The inputs are the recorded calls and the events received by a watch on all keys. Each revision
+//! must have exactly one author:
+//! - an acknowledged call whose request, evaluated by the model at the previous revision, gives
+//!   exactly these events and this response;
+//! - the end of a lease, which deletes all of that lease's keys and nothing else; or
+//! - a call with an unknown outcome. Each such call explains at most one revision, and any valid
+//!   assignment of calls to revisions is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,28 +19,28 @@ use crate::model::{Evaluated, Event, Kv, Request, Response, Store};
 
 const CHECK: &str = "durable";
 
-/// Who made a revision.
+/// The cause of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
-    /// A call, by its slot in the history.
+    /// A call, by its index in the history.
     Call(usize),
-    /// A lease that was revoked or ran out.
+    /// A lease that was revoked or expired.
     Lease(i64),
 }
 
-/// The one order that the calls and events allow.
+/// The sequence of revisions reconstructed from the calls and the events.
 #[derive(Clone, Debug)]
 pub struct Replay {
-    /// Every revision.
+    /// The model store, with every revision.
     pub store: Store,
-    /// The maker of each revision, from the first one after the empty store.
+    /// The author of each revision after the initial, empty one.
     pub authors: BTreeMap<i64, Author>,
 }
 
-/// Finds the maker of every revision; `heard` is in their order.
+/// Finds the author of every revision. The events must be sorted by revision.
 ///
 /// # Errors
-/// The first revision that contradicts a call, or that nobody made.
+/// The first revision that contradicts a call or has no author.
 pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, Violation> {
     let mut told: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
     let mut unknown = Vec::new();
@@ -70,7 +71,7 @@ pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, 
                 continue;
             }
             None => {
-                // Nobody can have made what somebody else knew of before.
+                // A call cannot have created a revision that a client saw before the call began.
                 let known_us = known.range(next..).next().map_or(NEVER_US, |(_, us)| *us);
                 let makes = |slot: &usize| {
                     let call = &history.calls[*slot];
@@ -109,7 +110,7 @@ pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, 
     Ok(truth)
 }
 
-/// For each revision that an answer told, the earliest time at which it or a later one was known.
+/// For each revision in a response, the earliest time at which a client saw it or a later one.
 fn known_times(history: &History) -> BTreeMap<i64, u64> {
     let mut known: BTreeMap<i64, u64> = BTreeMap::new();
     for call in &history.calls {
@@ -130,10 +131,12 @@ fn is_write(request: &Request) -> bool {
     matches!(request, Request::Put(_) | Request::Delete(_) | Request::Txn(_))
 }
 
-/// Which calls without an answer made which revisions: each revision has one of those that are able
-/// to have made it, no call has two. What was chosen first is chosen again where that makes room
-/// (augmenting paths of a bipartite matching), for a call that may have made an earlier revision as
-/// well as another call may be the only one for a later revision.
+/// Assigns calls with unknown outcomes to revisions: each revision gets one of its candidate calls,
+/// and no call gets two revisions.
+///
+/// This is bipartite matching by augmenting paths. An earlier assignment may have to change,
+/// because a call that is one of several candidates for an early revision may be the only candidate
+/// for a later one.
 #[derive(Debug, Default)]
 struct Matching {
     candidates: BTreeMap<i64, Vec<usize>>,
@@ -141,7 +144,7 @@ struct Matching {
 }
 
 impl Matching {
-    /// Finds a maker for one more revision; false if there is no way.
+    /// Assigns an author to one more revision. Returns false if no assignment exists.
     fn add(&mut self, revision: i64, able: Vec<usize>) -> bool {
         self.candidates.insert(revision, able);
         self.augment(revision, &mut BTreeSet::new())
@@ -164,8 +167,8 @@ impl Matching {
     }
 }
 
-/// The maker of a revision that an answer tells of, or that a lease's end explains, and the events
-/// it makes, which are those heard.
+/// Returns the author and the events of a revision if an acknowledged call or the end of a lease
+/// explains it. The returned events equal the observed ones.
 fn known_author(
     history: &History,
     store: &Store,
@@ -191,7 +194,7 @@ fn known_author(
             return Err(Violation::new(CHECK, what));
         }
     }
-    // The end of a lease comes first: it takes nothing from the calls that may explain more.
+    // Prefer the end of a lease: that leaves all calls free to explain other revisions.
     let lease = events.first().and_then(|event| store.key_at(event.key, at)).map(|kv| kv.lease);
     if let Some(lease) = lease.filter(|lease| *lease != 0) {
         let ended = store.deletion(&store.keys_of_lease(lease, at), at);
@@ -226,7 +229,7 @@ fn is_same(events: &[Event], heard: &[ObservedEvent<'_>]) -> bool {
     events.len() == heard.len() && events.iter().zip(heard).all(is_one)
 }
 
-/// Whether an answer belongs to a key-value request: those that the store judges.
+/// Whether this is the response to a key-value request, which the model store can evaluate.
 pub(super) fn is_key_value(answer: &Response) -> bool {
     matches!(
         answer,
@@ -305,7 +308,7 @@ pub(super) mod tests {
             previous: None,
         };
         let mut calls = vec![put("a", "1", (0, 1), Some(2)), put("b", "1", (0, 9), Some(4))];
-        // The first may have deleted either key, the second only the first one.
+        // The first call may have deleted either key, the second only `a`.
         calls.extend([unknown("c"), unknown("")]);
         let heard = vec![
             observed("a", "1", 2, 2, 1),

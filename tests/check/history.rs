@@ -1,51 +1,54 @@
-//! What clients did and were told, with the world's own time.
+//! The record of a run that the checkers read: every client call with its request, its outcome and
+//! its start and end in simulated time. Also defines [`Violation`], the checkers' error type.
 
 use std::fmt;
 
 use crate::model::{Failure, Request, Response};
 
-/// What a call came to, as its client knows it.
+/// The outcome of a call, as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Answered.
+    /// The call succeeded.
     Done {
-        /// The header's revision.
+        /// The revision in the response header.
         revision: i64,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// Refused: nothing was done, and nothing will be.
+    /// The call was refused: it had no effect and never will.
     Refused(Failure),
-    /// Nobody knows: the connection broke, time ran out, or the refusal leaves it open.
+    /// The call may or may not take effect: the connection broke, the call timed out, or the error
+    /// is not definite.
     Unknown,
 }
 
 /// One call of one client.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The connection it was made on, never used twice; answers of one member's life.
+    /// The connection that carried the call. Numbers are never reused, so calls with the same
+    /// number were served by one process.
     pub connection: u64,
-    /// When it left, microseconds.
+    /// When the request was sent, in microseconds.
     pub invoked_us: u64,
-    /// When its answer came; the end of time if nobody knows its outcome.
+    /// When the response arrived; [`NEVER_US`] if the outcome is unknown.
     pub returned_us: u64,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
-/// A violation, in words.
+/// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The checker.
+    /// The name of the checker.
     pub check: &'static str,
-    /// What it saw.
+    /// A description of what the checker found.
     pub what: String,
 }
 
 impl Violation {
-    /// A complaint of a checker.
+    /// A violation found by the checker named `check`.
     pub fn new(check: &'static str, what: impl Into<String>) -> Violation {
         Violation { check, what: what.into() }
     }
@@ -60,12 +63,12 @@ impl fmt::Display for Violation {
 /// The calls of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In no particular order.
+    /// The calls, in no particular order.
     pub calls: Vec<Call>,
 }
 
 impl Call {
-    /// The revision in the answer's header.
+    /// The revision in the response header, if the call succeeded.
     pub fn revision(&self) -> Option<i64> {
         match &self.outcome {
             Outcome::Done { revision, .. } => Some(*revision),
@@ -73,7 +76,7 @@ impl Call {
         }
     }
 
-    /// Whether the answer says that something was changed.
+    /// Whether the response says that the call changed a key.
     pub fn is_effective(&self) -> bool {
         let Outcome::Done { response: answer, .. } = &self.outcome else { return false };
         match answer {
@@ -95,5 +98,5 @@ fn has_changed(answer: &crate::model::OpResponse) -> bool {
     }
 }
 
-/// A time that never comes.
+/// The return time of a call that never returned.
 pub const NEVER_US: u64 = u64::MAX;

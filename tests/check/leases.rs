@@ -1,10 +1,10 @@
-//! Leases: what is granted is there until it is revoked or its time has run, never shorter on the
-//! fastest clock that a leader may have; who was told that it is gone was told so for a reason.
+//! Checks that lease operations are linearizable and that no lease expires early.
 //!
-//! One search a lease. Its state: whether it is there, since when it was renewed last, and how far
-//! time has come with the operations taken so far. That it ends in the end is for the world to see,
-//! which knows when it was left alone.
-//! Source: fact sheet of etcd's behaviour, section 7; replication.md, Reads and leases.
+//! A granted lease must exist until it is revoked or its TTL has elapsed on the fastest clock that
+//! a leader may have. Each lease gets its own linearizability search, whose state is whether the
+//! lease exists, when it was last renewed, and the time reached so far.
+//!
+//! That leases do expire eventually is checked by `sim::run`, which knows when renewals stopped.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::model::{Op, Request, Response, Txn};
 
 const CHECK: &str = "leases";
 
-/// What a call did to a lease, or was told of it.
+/// What a call did to a lease or observed of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaseOp {
     Granted {
@@ -23,18 +23,18 @@ enum LeaseOp {
     },
     GrantRefused,
     Revoked,
-    /// Renewed, if it was there at all: nobody knows.
+    /// A renewal with an unknown outcome.
     MaybeRenewed,
     Renewed,
-    /// Told that it is there, without renewing it.
+    /// The lease was observed to exist, and was not renewed.
     Seen,
-    /// Told that it is not there.
+    /// The lease was observed not to exist.
     Missing,
-    /// Told that its time has run: it may still be there, to be revoked.
+    /// The TTL was observed to have elapsed. The lease may still exist, awaiting revocation.
     Expired,
 }
 
-/// Where the search stands.
+/// The state of one lease during the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     exists: bool,
@@ -43,11 +43,11 @@ struct State {
     now_us: u64,
 }
 
-/// Judges every lease on its own. `rate_permille_max` is how fast a leader's clock may run against
-/// the world's: 1000 is as fast.
+/// Checks each lease separately. `rate_permille_max` is the highest rate of a leader's clock
+/// relative to simulated time, where 1000 is the same rate.
 ///
 /// # Errors
-/// The first lease that no order of its calls explains.
+/// The first lease whose calls have no valid order.
 pub fn check(history: &History, rate_permille_max: u64) -> Result<(), Violation> {
     let mut leases: BTreeMap<i64, Vec<Timed<LeaseOp>>> = BTreeMap::new();
     for call in &history.calls {
@@ -80,7 +80,7 @@ fn step(state: &State, timed: &Timed<LeaseOp>, rate_permille_max: u64) -> Option
     let run_out_us = state.renewed_us.saturating_add(shortest_us);
     match timed.operation {
         LeaseOp::Granted { ttl_s } => {
-            // The one before it may have run out by now.
+            // An earlier lease with this ID must have expired first.
             if state.exists {
                 after.now_us = after.now_us.max(run_out_us);
             }
@@ -114,7 +114,7 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
             Request::LeaseGrant { .. },
             Outcome::Done { response: Response::LeaseGrant { id, ttl_s }, .. },
         ) => vec![(*id, LeaseOp::Granted { ttl_s: *ttl_s })],
-        // The server may clamp the time upwards, so what was asked for is the least.
+        // The server may round the TTL up, so the requested TTL is a lower bound.
         (Request::LeaseGrant { id, ttl_s }, Outcome::Unknown) if *id != 0 => {
             vec![(*id, LeaseOp::Granted { ttl_s: *ttl_s })]
         }
@@ -152,7 +152,7 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
     }
 }
 
-/// Leases that the branch taken attached keys to.
+/// The leases that the executed branch attached keys to.
 fn attached(txn: &Txn, is_success: bool) -> impl Iterator<Item = i64> {
     let branch = if is_success { &txn.success } else { &txn.failure };
     branch.iter().filter_map(|op| match op {

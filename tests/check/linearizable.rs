@@ -1,13 +1,17 @@
-//! Key-value calls are strictly serializable: one order explains every answer, and no call takes
-//! effect before it was made or after it was answered.
+//! Checks that key-value calls are strictly serializable: one total order explains every response,
+//! and each call takes effect between its invocation and its return.
 //!
-//! The order is given: a write stands at its revision, a read behind the write whose revision it
-//! was told. So it is enough to see that each read is what the model says at that revision, that
-//! nothing is read before its maker asked for it, and that who starts after another has returned
-//! stands behind it. Serializable reads may be old, but never go back on one connection.
-//! A refusal must be right at some revision that the call could have met.
-//! Not judged here: leases (`leases`) and compacted revisions (`compaction`).
-//! Source: Herlihy and Wing, Linearizability; fact sheet of etcd's behaviour, section 15.
+//! Revisions give the order, so no search is needed. A write is placed at its revision, and a read
+//! just after the write whose revision it returned. The checks are:
+//! - Each read equals the model's result at its revision.
+//! - No call sees a write that was invoked after the call returned.
+//! - A call invoked after another returned is ordered after it.
+//! - Serializable reads may be stale, but revisions never decrease on one connection.
+//! - Each refusal is correct at some revision that the call could have seen.
+//!
+//! Leases and compacted revisions have their own checkers, `leases` and `compaction`.
+//!
+//! Source: Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects".
 
 use std::collections::BTreeMap;
 
@@ -19,10 +23,10 @@ use crate::model::{Failure, Request, Response};
 
 const CHECK: &str = "linearizable";
 
-/// Place in the one order: writes at even numbers, what was read behind them at odd ones.
+/// A position in the total order: the write of revision r is at 2r, and reads of it at 2r + 1.
 type Position = i64;
 
-/// Judges every key-value call, and the revisions that other answers were told.
+/// Checks every key-value call, and the revisions in the headers of other responses.
 ///
 /// # Errors
 /// The first call that no order explains.
@@ -57,7 +61,8 @@ pub fn check(history: &History, truth: &Replay) -> Result<(), Violation> {
     verify_connections(history)
 }
 
-/// Where an answered call without effect stands, and that its answer is right there.
+/// Returns the position of a successful call that changed nothing, after checking its response
+/// against the model at that position.
 fn read_position(call: &Call, truth: &Replay) -> Result<Option<Position>, Violation> {
     let Outcome::Done { revision, response: answer } = &call.outcome else { return Ok(None) };
     if !is_ordered(&call.request) {
@@ -87,7 +92,7 @@ fn read_position(call: &Call, truth: &Replay) -> Result<Option<Position>, Violat
     Ok(Some(2 * revision + 1))
 }
 
-/// For each call the latest place among those that had returned when it was made.
+/// For each call, the highest position among the calls that returned before it was invoked.
 fn floors(history: &History, places: &[Option<Position>]) -> Vec<Position> {
     let calls = &history.calls;
     let mut by_invocation: Vec<usize> = (0..calls.len()).collect();
@@ -135,8 +140,8 @@ fn verify_order(
     Ok(())
 }
 
-/// A refusal is right if it is at any revision between the call's floor and what had been asked
-/// for when it returned.
+/// A refusal is correct if the model gives it at any revision between the call's floor and the last
+/// write invoked before the call returned.
 fn verify_refusal(
     call: &Call,
     failure: &Failure,
@@ -162,8 +167,8 @@ fn verify_refusal(
     Err(Violation::new(CHECK, format!("{call:?} should not be refused")))
 }
 
-/// Renewals and what is asked of a lease's clock may be answered by the leader through another
-/// member: the revision beside them is not part of their meaning.
+/// Whether the revision in the response has a position in the order. Lease queries and renewals may
+/// be served by the leader through another member, so their revision means nothing.
 fn is_ordered(request: &Request) -> bool {
     !matches!(
         request,
@@ -175,7 +180,7 @@ fn is_store_request(request: &Request) -> bool {
     matches!(request, Request::Range(_) | Request::Put(_) | Request::Delete(_) | Request::Txn(_))
 }
 
-/// One member answers in the order of its own state, serializable reads too.
+/// Checks that revisions never decrease on one connection, even for serializable reads.
 fn verify_connections(history: &History) -> Result<(), Violation> {
     let mut by_return: Vec<&Call> = history.calls.iter().collect();
     by_return.retain(|call| call.revision().is_some() && is_ordered(&call.request));
@@ -243,7 +248,7 @@ mod tests {
         }
     }
 
-    /// Two puts, answered at 10 and 30, and what else is given.
+    /// Checks a history of two puts, which return at times 10 and 30, plus the calls in `more`.
     fn check_calls(more: Vec<Call>) -> Result<(), Violation> {
         let mut calls = vec![put("a", "1", (0, 10), Some(2)), put("a", "2", (20, 30), Some(3))];
         calls.extend(more);

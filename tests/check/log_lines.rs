@@ -1,6 +1,5 @@
-//! No WARN or ERROR line that nobody expects: each means that a human has to look.
-//!
-//! Source: style.md section 5.4; issue 5.
+//! Checks that members log no warning or error, except those that a fault injected in this run
+//! explains. Such lines ask for an operator's attention, so a false one is a bug.
 
 use shard::effect::LogLevel;
 
@@ -8,7 +7,7 @@ use super::history::Violation;
 
 const CHECK: &str = "log lines";
 
-/// Lines that faults of a run may cause: the fault that excuses them, and how they begin.
+/// The beginnings of expected warnings, each with the fault that may cause it.
 const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostBytes, "closing a peer's connection: what came is not the protocol"),
     (Cause::Rot, "the WAL is damaged"),
@@ -18,7 +17,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Rot, "the member starts from the state of another one"),
     (Cause::Rot, "the installed state cannot be opened"),
     (Cause::Divergence, "re-seeding the store: it differs"),
-    // Whether it is served in the end is for others to judge.
+    // Other checkers verify that these are served in the end.
     (Cause::Rot, "no entry is applied: a broken page was found on no other member"),
     (Cause::Rot, "a broken page was found on no other member"),
     (Cause::Rot, "watches that are behind are not served"),
@@ -28,8 +27,8 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),
 ];
 
-/// A removed member, a wiped one, and a dial to the address of either are refused for these reasons and
-/// no other.
+/// Warnings about refused handshakes. They are expected only with one of `REASONS`, which a removed
+/// member, a wiped member, or a dial to the address of either can cause.
 const HANDSHAKE_REFUSALS: &[&str] = &[
     "refused a peer's connection",
     "a peer refused the connection",
@@ -41,28 +40,29 @@ const REASONS: &[(Cause, &str)] = &[
     (Cause::MembershipChange, "WrongMember"),
 ];
 
-/// What may excuse a line.
+/// A kind of injected fault that explains some warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Cause {
-    /// Bytes vanish in the middle of a connection.
+    /// Bytes are dropped from the middle of a connection.
     LostBytes,
-    /// Bits change on a disk.
+    /// Data on a disk is corrupted.
     Rot,
     /// A store is made to differ from the others'.
     Divergence,
-    /// Members come and go.
+    /// Members are added and removed.
     MembershipChange,
-    /// A member loses what was durable: its directory is rolled back or wiped, or the end of its log rots.
+    /// A member loses durable state: its directory is rolled back or wiped, or the end of its WAL
+    /// is corrupted.
     LostState,
     /// A new cluster is forced.
     ForcedCluster,
 }
 
-/// Judges one line.
+/// Checks one log line.
 ///
 /// # Errors
-/// It is a warning or worse that no fault of the run excuses.
+/// The line is a warning or an error that no fault of the run explains.
 pub fn check(
     member: u64,
     level: LogLevel,
@@ -93,7 +93,8 @@ fn check_with(
                     .iter()
                     .any(|(_, value)| value.as_str().is_some_and(|text| text.starts_with(reason)))
         });
-    // Without a majority the line names member 0, and the alarm stops all writes.
+    // A line that names member 0 means that there was no majority, and the alarm stops all writes.
+    // That is not expected.
     let is_outvoted = message == "found data inconsistency with peers"
         && excuses.contains(&Cause::Divergence)
         && fields.iter().all(|(_, value)| *value != serde_json::json!(["0"]));

@@ -1,8 +1,7 @@
-//! Members: in the end the cluster consists of whom its operator was told it does, every member knows
-//! the same ones, and who was removed does not run any more.
+//! Checks the membership at the end of a run: it matches the changes confirmed to the operator, all
+//! members agree on it, and removed members have exited.
 //!
-//! What cannot be seen here: a change whose outcome nobody was told may have been made or not.
-//! Source: etcd, Runtime reconfiguration; replication.md, Membership.
+//! A change with an unknown outcome is accepted whether or not it took effect.
 
 use std::collections::BTreeSet;
 
@@ -12,83 +11,83 @@ use super::history::Violation;
 
 const CHECK: &str = "members";
 
-/// What an operator was told of the members.
+/// The membership changes that the operator requested, and what it knows of their outcomes.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// Founders, and those whose addition was confirmed.
+    /// Initial members, and members whose addition was confirmed.
     added: BTreeSet<u64>,
-    /// Their removal was confirmed.
+    /// Members whose removal was confirmed.
     removed: BTreeSet<u64>,
-    /// Their removal was asked for, and nothing is known of it.
+    /// Members whose removal has an unknown outcome.
     maybe_removed: BTreeSet<u64>,
-    /// Additions of which nothing is known.
+    /// The number of additions with an unknown outcome.
     unknown_additions: usize,
 }
 
-/// A member as it sees itself in the end.
+/// One member's view of the membership at the end of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Its id.
+    /// The member's ID.
     pub id: u64,
-    /// The voters it knows, ascending.
+    /// The voters, in ascending order.
     pub voters: Vec<u64>,
     /// The learners.
     pub learners: Vec<u64>,
 }
 
 impl Ledger {
-    /// A cluster of founders.
+    /// A ledger for a cluster with these initial members.
     pub fn new(founders: &[u64]) -> Ledger {
         Ledger { added: founders.iter().copied().collect(), ..Ledger::default() }
     }
 
-    /// An addition was confirmed.
+    /// Records a confirmed addition.
     pub fn on_added(&mut self, id: u64) {
         assert!(self.added.insert(id), "member {id:x} was added twice");
     }
 
-    /// A removal was confirmed.
+    /// Records a confirmed removal.
     pub fn on_removed(&mut self, id: u64) {
         self.removed.insert(id);
         self.maybe_removed.remove(&id);
     }
 
-    /// Nobody knows what came of a removal.
+    /// Records a removal with an unknown outcome.
     pub fn on_removal_unknown(&mut self, id: u64) {
         if !self.removed.contains(&id) {
             self.maybe_removed.insert(id);
         }
     }
 
-    /// Nobody knows what came of an addition.
+    /// Records an addition with an unknown outcome.
     pub fn on_addition_unknown(&mut self) {
         self.unknown_additions += 1;
     }
 
-    /// Whether a removal may have been made, or may still be.
+    /// Whether some removal may have taken effect, or still may, without having been confirmed.
     pub fn has_unknown_removals(&self) -> bool {
         !self.maybe_removed.is_empty()
     }
 
-    /// Whether a list is older than a removal that was confirmed.
+    /// Whether the list contains a member whose removal was confirmed.
     pub fn is_stale(&self, members: &[Member]) -> bool {
         members.iter().any(|member| self.removed.contains(&member.id))
     }
 
-    /// A change was confirmed with this list.
+    /// Checks the member list in the response to a change.
     ///
     /// # Panics
-    /// It names who is removed.
+    /// The list contains a removed member.
     pub fn assert_current(&self, members: &[Member]) {
         let is_overtaken = self.is_stale(members);
         assert!(!is_overtaken, "a list that follows a change names who was removed: {members:?}");
     }
 
-    /// Judges the end: all views of those that belong to the cluster, and the views of all others
-    /// whose processes still run.
+    /// Checks the final state. `views` are those of the cluster's members, and `others` those of
+    /// all other processes that still run.
     ///
     /// # Errors
-    /// They do not agree with each other, or with what the operator was told.
+    /// The views disagree with each other or with the confirmed changes.
     pub fn check(&self, views: &[View], others: &[View]) -> Result<(), Violation> {
         let complain = |what: String| Err(Violation::new(CHECK, what));
         let Some(first) = views.first() else { return complain("nobody is there".to_string()) };
@@ -116,7 +115,7 @@ impl Ledger {
             return complain(format!("of {present:x?} {strangers} were never added"));
         }
         for other in others {
-            // Who knows nobody that is still there hears of its removal from nobody.
+            // A removed member can only learn of its removal if it knows a current member.
             let knows = other.voters.iter().chain(&other.learners);
             if let Some(id) = knows.clone().find(|id| present.contains(id)) {
                 return complain(format!("member {:x} was removed, knows {id:x}, runs", other.id));

@@ -1,8 +1,9 @@
-//! Checkers: each takes what was seen of a cluster and complains about the first thing that no
-//! correct store can show. None of them looks into a member.
+//! Checkers for simulator runs. Each takes what was observed of a cluster (calls, watch events, log
+//! lines or disk contents) and returns the first violation of the property that it checks.
 //!
-//! Invariant: a checker never accepts for lack of evidence what its head says it demands; what it
-//! cannot see it names there.
+//! Invariants:
+//! - A checker uses only observed behaviour, never a member's internal state.
+//! - A checker never passes for lack of evidence. Its module header names what it cannot see.
 
 pub mod bounds;
 pub mod compaction;

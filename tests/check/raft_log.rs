@@ -1,12 +1,13 @@
-//! Raft's invariants, as far as a member's log lines and its disk show them.
+//! Checks Raft's safety properties against what members report and what their disks hold.
 //!
-//! Election safety: one leader a term. One vote a term, and terms never go back, in what is on the
-//! disk. Log matching: who holds the same (index, term) holds the same entry, with the same one
-//! before it. State-machine safety: what one member's disk knows to be committed, no other's knows
-//! otherwise; and nobody's committed entry changes from one life to the next.
-//! Leader completeness: who begins to lead has a log as long as all that was seen to be committed
-//! in earlier terms; that it holds the same entries is what the others say.
-//! Source: Ongaro and Ousterhout, In Search of an Understandable Consensus Algorithm, figure 3.
+//! - Election safety: each term has at most one leader. On a member's disk the term never
+//!   decreases, and the vote of a term never changes.
+//! - Log matching: entries with the same index and term are equal and follow the same entry.
+//! - State machine safety: all disks agree on committed entries, also across restarts.
+//! - Leader completeness: a new leader's log reaches every index seen committed in an earlier term.
+//!   The two checks above cover the contents of those entries.
+//!
+//! Source: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 3.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::history::Violation;
 
 const CHECK: &str = "raft log";
 
-/// An entry on a disk.
+/// A log entry read from a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct DiskEntry {
@@ -26,7 +27,7 @@ pub struct DiskEntry {
     pub data: Vec<u8>,
 }
 
-/// What a disk holds of a group's log.
+/// A group's hard state and log, as read from a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct DiskLog {
@@ -36,25 +37,25 @@ pub struct DiskLog {
     pub entries: Vec<DiskEntry>,
 }
 
-/// Everything seen of a group so far.
+/// Everything observed of one Raft group so far.
 #[derive(Clone, Debug, Default)]
 pub struct RaftChecker {
     leaders: BTreeMap<u64, u64>,
     /// Highest commit index seen in each term.
     commits: BTreeMap<u64, u64>,
-    /// Term of each member's disk, and its vote there.
+    /// The term and vote last read from each member's disk.
     votes: BTreeMap<u64, (u64, u64)>,
-    /// Hash of each (index, term), and the term before it where it was seen.
+    /// For each (index, term): the entry's hash, and the term of the entry before it if known.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     /// Term of each committed index.
     committed: BTreeMap<u64, u64>,
 }
 
 impl RaftChecker {
-    /// A member says that it leads.
+    /// Records that a member leads a term.
     ///
     /// # Errors
-    /// Another one led this term.
+    /// Another member led this term.
     pub fn on_leader(&mut self, member: u64, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(member);
         if leader != member {
@@ -64,11 +65,11 @@ impl RaftChecker {
         Ok(())
     }
 
-    /// What a running member says of itself; `leads_to` is the end of its log if it has just begun
-    /// to lead.
+    /// Records the status of a running member. `leads_to` is its last log index if it has just
+    /// become the leader.
     ///
     /// # Errors
-    /// Another one led its term, or its log lacks what was committed before.
+    /// Another member led its term, or its log lacks entries committed in an earlier term.
     pub fn on_status(
         &mut self,
         member: u64,
@@ -90,10 +91,10 @@ impl RaftChecker {
         self.on_leader(member, term)
     }
 
-    /// A disk was read: after a crash, or at the end.
+    /// Records the contents of a member's disk, read before a restart or at the end of the run.
     ///
     /// # Errors
-    /// It contradicts itself as it was, or another disk.
+    /// They contradict an earlier state of this disk, or another disk.
     pub fn on_disk(&mut self, member: u64, log: &DiskLog) -> Result<(), Violation> {
         let (term, vote) = self.votes.get(&member).copied().unwrap_or_default();
         let is_other_vote = log.term == term && vote != 0 && log.vote != vote;
@@ -116,12 +117,12 @@ impl RaftChecker {
         Ok(())
     }
 
-    /// A member's disk was put back from a copy, with the term and the vote that it had then.
+    /// Forgets a member's term and vote, because its disk was restored from an older copy.
     pub fn on_rolled_back(&mut self, member: u64) {
         self.votes.remove(&member);
     }
 
-    /// How many committed entries were seen.
+    /// The number of distinct committed entries seen.
     pub fn committed_count(&self) -> usize {
         self.committed.len()
     }

@@ -1,8 +1,10 @@
-//! Replicas are equal page by page: the checkpoint of one interval is the same bytes everywhere.
+//! Checks that all members write byte-identical checkpoints for the same interval, also when a
+//! member writes one again after a restart.
 //!
-//! A meta page names all it reaches by checksum, so equal meta pages are equal trees, freelists and
-//! histories. A member that comes back writes its interval's checkpoint again, to the same bytes.
-//! Source: architecture.md section 6; storage.md, Pages and checkpoints.
+//! Comparing meta pages is enough: a meta page covers every page that it reaches by checksum, so
+//! equal meta pages imply equal trees, freelists and histories.
+//!
+//! Source: docs/design/storage.md.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +14,17 @@ use super::history::Violation;
 
 const CHECK: &str = "replicas";
 
-/// Checkpoints seen so far, of any member.
+/// The first meta page seen for each interval, and the member that wrote it.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoints {
     first: BTreeMap<u64, (u64, Vec<u8>)>,
 }
 
 impl Checkpoints {
-    /// A member writes a meta page.
+    /// Checks a meta page that a member is writing.
     ///
     /// # Errors
-    /// It is none, or another one than the first member's of this interval.
+    /// The bytes are not a valid meta page, or differ from those first written for this interval.
     pub fn on_meta_page(
         &mut self,
         member: u64,
@@ -50,7 +52,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// How many intervals were seen.
+    /// The number of intervals seen.
     pub fn count(&self) -> usize {
         self.first.len()
     }

@@ -1,10 +1,13 @@
-//! Is there an order of these operations that respects their times and a sequential object?
+//! A generic linearizability search: finds an order of timed operations that respects real time and
+//! a sequential specification.
 //!
-//! Wing and Gong's search: an operation may come next if no other one returned before it began;
-//! states already tried with the same operations done are not tried again (Lowe's memory, as in
-//! Porcupine). An operation that never returned may come anywhere after it began, or never.
-//! Sources: Wing and Gong, Testing and Verifying Concurrent Objects (1993); Lowe, Testing for
-//! Linearizability (2017).
+//! This is Wing and Gong's algorithm: an operation may come next if no other remaining operation
+//! returned before it was invoked. With Lowe's memoization, each pair of a state and a set of
+//! completed operations is explored once. An operation that never returned may take effect at any
+//! time after its invocation, or never.
+//!
+//! Sources: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993); Lowe, "Testing for
+//! Linearizability" (2017).
 
 use std::collections::BTreeSet;
 
@@ -13,16 +16,16 @@ use super::history::NEVER_US;
 /// An operation with its times.
 #[derive(Clone, Debug)]
 pub struct Timed<O> {
-    /// When it began.
+    /// When the operation was invoked.
     pub invoked_us: u64,
-    /// When it returned; `NEVER_US` if it did not.
+    /// When the operation returned; `NEVER_US` if it did not.
     pub returned_us: u64,
-    /// What it did and what it was told.
+    /// The operation and its observed result.
     pub operation: O,
 }
 
-/// Whether `step` can take `initial` through all operations that returned. `step` answers the state
-/// after an operation, or `None` where the operation cannot have been told what it was.
+/// Whether some valid order takes `initial` through all operations that returned. `step` returns
+/// the state after an operation, or `None` if its observed result is impossible in that state.
 pub fn is_linearizable<S: Clone + Ord, O>(
     initial: S,
     operations: &[Timed<O>],
@@ -41,7 +44,7 @@ pub fn is_linearizable<S: Clone + Ord, O>(
         if first_return_us == NEVER_US {
             return true;
         }
-        // The last one pushed is tried first: it is the earliest to return.
+        // Sort so that the operation that returned earliest is pushed last and tried first.
         let mut next: Vec<usize> = (0..operations.len())
             .filter(open)
             .filter(|slot| operations[*slot].invoked_us <= first_return_us)
@@ -63,7 +66,7 @@ pub fn is_linearizable<S: Clone + Ord, O>(
 mod tests {
     use super::*;
 
-    /// A register: writes, and reads of what was read.
+    /// An operation on a register. A read carries the value that it returned.
     enum Operation {
         Write(u8),
         Read(u8),

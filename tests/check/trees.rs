@@ -1,10 +1,10 @@
-//! Trees and freelist of a checkpoint are well-formed: what the page file holds when its meta page is
-//! durable opens, every page is what its parent says, keys are in order, sums are right, and each
-//! page is reached exactly once, as a part of a tree, a value, or free space.
+//! Checks that the newest checkpoint in a page file is well-formed: it opens, every page matches
+//! its parent's checksum, keys are sorted, subtree sums are correct, and each page is used exactly
+//! once, by a tree, a value or the freelist.
 //!
-//! What is broken in the form of a tree ends the run by a panic of the walk that finds it. Bytes
-//! that were found well-formed are so again.
-//! Source: storage.md, Pages and checkpoints; architecture.md section 6.
+//! A structural error in a tree panics inside the engine's verification instead of being returned.
+//!
+//! Source: docs/design/storage.md.
 
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;
@@ -14,21 +14,21 @@ use super::history::Violation;
 
 const CHECK: &str = "trees";
 
-/// Page files seen so far, of any member.
+/// Checks page files, skipping one that is identical to the last valid one.
 #[derive(Clone, Debug, Default)]
 pub struct Trees {
-    /// The last one.
+    /// The page file checked last.
     image: HeapPages,
-    /// It was found well-formed.
+    /// Whether `image` holds a valid checkpoint.
     is_valid: bool,
 }
 
 impl Trees {
-    /// Judges the newest checkpoint of a page file: `read` puts it over the last one and says
-    /// whether they differ.
+    /// Checks the newest checkpoint of a page file. `read` copies the file over the previous image
+    /// and returns whether anything changed.
     ///
     /// # Errors
-    /// It does not open, or a page is not what its parent says.
+    /// The checkpoint does not open, or a page does not match its parent's checksum.
     pub fn on_pages(
         &mut self,
         member: u64,
@@ -43,17 +43,17 @@ impl Trees {
     }
 }
 
-/// Judges the newest checkpoint of a page file; true if there is one.
+/// Checks the newest checkpoint of a page file. Returns false if the file has no checkpoint.
 ///
 /// # Errors
-/// It does not open, or a page is not what its parent says.
+/// The checkpoint does not open, or a page does not match its parent's checksum.
 pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
     let complain = |what: String| Violation::new(CHECK, format!("member {member}: {what}"));
     let [zero, one] = pages.meta_slots();
     let meta = match choose_meta(&zero, &one) {
         Ok(Some(meta)) => meta,
         Ok(None) => return Ok(false),
-        // The first one was torn by a power cut: the log still says everything.
+        // A power cut tore the very first meta page. The WAL still holds everything.
         Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => return Ok(false),
         Err(broken) => return Err(complain(format!("no meta page is whole: {broken:?}"))),
     };
@@ -100,7 +100,7 @@ mod tests {
             pages.bytes_mut()[page * PAGE_SIZE_BYTES + 100] ^= 1;
             check(1, &pages).is_err()
         });
-        // The others are free.
+        // The other pages are free.
         assert!(10 < broken.count());
     }
 

@@ -1,10 +1,10 @@
-//! Watches: ordered, unique, reliable, atomic, resumable, bookmarkable, with the right previous
-//! states.
+//! Checks etcd's watch guarantees: events are ordered, unique, reliable, atomic, resumable and
+//! bookmarkable, and carry the correct previous values.
 //!
-//! A watch is judged against the history that the calls allow (`durable`): every revision of its
-//! range, in order, once, in one message, none missing before a progress notice that covers it, or
-//! at the end. Previous states may be missing only where a compaction may have taken them.
-//! Source: fact sheet of etcd's behaviour, section 5.
+//! Each watch is compared with the revisions reconstructed by the `durable` checker. It must
+//! receive every revision in its key range once, in order and within one message. No revision may
+//! be missing before a progress notification that covers it, or at the end of the run. A previous
+//! value may be missing only if a compaction may have removed it.
 
 use api::EventList;
 
@@ -15,36 +15,36 @@ use crate::model::{Event, Store};
 
 const CHECK: &str = "watches";
 
-/// What a watch was told.
+/// A message received by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchMessage {
-    /// It is there, at this revision.
+    /// The watch was created at this revision.
     Created(i64),
-    /// Events of one message, under this revision.
+    /// The header revision and the events of one message.
     Events(i64, EventList),
-    /// Everything up to here was delivered.
+    /// All events up to this revision have been delivered.
     Progress(i64),
-    /// It is over: the compact revision, or 0.
+    /// The watch was canceled. Holds the compact revision, or 0.
     Canceled(i64),
 }
 
-/// One watch on one connection.
+/// The record of one watch on one connection.
 #[derive(Clone, Debug)]
 pub struct WatchHistory {
-    /// What it asked for.
+    /// The key range and options.
     pub spec: WatchSpec,
-    /// First revision asked for; 0 is what comes next.
+    /// The requested start revision; 0 means the next one.
     pub start_revision: i64,
-    /// What it was told, and when.
+    /// The messages received, each with its arrival time.
     pub messages: Vec<(u64, WatchMessage)>,
-    /// It was left open until nothing was outstanding: it must have heard everything.
+    /// The watch stayed open until the cluster was idle, so it must have received every event.
     pub is_complete: bool,
 }
 
-/// Judges one watch.
+/// Checks one watch.
 ///
 /// # Errors
-/// The first message that breaks a guarantee.
+/// The first message that violates a guarantee.
 pub fn check(watched: &WatchHistory, store: &Store, marks: &Compactions) -> Result<(), Violation> {
     let mut judge = Checker {
         history: watched,
@@ -81,9 +81,9 @@ struct Checker<'a> {
     history: &'a WatchHistory,
     store: &'a Store,
     compactions: &'a Compactions,
-    /// Everything below was delivered or is not wanted.
+    /// Every lower revision was delivered or is not wanted.
     next: i64,
-    /// Highest revision promised.
+    /// The highest revision in a progress notification.
     progress: i64,
 }
 
@@ -148,7 +148,7 @@ impl Checker<'_> {
             && (told.previous == expected.previous || told.previous.is_none() && may_be_gone())
     }
 
-    /// What a revision has for the watch.
+    /// The events of a revision that this watch should receive.
     fn expected_events(&self, revision: i64) -> Vec<ObservedEvent<'_>> {
         let interest = &self.history.spec;
         let events = interest.events(self.store, revision);
@@ -178,7 +178,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Nothing of its range lies between what it heard and `revision`.
+    /// Checks that the watch has no undelivered event up to `revision`.
     fn verify_nothing_missed(&self, revision: i64, when: &str) -> Result<(), Violation> {
         for missed in self.next..=revision.min(self.store.revision()) {
             if self.history.spec.events(self.store, missed).next().is_some() {
@@ -222,7 +222,7 @@ mod tests {
         }
     }
 
-    /// What a revision has for the watch, as it is told.
+    /// The events of a revision as the test's watch receives them.
     fn at(revision: i64) -> EventList {
         let (interest, store) = (spec(), store());
         let heard = interest

@@ -1,4 +1,5 @@
-//! Who may what, where a member does not know the newest rules yet.
+//! Tests authentication and authorization through the JSON gateway, especially at a follower that
+//! has not yet applied the latest changes to users and roles.
 
 use shard::input::{ConnectionId, ListenerKind};
 
@@ -19,7 +20,7 @@ fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String 
     String::from_utf8(group.member(slot).take_sent(connection)).expect("JSON is text")
 }
 
-/// What is answered at once.
+/// Sends a request and returns the response, which must arrive without time passing.
 fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
     let connection = send(group, slot, token, call, body);
     let answer = received(group, slot, connection);
@@ -34,13 +35,13 @@ fn login(group: &mut Group, slot: usize, name: &str) -> String {
     token.split_once('"').expect("the text ends").0.to_string()
 }
 
-/// A leader has found others by then.
+/// Long enough for a leader to fall back on its other follower for a quorum.
 const QUORUM_US: u64 = 12_000;
 const PUT: &str = r#"{"key":"YQ==","value":"MQ=="}"#;
 const GET: &str = r#"{"key":"YQ=="}"#;
 const NO_USER: &str = "user name is empty";
 
-/// Three members, and a user ann who may do everything with the key `a`; authentication is off.
+/// Three members with authentication disabled, and a user `ann` with full access to the key `a`.
 fn group() -> Group {
     let mut group = Group::serving(3);
     let leader = group.leader().expect("it serves");
@@ -58,8 +59,8 @@ fn group() -> Group {
     group
 }
 
-/// A follower hears nothing any more, and the leader has found that out by an entry of its own: a put where
-/// nobody is asked for a name, a login elsewhere.
+/// Blocks all traffic to a follower, and makes the leader notice by appending an entry: a put if
+/// authentication is disabled, and a login otherwise.
 fn make_lag(group: &mut Group, leader: usize, follower: usize) {
     group.hold_inbound(follower, true);
     for (call, body) in
@@ -87,7 +88,7 @@ fn a_lagging_member_waits_for_a_token_issued_elsewhere() {
     let gone = send(&mut group, follower, &token, "watch", r#"{"create_request":{"key":"YQ=="}}"#);
     assert_eq!(received(&mut group, follower, write), "");
     assert_eq!(received(&mut group, follower, gone), "");
-    // One that no entry can bring is refused at once.
+    // A token that no future entry can make valid is refused at once.
     let never = call_now(&mut group, follower, "abc.99999999999", "kv/put", PUT);
     assert!(never.contains("invalid auth token"), "{never}");
     group.member(follower).disconnect(gone);
@@ -141,7 +142,7 @@ fn a_revoked_permission_is_refused_at_a_lagging_member() {
         let said = received(&mut group, follower, connection);
         assert!(said.contains("permission denied"), "{call}: {said}");
     }
-    // A new password ends what the old one began.
+    // Changing the password invalidates the tokens issued for the old one.
     let change = r#"{"name":"ann","password":"another"}"#;
     let changed = call_now(&mut group, follower, &root, "auth/user/changepw", change);
     assert!(changed.starts_with("HTTP/1.1 200 "), "{changed}");
@@ -182,7 +183,7 @@ fn an_oversized_user_name_is_refused_before_it_is_proposed() {
         }
     }
     enable(&mut group);
-    // Every member has applied what was let in.
+    // Every member has applied the entries that were accepted.
     for slot in 0..3 {
         let said = call_now(&mut group, slot, "", "kv/put", PUT);
         assert!(said.contains(NO_USER), "{said}");
@@ -206,7 +207,7 @@ fn bearer_tokens_are_accepted_and_stream_errors_use_the_stream_format() {
             assert!(said.contains(&format!(r#"{{"error":{{"code":{code},"#)), "{call}: {said}");
         }
     }
-    // What cannot be read is no stream.
+    // A request that cannot be parsed gets a plain error, not a stream error.
     let said = call_now(&mut group, leader, "", "maintenance/snapshot", "{bad");
     assert!(said.contains("\r\n\r\n{\"code\":3,"), "{said}");
 }
@@ -214,7 +215,8 @@ fn bearer_tokens_are_accepted_and_stream_errors_use_the_stream_format() {
 #[test]
 fn a_body_may_be_as_large_as_the_largest_request() {
     let mut group = Group::serving(1);
-    // Bytes of a value, and whether there may be a request of such a size: above 2 MiB no body is read.
+    // The size of the value in base64 groups, and whether the request is accepted. A body above 2
+    // MiB is not read at all.
     for (groups, is_taken) in [(524_200, true), (600_000, false), (1_200_000, false)] {
         let value = "QUFB".repeat(groups);
         let spaces = " ".repeat(1_000);

@@ -1,4 +1,5 @@
-//! Clients' connections over HTTP/2: many streams, big answers, and how both end.
+//! Tests client connections to one member, mostly over HTTP/2: many streams, large responses, flow
+//! control, and how streams and connections end.
 
 use api::PutRequest;
 use api::wire::{Request, WatchCreateRequest};
@@ -21,7 +22,7 @@ struct Fixture {
     events: Vec<Event>,
 }
 
-/// With that many values of 100,000 bytes.
+/// A member that holds `values` values of 100,000 bytes each, and a connection to it.
 fn fixture(values: usize) -> Fixture {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
@@ -36,7 +37,7 @@ fn fixture(values: usize) -> Fixture {
         allows_table: true,
         window_bytes: 1 << 20,
         connection_window_bytes: 1 << 30,
-        // Room is made by `tick` alone.
+        // Only `tick` sends window updates.
         is_slow: true,
     };
     let connection = member.connect(ListenerKind::Client);
@@ -46,7 +47,7 @@ fn fixture(values: usize) -> Fixture {
 }
 
 impl Fixture {
-    /// Bytes flow both ways until there are none.
+    /// Moves bytes both ways until neither side has any to send.
     fn exchange(&mut self) {
         loop {
             let asked = self.http2.take_output();
@@ -71,7 +72,7 @@ impl Fixture {
         self.http2.send(stream, &bytes, is_last);
     }
 
-    /// The messages that came on a stream.
+    /// The messages received on a stream.
     fn messages<M: Message + Default>(&self, stream: u32) -> Vec<M> {
         let data = self.events.iter().filter_map(|event| match event {
             Event::Data(id, bytes) if *id == stream => Some(&bytes[..]),
@@ -88,7 +89,7 @@ impl Fixture {
         messages
     }
 
-    /// The status that a stream ended with, if it has.
+    /// The gRPC status of a stream, if it has ended.
     fn status(&self, stream: u32) -> Option<&str> {
         self.events.iter().find_map(|event| match event {
             Event::Fields(id, fields, true) if *id == stream => {
@@ -149,7 +150,7 @@ fn a_half_closed_watch_stream_ends_with_its_last_watch() {
     talk.send(alive, &create(), false);
     talk.send(alive, &create(), false);
     talk.exchange();
-    // As jetcd closes a watcher.
+    // This is how jetcd closes a watcher.
     talk.send(done, &cancel(0), true);
     talk.send(alive, &cancel(0), true);
     talk.http2.send(empty, &[], true);
@@ -160,7 +161,7 @@ fn a_half_closed_watch_stream_ends_with_its_last_watch() {
     );
     let told: Vec<pb::WatchResponse> = talk.messages(done);
     assert!(told.last().is_some_and(|last| last.canceled), "{told:?}");
-    // As etcd does: a watch lives on though its client has nothing more to say.
+    // As in etcd, a watch continues after its client has half-closed the stream.
     talk.put();
     let told: Vec<pb::WatchResponse> = talk.messages(alive);
     assert!(told.last().is_some_and(|last| last.events.len() == 1), "{told:?}");
@@ -173,7 +174,7 @@ fn a_connection_closes_only_after_its_last_response_byte() {
     let list = talk.open(Method::Range);
     talk.send(list, &everything(), true);
     talk.exchange();
-    // The client asks for no more, and takes what is left in one go.
+    // The client sends GOAWAY, and opens its window for all remaining bytes at once.
     let mut bytes = Vec::new();
     frame::write(kind::GOAWAY, 0, StreamId(0), &[0; 8], &mut bytes);
     frame::write_window_update(StreamId(list), 1 << 24, &mut bytes);
@@ -221,7 +222,7 @@ fn an_unread_range_stream_blocks_no_other_call() {
     );
 }
 
-/// The watch is created when its client is no longer interested, by a member that stops.
+/// The cancellation arrives before the stopping member has created the watch.
 #[test]
 fn a_watch_can_be_canceled_while_its_member_stops() {
     let mut member =

@@ -1,5 +1,6 @@
-//! Members whose stores differ find out: each checkpoint is compared with the others'. A member that a
-//! majority outvotes re-seeds itself; without a majority the alarm stops all writes.
+//! Tests the detection of diverged stores, which members find by comparing checkpoint checksums. A
+//! member that differs from the majority re-seeds itself. Without a majority, the CORRUPT alarm
+//! stops all writes.
 
 use api::wire::{Answer, Request, WatchCreateRequest};
 use api::{KeyValue, PutRequest, RangeRequest};
@@ -13,21 +14,21 @@ use tests::sim::member::Storage;
 
 use super::group::Group;
 
-/// A group at rest, and a follower that does not run any more.
+/// An idle group of three, and the slot of a follower that has been killed.
 fn without_one() -> (Group, usize) {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     let put = PutRequest { key: b"a", value: b"1", ..PutRequest::default() };
     group.call(leader, &mut client, &Request::Put(put)).unwrap();
-    // Until the store has come to rest: its last checkpoint is the newest of all.
+    // Wait for the idle checkpoints, so that no later checkpoint follows.
     group.advance(6_000_000);
     let follower = group.follower();
     group.kill(follower);
     (group, follower)
 }
 
-/// The store with a key more at the same entry, all checksums being right.
+/// A copy of the store with one more key, at the same applied index and with valid checksums.
 fn with_another_key(storage: &Storage) -> Storage {
     let mut storage = storage.clone();
     let [first, second] = storage.pages.meta_slots();
@@ -69,7 +70,8 @@ fn is_alarmed(group: &mut Group, slot: usize) -> bool {
     group.http_get(slot, ListenerKind::Client, "/health").contains("ALARM CORRUPT")
 }
 
-/// The member re-seeds once, no other does, and all end up with the same pages, also after a restart.
+/// Asserts that the member re-seeds once, that no other member does, that all end up with the same
+/// pages, and that the member then restarts without warnings.
 fn assert_reseeds(group: &mut Group, slot: usize) {
     group.run_until("it has another store", |group| !is_alarmed(group, slot));
     put(group, slot, b"after").unwrap();
@@ -92,7 +94,7 @@ fn a_follower_that_differs_from_the_majority_reseeds_itself_while_the_others_ser
     let leader = group.leader().unwrap();
     group.restore(follower, with_another_key(group.stored(follower)));
     group.configs[follower].storage.has_initial_corrupt_check = false;
-    // It serves its wrong store until the third member's word makes a majority.
+    // The follower serves its wrong store until the third member's checksum makes a majority.
     let third = 3 - leader - follower;
     group.hold(third, follower, true);
     group.start(follower);
@@ -107,7 +109,7 @@ fn a_follower_that_differs_from_the_majority_reseeds_itself_while_the_others_ser
     assert_eq!(has_other_key(&mut group, follower), Err("etcdserver: server stopped".to_string()));
     watcher.fetch(group.member(follower));
     assert!(matches!(watcher.watch_updates.last(), Some((_, WatchUpdate::Canceled(..)))));
-    // No write in the meantime: its new store has a lower revision than the old one.
+    // No write happens meanwhile, so the new store has a lower revision than the old one.
     assert_reseeds(&mut group, follower);
     assert_eq!(has_other_key(&mut group, follower), Ok(false));
 }
@@ -134,7 +136,7 @@ fn a_leader_that_differs_from_the_majority_hands_over_and_reseeds_itself() {
 fn stores_that_differ_without_a_majority_raise_the_alarm() {
     let (mut group, follower) = without_one();
     let leader = group.leader().unwrap();
-    // The leader forgets the checksums of the two others, and one of them stays away.
+    // A restart makes the leader forget the other members' checksums, and one of them stays down.
     group.kill(3 - leader - follower);
     group.kill(leader);
     group.restore(follower, with_another_key(group.stored(follower)));

@@ -1,5 +1,7 @@
-//! A member without peers: corruption is reported with its cause and remedy, is never served, and never
-//! aborts the process. Damage that costs no data does not prevent a start.
+//! Tests disk corruption on a single member, which has no peer to repair from.
+//!
+//! Corruption must be reported with its cause and remedy, must never be served, and must never
+//! abort the process. Corruption that loses no data must not prevent a start.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
@@ -59,7 +61,8 @@ impl Single {
         Ok(Single { member, client })
     }
 
-    /// Two checkpoints at least, and entries behind the newest. Ten puts share a frame of the log.
+    /// A member with at least two checkpoints, and entries after the newest one. Each WAL frame
+    /// holds ten puts.
     fn filled() -> Single {
         let mut single = Single::start(Storage::default()).unwrap();
         for first in (0..KEYS).step_by(10) {
@@ -76,7 +79,7 @@ impl Single {
         single
     }
 
-    /// The same with everything in its pages.
+    /// Like `filled`, but with all entries checkpointed.
     fn at_rest() -> Single {
         let mut single = Single::filled();
         single.wait_ms(4_000);
@@ -92,7 +95,7 @@ impl Single {
         self.client.call(&mut self.member, &Request::Put(put)).map(drop)
     }
 
-    /// Reads every key, checks the values that come, and returns the keys that are refused.
+    /// Reads every key, checks the values returned, and returns the keys that are refused.
     fn refused_keys(&mut self) -> Vec<usize> {
         let is_refused = |number: &usize| {
             let key = key(*number);
@@ -120,7 +123,7 @@ impl Single {
         String::from_utf8(self.member.take_sent(connection)).unwrap()
     }
 
-    /// Whether the alarm is up. Everything that an operator can monitor has to agree on it.
+    /// Whether the CORRUPT alarm is raised. Asserts that all endpoints and metrics agree on it.
     fn is_alarmed(&mut self) -> bool {
         self.wait_ms(30);
         let signs = [
@@ -139,7 +142,7 @@ impl Single {
         signs[0]
     }
 
-    /// Pages of the file that are as described.
+    /// The numbers of the pages, other than meta pages, for which `is_wanted` is true.
     fn pages(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u64> {
         let pages = (0..).zip(self.member.storage().pages.bytes().chunks(PAGE_SIZE_BYTES)).skip(2);
         pages.filter(|(_, page)| is_wanted(page)).map(|(number, _)| number).collect()
@@ -208,7 +211,7 @@ fn an_entry_that_needs_a_corrupt_page_halts_the_member_at_every_start() {
     let mut single = Single::at_rest();
     let pages = single.pages(|page| holds(page, "value-0100-"));
     pages.iter().for_each(|page| single.member.alter_page(*page));
-    // The page is first met when the entry is applied, so the outcome of the put is unknown.
+    // The page is first read when the entry is applied, so the outcome of the put is unknown.
     let failure = single.put(&key(100), &value(100)).unwrap_err();
     assert_eq!(failure.message, "etcdserver: request timed out");
     let meta = newest_meta(single.member.storage());

@@ -1,5 +1,5 @@
-//! Storage, "Reading through the map" 4, in a group of several: a page that stays broken is fetched
-//! from another member, and what needs it waits.
+//! Tests page repair: a corrupt page is fetched from another member, and the reads, writes, watches
+//! and compactions that need it wait. Also covers pages that no member can supply.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use tests::sim::clients::binary::{SimClient, WatchUpdate};
 
 use super::group::Group;
 
-/// Keys of the store, small values but for one of many.
+/// The number of keys in the store. One in fifty has a large value.
 const KEYS: u32 = 700;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -24,7 +24,7 @@ fn key(number: u32) -> Vec<u8> {
     format!("key-{number:04}").into_bytes()
 }
 
-/// Sends requests, a hundred at a time, and waits for their answers.
+/// Sends requests, a hundred at a time, and waits for their responses.
 fn write(group: &mut Group, slot: usize, client: &mut SimClient, requests: &[Request<'_>]) {
     for some in requests.chunks(100) {
         some.iter().for_each(|request| {
@@ -49,7 +49,7 @@ fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
     Request::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// Puts every key of the store, with values that tell `round`.
+/// Puts every key, with a value filled with the byte `round`.
 fn put_all(group: &mut Group, slot: usize, client: &mut SimClient, model: &mut Model, round: u8) {
     let pairs: Vec<_> = (0..KEYS)
         .map(|number| (key(number), vec![round; if number % 50 == 7 { 9_000 } else { 150 }]))
@@ -59,7 +59,7 @@ fn put_all(group: &mut Group, slot: usize, client: &mut SimClient, model: &mut M
     model.extend(pairs);
 }
 
-/// A group at rest whose members have everything in equal pages.
+/// An idle group whose members have checkpointed all writes to identical pages.
 fn written(count: usize) -> (Group, Model) {
     let mut group = Group::serving(count);
     let leader = group.leader().unwrap();
@@ -86,7 +86,7 @@ fn pages(group: &mut Group, slot: usize) -> HeapPages {
     group.member(slot).storage().pages.clone()
 }
 
-/// Ends a member as a crash does; what its disk holds of some pages is altered before it starts again.
+/// Kills a member and corrupts the given pages on its disk.
 fn kill_and_alter(group: &mut Group, slot: usize, pages: &[u64]) {
     group.kill(slot);
     let mut storage = group.stored(slot).clone();
@@ -106,7 +106,7 @@ fn all() -> RangeRequest<'static> {
     RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() }
 }
 
-/// Pages that `concerns` an open store when they are broken.
+/// The pages whose corruption lets the store open but makes `concerns` true.
 fn pages_that(pages: &HeapPages, concerns: impl Fn(&Engine<HeapPages>) -> bool) -> Vec<u64> {
     let count = pages.bytes().len() / PAGE_SIZE_BYTES;
     let is_concerned = |page: &u64| {
@@ -121,7 +121,7 @@ fn breaks_reads(engine: &Engine<HeapPages>) -> bool {
     engine.range(&all()).is_err()
 }
 
-/// Reads everything by a member and compares it.
+/// Reads all keys from a member and compares them with the model.
 fn assert_reads(group: &mut Group, slot: usize, model: &Model) {
     let mut client = group.connect(slot);
     let (_, answer) = group.call(slot, &mut client, &Request::Range(all())).expect("it is read");
@@ -136,7 +136,8 @@ fn repairs(group: &mut Group, slot: usize) -> usize {
     complaints.iter().filter(|line| line.contains("a broken page was repaired")).count()
 }
 
-/// That the same pages are named everywhere, and that all that reads need is whole.
+/// Asserts that all members have the same meta pages, and that every page that reads need is
+/// intact.
 fn assert_equal_pages(group: &mut Group) {
     rest(group);
     for slot in group.slots() {
@@ -152,7 +153,7 @@ fn a_read_waits_until_its_page_is_repaired_from_a_peer() {
         let whole = pages(&mut group, slot);
         let concerned = pages_that(&whole, breaks_reads);
         assert!(20 < concerned.len(), "only {} pages", concerned.len());
-        // Leaves, branches and parts of long values.
+        // These include leaves, branches and overflow pages.
         let broken: Vec<u64> = concerned.iter().step_by(9).copied().collect();
         broken.iter().for_each(|page| group.member(slot).alter_page(*page));
         assert_reads(&mut group, slot, &model);
@@ -173,7 +174,7 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
     let mut client = group.connect(leader);
     for (round, slot) in [(10, follower), (11, leader)] {
         rest(&mut group);
-        // Not behind a fresh checkpoint: there is something to apply again.
+        // Write past the last checkpoint, so that there are entries to apply again.
         let last = key(KEYS - 1);
         let hundred: Vec<_> = (0..100).map(|_| put(&last, b"again")).collect();
         write(&mut group, leader, &mut client, &hundred);
@@ -181,7 +182,7 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
         let whole = pages(&mut group, slot);
         let concerned = pages_that(&whole, breaks_reads);
         concerned.iter().step_by(3).for_each(|page| group.member(slot).alter_page(*page));
-        // Fewer than would take the others on by two intervals.
+        // Too few writes to advance the other members by two checkpoint intervals.
         let some: Vec<_> =
             (0..KEYS).step_by(9).map(|number| (key(number), vec![round; 90])).collect();
         let requests: Vec<_> = some.iter().map(|(key, value)| put(key, value)).collect();
@@ -195,7 +196,7 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
             applied[0] == applied[1]
         });
         model.retain(|key, _| !(b"key-0100".as_slice()..b"key-0300").contains(&key.as_slice()));
-        // Nothing was read here yet: they were met in applying.
+        // This member has served no read yet, so apply found the corrupt pages.
         assert!(0 < repairs(&mut group, slot));
         assert_reads(&mut group, slot, &model);
     }
@@ -209,7 +210,7 @@ fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
     let whole = pages(&mut group, leader);
     let concerned = pages_that(&whole, breaks_reads);
     let broken = concerned[concerned.len() / 2];
-    // Broken everywhere, in the same way.
+    // The same page is corrupt on all members.
     (0..3).for_each(|slot| group.member(slot).alter_page(broken));
     let mut client = group.connect(leader);
     let failure = group.call(leader, &mut client, &Request::Range(all())).unwrap_err();
@@ -219,7 +220,7 @@ fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
     assert!(group.http_get(leader, ListenerKind::Client, "/health").contains("ALARM CORRUPT"));
     let one = RangeRequest { key: b"key-0000", ..RangeRequest::default() };
     group.call(leader, &mut client, &Request::Range(one)).expect("that is on another page");
-    // One member has it again: the others get it from there, when they ask again.
+    // One member's copy becomes valid again. The others fetch it when they retry.
     group.member(0).alter_page(broken);
     group.advance(11_000_000);
     for slot in 0..3 {
@@ -242,7 +243,7 @@ fn a_page_that_an_unreachable_member_may_have_is_not_reported_lost() {
     group.member(follower).alter_page(broken);
     let mut client = group.connect(follower);
     let read = Request::Range(RangeRequest { serializable: true, ..all() });
-    // Refused when it was waited for, then at once.
+    // The first read is refused after waiting, and the second at once.
     for _ in 0..2 {
         let failure = group.call(follower, &mut client, &read).unwrap_err();
         assert!(failure.message.contains("timed out"), "{failure:?}");
@@ -291,7 +292,7 @@ fn the_start_up_scrub_repairs_pages_that_no_request_reads() {
     kill_and_alter(&mut group, follower, &broken);
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
-    // Nobody reads or writes.
+    // No client reads or writes.
     group.advance(10_000_000);
     let repaired = repairs(&mut group, follower);
     assert!(10 < repaired && repaired <= broken.len(), "{repaired} of {}", broken.len());
@@ -311,7 +312,8 @@ fn a_write_that_needs_a_corrupt_page_is_refused_before_it_is_proposed() {
     let complaints = group.member(0).warnings.clone();
     let said = complaints.iter().filter(|line| line.contains("could not be repaired"));
     assert_eq!(said.count(), 1, "{complaints:?}");
-    // What needs the page is refused, not proposed: in the log it would end the member.
+    // A write that needs the page is refused before it is proposed. Once in the log, it would halt
+    // the member.
     let mut client = group.connect(0);
     let mut refused = 0;
     for number in 0..KEYS {
@@ -325,7 +327,7 @@ fn a_write_that_needs_a_corrupt_page_is_refused_before_it_is_proposed() {
         }
     }
     assert!(0 < refused && refused < KEYS / 4, "{refused} refused");
-    // The page is whole again at the next start, and all is read to the end.
+    // The page is intact at the next start, so the scrub finds nothing.
     kill_and_alter(&mut group, 0, &[broken]);
     group.start(0);
     group.run_until("it serves", |group| group.member(0).is_serving);
@@ -341,7 +343,7 @@ fn lost_peer_records_are_reported_and_written_again() {
     group.advance(100_000);
     group.kill(follower);
     let whole = group.stored(follower).clone();
-    // A frame whose payload is lost while its directory is there.
+    // Find a bit that corrupts the payload of a frame and leaves its header intact.
     let loses_notes = |offset: &usize| {
         let mut altered = whole.clone();
         altered.wal.flip(*offset as u64);
@@ -363,8 +365,9 @@ fn lost_peer_records_are_reported_and_written_again() {
     assert_eq!(noted.len(), 2, "each of the others is noted again");
 }
 
-/// A follower has broken pages, and `write` takes the others on by many intervals before it can ask
-/// them. The leader and the follower, when that one caught up nevertheless.
+/// Corrupts pages of a follower, and lets `write_much` advance the others by many checkpoints
+/// before the follower can request those pages. Waits until the follower has caught up anyway, and
+/// returns the slots of the leader and the follower.
 fn left_without_pages(
     write_much: impl Fn(&mut Group, usize, &mut SimClient, &mut Model),
 ) -> (Group, Model, [usize; 2]) {
@@ -407,7 +410,7 @@ fn pages_that_no_member_still_has_are_replaced_by_a_snapshot() {
     let mut client = group.connect(leader);
     put_all(&mut group, leader, &mut client, &mut model, 30);
     assert_equal_pages(&mut group);
-    // Its log is whole: it starts from what it has.
+    // The follower's log is intact, so it restarts from its own disk.
     group.kill(follower);
     group.start(follower);
     group.run_until("it is back", |group| caught_up(group, slots));
@@ -416,7 +419,7 @@ fn pages_that_no_member_still_has_are_replaced_by_a_snapshot() {
 
 #[test]
 fn a_repair_snapshot_may_skip_unapplied_entries_and_a_membership_change() {
-    // More bytes than Raft hands out while apply stands still.
+    // More bytes than Raft delivers for apply while apply is blocked.
     let long = vec![7; 120_000];
     let (mut group, mut model, slots) = left_without_pages(|group, leader, client, model| {
         let keys: Vec<_> = (0..200).map(key).collect();
@@ -433,7 +436,7 @@ fn a_repair_snapshot_may_skip_unapplied_entries_and_a_membership_change() {
         let configuration = group.member(slot).raft_status().configuration;
         assert_eq!((configuration.voters.len(), configuration.learners.len()), (3, 1));
     }
-    // It goes on, also as who leads.
+    // The cluster continues, also after a change of leader.
     let mut client = group.connect(leader);
     put_all(&mut group, leader, &mut client, &mut model, 21);
     group.kill(leader);
@@ -446,12 +449,12 @@ fn a_repair_snapshot_may_skip_unapplied_entries_and_a_membership_change() {
     assert_equal_pages(&mut group);
 }
 
-/// Pages that only what is behind the newest versions needs.
+/// The pages that only older versions of keys need.
 fn history_pages(pages: &HeapPages) -> Vec<u64> {
     pages_that(pages, |engine| !breaks_reads(engine) && engine.hash_kv(0).is_err())
 }
 
-/// Deletes some keys and lets the group come to rest; says at which revision.
+/// Deletes some keys, waits until the group is idle, and returns the revision of the deletion.
 fn deleted(group: &mut Group, client: &mut SimClient, slot: usize, model: &mut Model) -> i64 {
     let deletion = DeleteRangeRequest { key: b"key-0200", range_end: b"key-0600", prev_kv: false };
     let (header, _) = group.call(slot, client, &Request::DeleteRange(deletion)).expect("deleted");
@@ -504,7 +507,7 @@ fn a_compaction_over_corrupt_pages_does_not_end_a_single_member() {
     let complaints = &group.member(0).warnings;
     let said = complaints.iter().filter(|line| line.contains("is not removed")).count();
     assert!((2..=4).contains(&said), "{complaints:?}");
-    // Neither at the next start.
+    // The member also survives its next start.
     group.kill(0);
     group.start(0);
     group.advance(3_000_000);
@@ -543,7 +546,7 @@ fn a_watch_over_corrupt_history_is_served_after_the_repair() {
             }
         }
         if count == 1 {
-            // Nobody else has the pages: the member goes on without, and says so.
+            // No other member has the pages, so the member logs a warning and keeps running.
             let complaints = &group.member(slot).warnings;
             assert!(complaints.iter().any(|line| line.contains("not served")), "{complaints:?}");
             continue;

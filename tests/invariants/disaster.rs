@@ -1,4 +1,5 @@
-//! Disaster recovery: data directories that are put back from copies or wiped, and forced clusters.
+//! Tests disaster recovery: data directories that are wiped or restored from old copies, and
+//! `--force-new-cluster`.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{PutRequest, RangeRequest};
@@ -26,7 +27,7 @@ fn has_key(group: &mut Group, slot: usize, key: &[u8]) -> bool {
     }
 }
 
-/// Starts a member with a seed of its own, as a real process has.
+/// Starts a member with a new random seed, as a real process would have.
 fn start(group: &mut Group, slot: usize) {
     group.configs[slot].seed += 1_000;
     group.start(slot);
@@ -55,7 +56,7 @@ fn has_warned(group: &mut Group, slot: usize, text: &str) -> bool {
     group.member(slot).warnings.iter().any(|line| line.contains(text))
 }
 
-/// Three members: the leader, a follower, the other follower.
+/// A serving group of three, and the slots of its leader and its two followers.
 fn three() -> (Group, [usize; 3]) {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -78,7 +79,7 @@ fn a_rolled_back_follower_catches_up_under_the_same_leader() {
         assert!(has_key(&mut group, follower, b"later"));
         assert!(has_warned(&mut group, follower, DETECTED), "cold: {is_cold}");
         assert_eq!(group.member(leader).raft_status().term, term);
-        // It votes again, and an ordinary restart is not taken for a rollback.
+        // The follower votes again, and an ordinary restart is not mistaken for a rollback.
         group.advance(2 * SECOND_US);
         group.kill(leader);
         group.kill(follower);
@@ -143,7 +144,7 @@ fn a_rolled_back_member_does_not_reuse_proposal_ids() {
     put(&mut group, follower, b"later");
     let second = proposal_of_last_entry(&mut group, leader);
     assert_eq!((first.member_id, first.incarnation), (second.member_id, second.incarnation));
-    // Not merely different: the two starts number their proposals in ranges that are far apart.
+    // The two processes number their proposals in ranges that are far apart.
     assert!(1 << 32 < first.counter.abs_diff(second.counter));
 }
 
@@ -180,7 +181,8 @@ fn a_cluster_whose_members_are_all_rolled_back_recovers_in_any_order() {
     }
 }
 
-/// Copies of running members under load, a few writes apart: too close for any watermark to tell.
+/// Restores all members from copies taken under load, a few writes apart. The copies are too close
+/// together for a watermark to detect the rollback.
 fn roll_back_to_close_copies(group: &mut Group, order: [usize; 3]) {
     let copies = order.map(|slot| {
         put(group, slot, &[b'a' + slot as u8]);

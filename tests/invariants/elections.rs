@@ -1,5 +1,5 @@
-//! Replication, "Elections and slow disks": the hint that a process is gone, a disk that is stuck,
-//! and what leaves first on a connection.
+//! Tests elections and leadership transfers: fast failover when the leader's process is gone,
+//! transfers away from a stuck disk, and the limit on bytes queued for a peer.
 
 use api::wire::Request;
 use api::{Command, ProposalId, PutRequest};
@@ -16,7 +16,7 @@ use tests::sim::member::{SimMember, Storage};
 use super::group::Group;
 use super::scripted::{MEMBER, Scripted, append, heartbeat, hello_of, refuse_dials, start};
 
-/// How a dial of the leader that was lost is answered.
+/// What happens when the follower redials its leader after losing the connection.
 #[derive(Clone, Copy, Debug)]
 enum Redial {
     Refused,
@@ -25,7 +25,7 @@ enum Redial {
     Silence,
 }
 
-/// Whether a follower that lost its connection with the leader asks for votes within `us`.
+/// Whether a follower that lost its connection to the leader requests pre-votes within `us`.
 fn campaigns_within(us: u64, redial: Redial) -> bool {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
@@ -162,7 +162,7 @@ fn a_member_with_a_stuck_disk_does_not_campaign() {
         })
     };
     assert!(!asks(&mut member, &mut other));
-    // Nor does it when it is told to.
+    // It does not campaign on TimeoutNow either.
     leader.send_raft(&mut member, 1, Body::TimeoutNow);
     assert_eq!(member.raft_status().role, Role::Follower);
     member.hold_disk(false);
@@ -199,8 +199,8 @@ fn bytes_for_a_peer_that_does_not_read_are_bounded() {
     assert!(UNSENT_BYTES_MAX <= unread, "it was sent as much as it may be");
 }
 
-/// etcdctl's watches and those of Kubernetes need a leader, and are not asked for again if there is none: they
-/// must not meet the moment in which one hands over to the next.
+/// The watches of etcdctl and Kubernetes require a leader and are not retried without one, so the
+/// short gap between two leaders must not refuse them.
 #[test]
 fn a_watch_that_requires_a_leader_is_not_refused_during_an_election() {
     let mut group = Group::serving(3);
@@ -236,7 +236,7 @@ fn a_watch_that_requires_a_leader_is_not_refused_during_an_election() {
         !is_refused
     };
     assert!(watch(&mut group));
-    // The others hear that it is gone, and nobody can follow it yet.
+    // The follower learns that the leader is gone, and no successor can be elected yet.
     let other = (0..3).find(|slot| ![leader, follower].contains(slot)).expect("there are three");
     group.isolate(other, true);
     group.kill(leader);
@@ -258,7 +258,7 @@ fn a_stopping_leader_retries_a_declined_transfer() {
         member.advance(10_000);
         for (term, body) in other.received_with_terms(&mut member) {
             match body {
-                // It must not campaign now.
+                // The peer declines, as a member does that must not campaign now.
                 Body::TimeoutNow => {
                     asked += 1;
                     other.queue(term, Body::TransferRequest { target: ReplicaId(MEMBER) });

@@ -1,7 +1,10 @@
-//! A few members in one process whose wires the test holds in its hand.
+//! A test fixture that runs several members in one process, and lets the test control the traffic
+//! between them.
 //!
-//! Invariants: all members see about the same time; bytes between two members arrive in order, and
-//! not at all while their direction is held; nothing moves but in `pump` and `advance`.
+//! Invariants:
+//! - All members see about the same time.
+//! - Bytes between two members arrive in order, and not at all while their direction is held.
+//! - Bytes move and time passes only when the test calls a method, such as `pump` or `advance`.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +15,15 @@ use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{SimMember, Storage, config};
 
-/// A slice of `advance`.
+/// The step in which `advance` moves time.
 const SLICE_US: u64 = 2_000;
 
-/// Members by slot; the member of slot 0 has id 1.
+/// The members of a test cluster, indexed by slot. The member in slot 0 has ID 1.
 pub struct Group {
     members: Vec<Option<SimMember>>,
-    /// What those that do not run left behind.
+    /// The files of the members that are not running.
     storages: Vec<Storage>,
-    /// What each is started with; may be changed between two starts.
+    /// Each member's configuration. A test may change it between starts.
     pub configs: Vec<Config>,
     wires: Vec<Wire>,
     held: BTreeSet<(usize, usize)>,
@@ -30,7 +33,7 @@ pub struct Group {
 struct Wire {
     slots: [usize; 2],
     ends: [ConnectionId; 2],
-    /// What each end sent and the other one has not got.
+    /// For each end, the bytes that it sent and that have not been delivered.
     waiting: [Vec<u8>; 2],
 }
 
@@ -51,7 +54,7 @@ pub fn initial_members(count: usize) -> Vec<InitialMember> {
     (0..count).map(founder).collect()
 }
 
-/// The configuration of one of `count` founders.
+/// The configuration of one of `count` initial members.
 pub fn initial_config(slot: usize, count: usize) -> Config {
     Config {
         member_id: id_of(slot),
@@ -68,7 +71,7 @@ pub fn initial_config(slot: usize, count: usize) -> Config {
 }
 
 impl Group {
-    /// Members that were never started.
+    /// A group whose members have not been started.
     pub fn new(count: usize) -> Group {
         Group {
             members: (0..count).map(|_| None).collect(),
@@ -80,7 +83,7 @@ impl Group {
         }
     }
 
-    /// Members that all serve.
+    /// A group whose members are all started and serving.
     pub fn serving(count: usize) -> Group {
         let mut group = Group::new(count);
         for slot in 0..count {
@@ -94,7 +97,7 @@ impl Group {
         self.start_on_disk(slot, false);
     }
 
-    /// Starts a member whose disk holds everything up (or not) from the first write on.
+    /// Starts a member. `is_held` holds back its WAL syncs from the very first write.
     pub fn start_on_disk(&mut self, slot: usize, is_held: bool) {
         assert!(self.members[slot].is_none());
         let storage = std::mem::take(&mut self.storages[slot]);
@@ -105,27 +108,27 @@ impl Group {
         self.pump();
     }
 
-    /// Ends a process: what it wrote stays readable.
+    /// Kills a member's process. What it wrote stays readable.
     pub fn kill(&mut self, slot: usize) {
         let member = self.members[slot].take().expect("it runs");
         self.storages[slot] = member.kill();
         self.pump();
     }
 
-    /// The power of a member goes, and with it everything that was not synced.
+    /// Cuts a member's power, which loses everything that was not synced.
     pub fn lose_power(&mut self, slot: usize) {
         let member = self.members[slot].take().expect("it runs");
         self.storages[slot] = member.lose_power(|| false);
         self.pump();
     }
 
-    /// The disk of a member that does not run.
+    /// The files of a member that is not running.
     pub fn stored(&self, slot: usize) -> &Storage {
         assert!(self.members[slot].is_none());
         &self.storages[slot]
     }
 
-    /// Puts another disk into a member that does not run.
+    /// Replaces the files of a member that is not running.
     pub fn restore(&mut self, slot: usize, storage: Storage) {
         assert!(self.members[slot].is_none());
         self.storages[slot] = storage;
@@ -139,7 +142,7 @@ impl Group {
         (0..self.members.len()).filter(|slot| self.members[*slot].is_some()).collect()
     }
 
-    /// Bytes from one to the other wait (or not any more).
+    /// Holds back or releases the bytes from one member to another.
     pub fn hold(&mut self, from: usize, to: usize, is_held: bool) {
         match is_held {
             true => self.held.insert((from, to)),
@@ -147,7 +150,7 @@ impl Group {
         };
     }
 
-    /// Bytes between a member and all others wait (or not any more), both ways.
+    /// Holds back or releases the bytes between a member and all others, in both directions.
     pub fn isolate(&mut self, slot: usize, is_held: bool) {
         for other in (0..self.members.len()).filter(|other| *other != slot) {
             self.hold(slot, other, is_held);
@@ -155,14 +158,14 @@ impl Group {
         }
     }
 
-    /// Bytes to a member wait (or not any more).
+    /// Holds back or releases all bytes sent to a member.
     pub fn hold_inbound(&mut self, slot: usize, is_held: bool) {
         for other in (0..self.members.len()).filter(|other| *other != slot) {
             self.hold(other, slot, is_held);
         }
     }
 
-    /// Cuts what waits on all wires of a member, as a broken connection does.
+    /// Breaks all peer connections of a member, dropping the bytes in flight.
     pub fn cut(&mut self, slot: usize) {
         for wire in std::mem::take(&mut self.wires) {
             if !wire.slots.contains(&slot) {
@@ -177,7 +180,7 @@ impl Group {
         }
     }
 
-    /// Lets everything flow that may, without time passing.
+    /// Delivers bytes and steps members until all are idle, without advancing time.
     pub fn pump(&mut self) {
         loop {
             let mut has_moved = self.complete_dials();
@@ -199,7 +202,7 @@ impl Group {
         }
     }
 
-    /// Gives a member what waits for it, held or not, without letting it run.
+    /// Delivers all bytes addressed to a member, even held ones, without stepping it.
     pub fn deliver_held(&mut self, to: usize) {
         let held = std::mem::take(&mut self.held);
         for wire in 0..self.wires.len() {
@@ -275,7 +278,7 @@ impl Group {
         self.wires.len() < before
     }
 
-    /// Time passes.
+    /// Advances time by `us`, delivering bytes as it goes.
     pub fn advance(&mut self, us: u64) {
         let until_us = self.now_us + us;
         while self.now_us < until_us {
@@ -287,7 +290,8 @@ impl Group {
         }
     }
 
-    /// Time passes until something holds, for ten seconds at most. Says how much passed.
+    /// Advances time until `holds` is true, and returns the time that took. Panics after ten
+    /// seconds.
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&mut Group) -> bool) -> u64 {
         let begin_us = self.now_us;
         while !holds(self) {
@@ -312,7 +316,7 @@ impl Group {
         self.leader().expect("just seen")
     }
 
-    /// A follower of the leader's.
+    /// A running member other than the leader.
     pub fn follower(&mut self) -> usize {
         let leader = self.leader().expect("there is a leader");
         self.slots().into_iter().find(|slot| *slot != leader).expect("there are others")
@@ -322,7 +326,7 @@ impl Group {
         SimClient::connect(self.member(slot))
     }
 
-    /// Sends a request by `client` to its member and lets everything flow.
+    /// Sends a request from `client` to its member, pumps, and returns the request's ID.
     pub fn send(
         &mut self,
         slot: usize,
@@ -335,13 +339,13 @@ impl Group {
         id
     }
 
-    /// The answer, if it came.
+    /// The result of a request, if it has arrived.
     pub fn response(&mut self, slot: usize, client: &mut SimClient, id: u64) -> Option<Outcome> {
         client.fetch(self.member(slot));
         client.outcome(id)
     }
 
-    /// Asks and waits for the answer, for ten seconds at most.
+    /// Sends a request and waits for its result, for at most ten seconds.
     pub fn call(
         &mut self,
         slot: usize,
@@ -362,12 +366,12 @@ impl Group {
         panic!("no answer came");
     }
 
-    /// The answer to a GET on a connection of its own.
+    /// Sends a GET on a new connection and returns the response.
     pub fn http_get(&mut self, slot: usize, door: ListenerKind, path: &str) -> String {
         self.http(slot, door, &format!("GET {path}"), "")
     }
 
-    /// The answer to a question in JSON.
+    /// Sends a JSON body to the gateway and returns the response.
     pub fn http_post(&mut self, slot: usize, path: &str, body: &str) -> String {
         self.http(slot, ListenerKind::Client, &format!("POST {path}"), body)
     }

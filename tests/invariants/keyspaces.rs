@@ -1,7 +1,8 @@
-//! Replication, "Membership" 3: with several keyspaces the default one says who belongs to the cluster.
+//! Tests membership with several keyspaces: the default keyspace decides who the members are, and
+//! the other keyspaces mirror it.
 //!
-//! Each member is two cores here, one for each keyspace, and the wires between members are held apart: a
-//! member may be cut off in one keyspace and not in the other.
+//! Each member has two cores here, one per keyspace, with separate peer connections. So a member
+//! can be partitioned in one keyspace and not in the other.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Member, PutRequest, RangeRequest};
@@ -18,19 +19,19 @@ use super::scripted::hello_of;
 const DEFAULT: CoreId = CoreId(0);
 const EVENTS: CoreId = CoreId(1);
 const SLICE_US: u64 = 2_000;
-/// Long enough for whoever leads to ask, propose and apply.
+/// Long enough for a leader to fetch the member list, propose a change and apply it.
 const SOON_US: u64 = 3_000_000;
-/// Of the test that leaves it to chance: runs, and what happens in each.
+/// The number of seeds of the randomized test, and of faults in each of its rounds.
 const SEEDS: u64 = 5;
 const FAULTS: u64 = 15;
 
-/// The two groups of the same members.
+/// The Raft groups of two keyspaces on the same members.
 struct TwoKeyspaces {
     default: Group,
     events: Group,
-    /// The members that run, or will again.
+    /// The slots of the members that are running or will be restarted.
     present: Vec<usize>,
-    /// Disks take their time while there is one: it draws which write of whom is durable next.
+    /// If set, WAL syncs are held back, and this generator picks the one that completes next.
     syncs: Option<Random>,
 }
 
@@ -41,7 +42,7 @@ fn config_on(core: CoreId, config: &Config) -> Config {
 }
 
 impl TwoKeyspaces {
-    /// `count` founders that were never started, and one more place for who joins.
+    /// `count` initial members that have not been started, and one more slot for a joining member.
     fn new(count: usize) -> TwoKeyspaces {
         let [default, events] = [Group::new(count + 1), Group::new(count + 1)];
         let mut twins =
@@ -56,12 +57,12 @@ impl TwoKeyspaces {
         twins
     }
 
-    /// The same, started, and serving.
+    /// `count` initial members that serve both keyspaces.
     fn serving(count: usize) -> TwoKeyspaces {
         TwoKeyspaces::new(count).started(count)
     }
 
-    /// The same, on disks that take their time.
+    /// Like `serving`, but with WAL syncs that complete in random order.
     fn serving_slowly(count: usize, random: &mut Random) -> TwoKeyspaces {
         let mut twins = TwoKeyspaces::new(count);
         twins.syncs = Some(random.fork());
@@ -83,7 +84,7 @@ impl TwoKeyspaces {
         }
     }
 
-    /// Some of the writes under way are durable, one after the other, and what follows happens in between.
+    /// Completes some pending WAL writes one at a time, letting the members react after each.
     fn sync_some(&mut self) {
         let Some(mut random) = self.syncs.take() else { return };
         for _ in 0..random.between(0, 2 * self.present.len() as u64 + 1) {
@@ -97,7 +98,7 @@ impl TwoKeyspaces {
         self.syncs = Some(random);
     }
 
-    /// What one core of a member said to the other is heard.
+    /// Delivers the messages between the two cores of each member.
     fn forward_between_cores(&mut self) {
         loop {
             let mut has_moved = false;
@@ -145,12 +146,12 @@ impl TwoKeyspaces {
         }
     }
 
-    /// Changes the members where that is decided.
+    /// Makes a membership change through the default keyspace's leader.
     fn change(&mut self, request: &ClusterRequest<'_>) -> Answer {
         self.try_to_change(request).expect("the change is made")
     }
 
-    /// Adds the member of that place, which is not started yet, and returns its id.
+    /// Adds the member in `slot` without starting it, and returns its ID.
     fn add(&mut self, slot: usize, is_learner: bool) -> u64 {
         let url = url_of(slot);
         let add = ClusterRequest::MemberAdd { is_learner, peer_urls: vec![&url] };
@@ -173,7 +174,7 @@ impl TwoKeyspaces {
         }
     }
 
-    /// Disks take their time from now on, or not any more.
+    /// Starts holding back WAL syncs or, for `None`, stops doing so.
     fn slow_down(&mut self, syncs: Option<Random>) {
         for group in [&mut self.default, &mut self.events] {
             for slot in group.slots() {
@@ -183,7 +184,7 @@ impl TwoKeyspaces {
         self.syncs = syncs;
     }
 
-    /// Things that happen to a cluster, with some time between them.
+    /// Injects a series of random faults and changes, with random pauses between them.
     fn inject_faults(&mut self, random: &mut Random) {
         let syncs = random.chance(500).then(|| random.fork());
         self.slow_down(syncs);
@@ -206,7 +207,7 @@ impl TwoKeyspaces {
                 self.events.kill(slot);
             }
             3 => {
-                // Everything that was not synced goes with it.
+                // A power cut loses everything that was not synced.
                 self.default.lose_power(slot);
                 self.events.lose_power(slot);
             }
@@ -214,7 +215,7 @@ impl TwoKeyspaces {
         }
     }
 
-    /// Nothing stands in anybody's way any more.
+    /// Removes all faults, restarts all members and waits for leaders.
     fn recover(&mut self) {
         self.slow_down(None);
         for slot in self.present.clone() {
@@ -229,7 +230,7 @@ impl TwoKeyspaces {
         });
     }
 
-    /// Every member of the cluster knows the same ones in both keyspaces.
+    /// Waits until every member has the same member list in both keyspaces.
     fn assert_equal_soon(&mut self) {
         self.run_until("they agree", |twins| {
             let known: Vec<_> = twins.present.clone().into_iter().collect();
@@ -245,8 +246,8 @@ impl TwoKeyspaces {
         });
     }
 
-    /// A change that nobody waits for: a member has another address, or another one leads the keyspace that
-    /// follows.
+    /// Requests a change without waiting for it: new peer URLs for a member, or a leadership
+    /// transfer in the second keyspace.
     fn request_change(&mut self, slot: usize, random: &mut Random, number: u64) {
         if !self.default.slots().contains(&slot) {
             return;
@@ -258,7 +259,7 @@ impl TwoKeyspaces {
             self.events.send(slot, &mut client, &ClusterRequest::MoveLeader { target_id: id });
             return;
         }
-        // One by which it can be reached stays.
+        // Keep one URL at which the member can be reached.
         let (reached, other) = (url_of(of), format!("http://{number}:2380"));
         let mut client = self.default.connect(slot);
         let request = ClusterRequest::MemberUpdate { id, peer_urls: vec![&reached, &other] };
@@ -266,7 +267,7 @@ impl TwoKeyspaces {
     }
 }
 
-/// Ids and peer URLs, as a member of the group knows them.
+/// The IDs and peer URLs in one member's local member list.
 fn members(group: &mut Group, slot: usize) -> Vec<(u64, Vec<String>)> {
     let mut client = group.connect(slot);
     let request = ClusterRequest::MemberList { is_linearizable: false };
@@ -308,8 +309,8 @@ fn other_keyspaces_mirror_additions_promotions_and_removals() {
     }
 }
 
-/// The default keyspace elects its first leader after the other one, whose leader asks who belongs to the cluster
-/// before it has written that down.
+/// The default keyspace elects its first leader after the other keyspace, whose leader requests the
+/// member list before the default keyspace has recorded it.
 #[test]
 fn an_empty_default_member_list_removes_no_member() {
     let mut twins = TwoKeyspaces::new(3);
@@ -321,7 +322,7 @@ fn an_empty_default_member_list_removes_no_member() {
         twins.default.start(slot);
         twins.default.member(slot).hold_disk(true);
     }
-    // Each entry is durable somewhere before the next one, and the other keyspace hears of it.
+    // Complete one sync at a time, so that the other keyspace sees every intermediate state.
     while !serve(&mut twins.default, 3) {
         twins.advance(SLICE_US);
         for slot in 0..3 {
@@ -338,8 +339,8 @@ fn an_empty_default_member_list_removes_no_member() {
     }
 }
 
-/// Two members: the one that is removed has a vote that the other one needs, until the last keyspace has
-/// let it go.
+/// With two members, the remaining one needs the removed one's vote until the last keyspace has
+/// applied the removal.
 #[test]
 fn a_removed_member_runs_until_every_keyspace_has_removed_it() {
     let mut twins = TwoKeyspaces::serving(2);
@@ -357,11 +358,11 @@ fn a_removed_member_runs_until_every_keyspace_has_removed_it() {
     twins.events.call(stays, &mut client, &put).expect("one is a quorum of one");
 }
 
-/// A keyspace that only one member has so far: it takes its data with it.
+/// Only one member has the second keyspace so far, so removing that member would lose its data.
 #[test]
 fn a_member_that_another_keyspace_needs_is_not_removed() {
     let mut twins = TwoKeyspaces::serving(1);
-    // The first one to be added never comes, and holds nobody up.
+    // The first member added never starts, and does not block later changes.
     let absent = "http://absent:2380";
     let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![absent] };
     twins.change(&add);
@@ -380,7 +381,7 @@ fn a_member_that_another_keyspace_needs_is_not_removed() {
     assert_eq!(voters(&mut twins.events, 1), 1);
 }
 
-/// The same after a start, before that keyspace has said who has it.
+/// After a restart, removals are refused until every keyspace has reported which members have it.
 #[test]
 fn no_member_is_removed_before_all_keyspaces_have_reported() {
     let mut twins = TwoKeyspaces::serving(1);
@@ -404,7 +405,8 @@ fn no_member_is_removed_before_all_keyspaces_have_reported() {
     twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
 }
 
-/// It votes in the default keyspace as soon as it is asked to; the other one may be large.
+/// A new member votes in the default keyspace at once, but may need long to receive another, large
+/// keyspace.
 #[test]
 fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
     let mut twins = TwoKeyspaces::serving(1);
@@ -430,7 +432,7 @@ fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
     assert_eq!(voters(&mut twins.events, 1), 1);
 }
 
-/// Its replica there has nobody to tell it that it was removed.
+/// The member's replica of that keyspace has no peer that could notify it of its removal.
 #[test]
 fn a_removed_member_that_never_joined_a_keyspace_still_exits() {
     let mut twins = TwoKeyspaces::serving(2);
@@ -445,7 +447,8 @@ fn a_removed_member_that_never_joined_a_keyspace_still_exits() {
     assert!(twins.default.member(2).has_exited);
 }
 
-/// Who leads there may know an older list of the default keyspace than its predecessor did.
+/// A new leader of the second keyspace may have an older list from the default keyspace than its
+/// predecessor had.
 #[test]
 fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
     let mut twins = TwoKeyspaces::serving(3);
@@ -472,8 +475,8 @@ fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
     assert!(is_moved(&members(&mut twins.events, lagging)));
 }
 
-/// Whatever is cut off, killed or changed meanwhile, also while a member is being replaced: in the end they
-/// agree.
+/// The keyspaces agree in the end despite random partitions, crashes and changes, also while a
+/// member is being replaced.
 #[test]
 fn all_keyspaces_converge_on_the_same_members() {
     for seed in 1..=SEEDS {
@@ -488,7 +491,8 @@ fn all_keyspaces_converge_on_the_same_members() {
 
         let gone = random.slot(3);
         twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
-        // Its process ends when both keyspaces have let it go, whatever comes between.
+        // The process exits once both keyspaces have removed the member, whatever happens
+        // meanwhile.
         twins.inject_faults(&mut random);
         twins.recover();
         twins.run_until("the removed one ends", |twins| twins.default.member(gone).has_exited);
@@ -513,7 +517,7 @@ fn members_are_changed_only_in_the_default_keyspace() {
     let add = ClusterRequest::MemberAdd { is_learner: false, peer_urls: vec!["http://x:2380"] };
     let refused = twins.events.call(0, &mut client, &add).expect_err("it follows");
     assert!(refused.message.contains("default keyspace"), "{refused:?}");
-    // They have nothing else in common.
+    // The keyspaces share no keys.
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
     twins.events.call(0, &mut client, &put).expect("it is a store");
     let mut client = twins.default.connect(0);
@@ -522,7 +526,8 @@ fn members_are_changed_only_in_the_default_keyspace() {
     assert!(matches!(&answer, Answer::Range(found) if found.count == 0), "{answer:?}");
 }
 
-/// What it lacks in the default keyspace others have; an empty cluster in its place would look like a loss.
+/// Other members hold the default keyspace's data, so bootstrapping an empty one would look like
+/// data loss.
 #[test]
 fn a_forced_member_bootstraps_missing_keyspaces_but_not_the_default_one() {
     for (core, is_founded) in [(DEFAULT, false), (EVENTS, true)] {
@@ -538,7 +543,7 @@ fn a_forced_member_bootstraps_missing_keyspaces_but_not_the_default_one() {
     }
 }
 
-/// All keyspaces share the peers' port: who dials says which one it means.
+/// All keyspaces share the peer port. The dialer's hello names the keyspace.
 #[test]
 fn a_peer_connection_for_another_keyspace_is_handed_to_its_core() {
     let mut twins = TwoKeyspaces::serving(1);

@@ -1,4 +1,5 @@
-//! Leases end on time: never early, and not much later for leader changes, restarts or other leases.
+//! Tests that leases expire on time: never early, and not much later because of leader changes,
+//! restarts or many other leases.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use raft::Role;
@@ -82,7 +83,7 @@ fn a_lease_that_is_about_to_expire_gets_a_grace_period_after_a_restart() {
 
 #[test]
 fn a_new_leader_never_expires_a_renewed_lease_early() {
-    // Wherever the renewal falls between two ticks of the lease clock.
+    // Try several positions of the renewal between two ticks of the lease clock.
     for phase_us in [100_000, 500_000, 950_000] {
         let mut group = Group::serving(3);
         grant(&mut group, LEASE, 10);

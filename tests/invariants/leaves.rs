@@ -1,5 +1,6 @@
-//! Replication, "What leaves when": what waits for the disk, what an earlier life sent, what may
-//! be shown unsynced, and the order of a step.
+//! Tests the ordering between Raft messages and WAL syncs: which messages wait for the disk, what
+//! may be served before it is synced, and how messages from a member's earlier incarnation are
+//! treated.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
@@ -46,7 +47,8 @@ fn votes_and_append_responses_wait_for_the_disk() {
     member.settle();
     let said = other.received(&mut member);
     assert!(said.iter().any(|body| *body == granted()), "{said:?}");
-    // It leads now, and its entries are acknowledged when they are durable, heartbeats at once.
+    // The peer is now the leader. Its entries are acknowledged once durable, its heartbeats at
+    // once.
     member.hold_disk(true);
     let said = other.send_raft(&mut member, 5, append(EntryId::default(), &[5], 0));
     assert!(said.is_empty(), "{said:?}");
@@ -57,7 +59,7 @@ fn votes_and_append_responses_wait_for_the_disk() {
     assert!(other.received(&mut member).iter().any(|body| acknowledges(body, 1)));
 }
 
-/// Lets time pass until the member asks `other` for something.
+/// Advances time until the member sends `other` a message for which `wanted` is true.
 fn wait_for(member: &mut SimMember, other: &mut Scripted, wanted: fn(&Body) -> bool) -> Vec<Body> {
     for _ in 0..300 {
         let heard = other.received(member);
@@ -81,7 +83,7 @@ fn a_candidacy_waits_for_the_disk() {
     member.hold_disk(false);
     member.settle();
     assert!(other.received(&mut member).iter().any(is_vote_request));
-    // Nobody leads a term that is not durable: nothing is left to lose, it leads.
+    // The term is durable now, so one more vote makes the member the leader.
     other.send_raft(&mut member, 1, granted());
     assert_eq!(member.raft_status().role, Role::Leader);
 }
@@ -108,7 +110,7 @@ fn a_leader_sends_entries_before_its_own_sync() {
     group.member(leader).hold_disk(true);
     let request = Request::Put(PutRequest { key: b"a", value: b"1", ..PutRequest::default() });
     let id = group.send(leader, &mut client, &request);
-    // The followers are a quorum without it, and an answer needs nothing of this disk.
+    // The followers form a quorum without the leader, so the response does not wait for its disk.
     assert!(group.response(leader, &mut client, id).expect("committed by the others").is_ok());
     assert!(
         group.member(leader).raft_status().persisted < group.member(leader).raft_status().commit
@@ -121,7 +123,8 @@ fn each_start_has_a_higher_incarnation() {
     let mut last = 0;
     for life in 0..6 {
         let mut member = start(storage, START_US);
-        // The hello leaves when the other side's life is durable here, and this one with it.
+        // The hello is sent once the peer's incarnation is durable here, and the member's own with
+        // it.
         let hello = Scripted::join(&mut member, 2).hello.unwrap();
         assert!(last < hello.incarnation, "{last} and then {}", hello.incarnation);
         last = hello.incarnation;
@@ -129,7 +132,8 @@ fn each_start_has_a_higher_incarnation() {
     }
 }
 
-/// The next start could have the same number, and would take the answer for one of its own calls.
+/// Otherwise the next start could reuse the incarnation, and mistake the entry for one of its own
+/// proposals.
 #[test]
 fn nothing_is_proposed_before_the_incarnation_is_durable() {
     let mut group = Group::serving(3);
@@ -161,7 +165,7 @@ fn messages_of_an_earlier_incarnation_are_dropped() {
     assert_eq!(member.raft_status().term, Term(0), "what was on its way is thrown away");
     assert!(later.received(&mut member).iter().all(|body| !is_vote(body)));
     assert!(!member.is_connected(earlier.connection));
-    // And an earlier life that comes back is refused while the later one is connected.
+    // An earlier incarnation that reconnects is refused while the later one is connected.
     let again = Scripted::dial(&mut member, &hello_of(2));
     assert_eq!(again.refusal, Some(Refusal::Busy));
     assert!(member.is_connected(later.connection));
@@ -177,7 +181,7 @@ fn puts(group: &mut Group, slot: usize, count: usize) {
     }
 }
 
-/// What a member has of a key, whether it is confirmed or not.
+/// A key's value in a member's local state, by a serializable read.
 fn own_value(group: &mut Group, slot: usize, key: &[u8]) -> Option<Vec<u8>> {
     let mut client = group.connect(slot);
     let range = RangeRequest { key, serializable: true, ..RangeRequest::default() };
@@ -195,7 +199,7 @@ fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     group.member(follower).hold_disk(true);
     group.member(follower).disk_ops.clear();
     puts(&mut group, leader, 80);
-    // It may be one that hears a little later.
+    // This follower may receive entries slightly later than the other one.
     group.advance(10_000);
     assert_eq!(own_value(&mut group, follower, b"key-0009"), Some(vec![9; 900]));
     group.advance(500_000);
@@ -206,7 +210,7 @@ fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     group.member(follower).hold_disk(false);
     group.advance(500_000);
     assert!(group.member(follower).disk_ops.iter().any(is_meta));
-    // A restart goes on behind the checkpoint: an entry applied twice would change revisions.
+    // A restart resumes after the checkpoint. An entry applied twice would change the revisions.
     let before = group.member(follower).raft_status().applied;
     group.kill(follower);
     group.start(follower);
@@ -216,7 +220,7 @@ fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     assert_eq!(hashes, [hashes[0]; 3]);
 }
 
-/// (revision, version of a key) as a member tells it: twice applied puts would show in both.
+/// A member's revision and its version of one key. A put applied twice would show in both.
 fn hash(group: &mut Group, slot: usize) -> (i64, i64) {
     let mut client = group.connect(slot);
     let range = RangeRequest { key: b"key-0001", serializable: true, ..RangeRequest::default() };
@@ -236,7 +240,7 @@ fn the_sync_of_a_replaced_entry_confirms_nothing() {
     member.hold_disk(true);
     first.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 0));
     second.send_raft(&mut member, 2, append(EntryId::default(), &[2], 0));
-    // The write with the entries of term 1 ends, that with entry (1, 2) begins.
+    // The write of term 1's entries completes, and the write of entry (1, 2) begins.
     assert!(member.sync_one());
     member.settle();
     let said = second.received(&mut member);
@@ -248,7 +252,8 @@ fn the_sync_of_a_replaced_entry_confirms_nothing() {
     assert!(second.received(&mut member).iter().any(|body| acknowledges(body, 1)));
 }
 
-/// An empty entry of more than a frame, so that what is appended before it goes to the disk before it.
+/// An append with one entry that is larger than a WAL frame, so that earlier records reach the disk
+/// in a separate write.
 fn large(previous: EntryId, term: u64, commit: u64) -> Body {
     let mut body = append(previous, &[term], commit);
     let Body::Append { entries, .. } = &mut body else { unreachable!("just made") };
@@ -256,8 +261,8 @@ fn large(previous: EntryId, term: u64, commit: u64) -> Body {
     body
 }
 
-/// A commit index says that the entries up to it are committed: beside the entries that a leader replaces it
-/// would say so of them.
+/// If the new commit index were durable next to the entries that the new leader replaces, a restart
+/// would treat those old entries as committed.
 #[test]
 fn no_commit_index_is_durable_before_its_entries() {
     let mut member = start(Storage::default(), START_US);
@@ -266,7 +271,7 @@ fn no_commit_index_is_durable_before_its_entries() {
     first.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 1));
     member.hold_disk(true);
     second.send_raft(&mut member, 2, large(entry_id(1, 1), 2, 2));
-    // The process ends between two writes, at each place.
+    // Simulate a crash between each pair of writes.
     let mut commits = Vec::new();
     loop {
         let restarted = start(member.storage().clone(), START_US).raft_status();
@@ -311,7 +316,8 @@ fn messages_come_before_ticks_and_a_time_jump_is_one_tick() {
     let mut other = Scripted::join(&mut member, 3);
     leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 0));
     other.received(&mut member);
-    // A process that stood still for an hour wakes up: its leader's words count first.
+    // The process resumes after a pause of an hour. Its leader's messages are handled before the
+    // tick.
     for round in 1..20 {
         leader.queue(1, heartbeat(round));
         leader.flush(&mut member);
@@ -319,7 +325,7 @@ fn messages_come_before_ticks_and_a_time_jump_is_one_tick() {
         refuse_dials(&mut member);
     }
     assert!(other.received(&mut member).is_empty());
-    // And without a word the hour is one tick of a hundred.
+    // Even without a message, the hour counts as one tick of the hundred in an election timeout.
     member.advance(3_600_000_000);
     assert!(other.received(&mut member).is_empty(), "an hour is no election timeout");
     for _ in 0..140 {

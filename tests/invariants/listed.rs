@@ -1,4 +1,5 @@
-//! docs/laws.md keeps its word: every rule has its line, every test that a line names exists.
+//! Checks the list of invariants in README.md: every invariant names at least one test, and every
+//! test that it names exists.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,9 @@
-//! The rules of consensus, storage and runtime, each with a test that bears its name.
+//! Scripted tests for the invariants of replication, storage and the runtime. Each test sets up the
+//! specific interleaving that would break one invariant.
 //!
-//! docs/laws.md says which test stands for which rule; `listed` keeps that page true. Members here
-//! are the shipped shards: a `group` of them, or one whose peers are `scripted`.
+//! The tests run the production shard code in one process, either as a cluster (`group`) or as one
+//! member whose peers the test plays (`scripted`). README.md in this directory lists the invariants
+//! with their tests, and `listed` checks that list.
 #![allow(clippy::unwrap_used)]
 
 mod callers;

@@ -1,5 +1,5 @@
-//! Replication, "Membership", "Damage" and "Cores": who is let in, who counts, and what a member
-//! that lost something may still promise.
+//! Tests membership changes and the peer handshake: which changes are refused, which peers are
+//! accepted, whose votes count, and how removed and forced members behave.
 
 use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};
@@ -36,7 +36,7 @@ fn verdict(said: &[Body]) -> Option<Verdict> {
     })
 }
 
-/// Three that serve, and a fourth that was not added yet.
+/// Three serving members, and the configuration of a fourth that has not been added yet.
 fn three_and_a_joiner() -> Group {
     let mut group = Group::new(4);
     for slot in 0..3 {
@@ -54,7 +54,7 @@ fn a_change_takes_effect_when_applied_and_a_refused_one_never() {
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
     group.isolate(follower, true);
-    // Two of three carry the change; from its apply on it takes three of four.
+    // Two of three commit the change. Once it is applied, the quorum is three of four.
     group.call(leader, &mut client, &add("http://elsewhere:2380")).expect("the change is made");
     assert_eq!(voters(&mut group, leader), 4);
     let waits = group.send(leader, &mut client, &put(b"a"));
@@ -112,14 +112,15 @@ fn a_member_is_added_only_after_a_checkpoint_that_it_can_be_sent() {
         let (leader, follower) = (group.leader().unwrap(), group.follower());
         let asked = if asked_leads { leader } else { follower };
         let mut client = group.connect(asked);
-        // So early that nobody has a checkpoint; a write that comes later does not wait with it.
+        // No member has a checkpoint yet, so the addition waits. A later write does not wait with
+        // it.
         assert_eq!(group.member(leader).storage().pages.bytes().len(), 0);
         let addition = group.send(asked, &mut client, &add(&url_of(3)));
         let behind = group.send(asked, &mut client, &put(b"a"));
         assert!(group.wait(asked, &mut client, behind).is_ok());
         let added = group.wait(asked, &mut client, addition).expect("it is added");
         let (_, Answer::MemberAdd { id, .. }) = added else { panic!("{added:?}") };
-        // One of the four is lost at once: the quorum needs the newborn one.
+        // One of the four fails at once, so the quorum needs the new member.
         let lost = 3 - leader - follower;
         group.kill(lost);
         group.configs[3].member_id = id;
@@ -190,14 +191,14 @@ fn a_connection_serves_only_the_purpose_in_its_hello() {
         committed: EntryId::default(),
         cause: raft::CampaignCause::Timeout,
     };
-    // Who transfers the state has no voice.
+    // A snapshot connection may not carry Raft messages.
     let mut transfer = Scripted::dial(&mut member, &transfers);
     let term = member.raft_status().term;
     transfer.queue(9, vote.clone());
     transfer.exchange(&mut member);
     assert_eq!(member.raft_status().term, term);
     assert!(!member.is_connected(transfer.connection));
-    // Nor has who speaks to a group that is not here.
+    // A message for a group that this member does not have also closes the connection.
     let mut voter = Scripted::join(&mut member, 2);
     let (from, to) = (ReplicaId(2), ReplicaId(MEMBER));
     let message = raft::Message { from, to, term: Term(9), body: vote };
@@ -261,8 +262,8 @@ fn requests_for_log_entries_are_rate_limited() {
     assert!(asker.received_all(&mut member).iter().any(is_answer));
 }
 
-/// A group of two, who leads it and who follows: the follower has the entry that removes the other
-/// one; that it is committed only the leader knows.
+/// A group of two, with the slots of its leader and its follower. The follower has the entry that
+/// removes the leader, but only the leader knows that it is committed.
 fn a_leader_that_removed_itself() -> (Group, usize, usize) {
     let mut group = Group::serving(2);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -284,11 +285,11 @@ fn a_leader_that_removed_itself_runs_until_another_member_knows() {
     assert_eq!(voters(&mut group, leader), [ReplicaId(id_of(follower))]);
     group.isolate(leader, true);
     group.cut(leader);
-    // Longer than who was removed stays otherwise.
+    // Longer than a removed member normally keeps running.
     group.advance(5_000_000);
     assert_eq!(voters(&mut group, follower).len(), 2, "it needs the other's vote");
     assert!(!group.member(leader).has_exited);
-    // It is there for its peers only: its state is not the cluster's any more.
+    // The removed leader serves only its peers, because its state is no longer current.
     let mut late = group.connect(leader);
     let local = RangeRequest { key: b"k", serializable: true, ..RangeRequest::default() };
     let failure = group.call(leader, &mut late, &Request::Range(local)).unwrap_err();
@@ -316,7 +317,7 @@ fn a_leader_that_removed_itself_runs_until_another_member_knows() {
 #[test]
 fn a_removal_is_announced_only_once_it_is_durable() {
     let (mut group, leader, follower) = a_leader_that_removed_itself();
-    // The follower hears that it is committed, and cannot write that down.
+    // The follower learns that the removal is committed, but cannot make that durable.
     group.member(follower).hold_disk(true);
     group.hold(leader, follower, false);
     group.pump();
@@ -340,7 +341,7 @@ fn a_removed_member_cannot_rejoin() {
     let remove = ClusterRequest::MemberRemove { id: id_of(follower) };
     group.call(leader, &mut client, &remove).expect("the removal is made");
     group.run_until("it ends", |group| group.member(follower).has_exited);
-    // Its disk as it was before it heard of that: the others tell it.
+    // Restore the disk from before the removal. The peers notify the member again.
     group.kill(follower);
     group.restore(follower, storage);
     group.start(follower);
@@ -355,7 +356,7 @@ fn a_lagging_member_learns_of_its_removal() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
-    // It is sent as much as may be under way, and the entry of its removal is not in it.
+    // Fill the follower's window of entries in flight, so that the removal is not sent to it.
     group.hold_inbound(follower, true);
     let value = vec![b'v'; 1 << 20];
     let is_behind = |group: &mut Group| {
@@ -409,7 +410,7 @@ fn an_unknown_peer_gets_responses_but_counts_in_no_quorum() {
     assert_eq!(verdict(&said), Some(Verdict::Granted));
     let said = stranger.send_raft(&mut member, 4, append(EntryId::default(), &[4], 0));
     assert!(said.iter().any(|body| super::scripted::acknowledges(body, 1)), "{said:?}");
-    // As a leader it counts those that its configuration names.
+    // As a leader, the member counts only the peers in its configuration.
     let mut member = start(Storage::default(), START_US);
     let mut voter = Scripted::join(&mut member, 2);
     voter.elect(&mut member);
@@ -439,7 +440,7 @@ fn a_peer_is_accepted_only_once_its_directory_id_is_durable() {
     member.hold_disk(true);
     let mut voter = Scripted::dial(&mut member, &hello_of(2));
     assert_eq!(voter.hello, None, "its birth is on its way to the disk");
-    // The power goes, and with it what was not durable: nothing was promised to that birth.
+    // The power cut loses the unsynced record, so the member is not bound to that directory ID.
     let mut member = start(member.lose_power(|| false), START_US);
     let mut reborn = hello_of(2);
     reborn.birth_id += 1;
@@ -489,7 +490,8 @@ fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     group.call(leader, &mut client, &put(b"acknowledged")).expect("the put succeeds");
-    // What one member has and nobody knows to be committed may have been acknowledged as well.
+    // An entry that one member has and that is not known to be committed may also have been
+    // acknowledged.
     group.hold_inbound(leader, true);
     group.send(leader, &mut client, &put(b"uncertain"));
     let term = group.member(leader).raft_status().term;
@@ -506,7 +508,7 @@ fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
     });
     assert!(has_key(&mut group, leader, b"acknowledged"));
     assert!(has_key(&mut group, leader, b"uncertain"));
-    // It stays so, however soon it is killed, and without being forced again.
+    // The result survives an immediate power cut, and a restart without the flag.
     group.lose_power(leader);
     group.configs[leader].raft.is_force_new_cluster = false;
     group.start(leader);
@@ -515,7 +517,7 @@ fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
     let status = group.member(leader).raft_status();
     assert_eq!(status.configuration.voters, [ReplicaId(id_of(leader))]);
     assert!(Term(term.0 + (1 << 20)) <= status.term);
-    // The old cluster lives on without it: neither is let in by the other.
+    // The old cluster continues without the member, and each refuses the other.
     let others: Vec<_> = (0..3).filter(|slot| *slot != leader).collect();
     for slot in &others {
         group.start(*slot);
@@ -530,8 +532,8 @@ fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
 
 #[test]
 fn a_lone_voter_restarts_after_a_membership_change() {
-    // A change that is committed, and that no checkpoint covers yet: a learner, which asks for no
-    // quorum, and a voter, without which nothing can be committed until it has joined.
+    // The change is committed, but no checkpoint covers it yet. A new learner does not affect the
+    // quorum. A new voter prevents all commits until it has joined.
     for is_learner in [true, false] {
         let mut group = Group::serving(1);
         let mut client = group.connect(0);
@@ -550,7 +552,8 @@ fn a_lone_voter_restarts_after_a_membership_change() {
         if is_learner {
             assert!(has_key(&mut group, 0, b"before"));
         }
-        // With the quorum lost for good, the last resort must not stumble over it either.
+        // Forcing a new cluster, the last resort after losing the quorum, must work in this state
+        // too.
         group.kill(0);
         group.configs[0].raft.is_force_new_cluster = true;
         group.configs[0].epoch = 1;
@@ -585,7 +588,7 @@ fn a_torn_wal_tail_loses_no_vote() {
         let mut other = Scripted::join(&mut member, 2);
         let said = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
         assert_eq!(verdict(&said), Some(Verdict::Granted));
-        // The vote is synced; what follows it is cut anywhere.
+        // The vote is synced. The write after it is torn at random sectors.
         member.hold_disk(true);
         other.send_raft(&mut member, 5, append(EntryId::default(), &[5; 200], 0));
         let mut state = coin;
@@ -606,7 +609,7 @@ fn the_handshake_carries_core_counts_that_may_differ() {
     let mut config = super::group::initial_config(0, 3);
     config.cores = 3;
     let mut member = SimMember::start(config, Storage::default(), START_US).expect("it starts");
-    // Another number of cores is no reason to be turned away.
+    // A different number of cores is no reason to refuse a peer.
     let mut hello = hello_of(2);
     hello.cores = 7;
     let other = Scripted::dial(&mut member, &hello);

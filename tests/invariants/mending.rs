@@ -1,5 +1,5 @@
-//! Replication, "Damage" 1, where members changed since the checkpoint of the member whose log is
-//! damaged: those it has to ask are not the ones that the checkpoint names.
+//! Tests WAL repair from peers in two hard cases: the membership has changed since the corrupt
+//! member's last checkpoint, or the member crashes while its log is being replaced.
 
 use api::PutRequest;
 use api::wire::{Answer, ClusterRequest, Request};
@@ -17,7 +17,8 @@ use super::transfer::puts;
 
 const GROUP: GroupId = GroupId(1);
 
-/// `founded` members that serve, and others that are going to be added to them.
+/// A group of `count` slots in which only the initial members are started. The other slots are
+/// configured to join later.
 fn bootstrapped(founded: usize, count: usize) -> Group {
     let mut group = Group::new(count);
     for slot in 0..count {
@@ -42,8 +43,8 @@ fn add(group: &mut Group, asked: usize, client: &mut SimClient, slot: usize) {
     group.run_until("the new one serves", |group| group.member(slot).is_serving);
 }
 
-/// The member of a slot loses entries of its log and starts again; nobody has a checkpoint that
-/// says who the members are now, and without it there is no quorum to make one.
+/// Corrupts entries in a member's WAL, restarts it and waits for the repair. No checkpoint has the
+/// current membership, and without this member there is no quorum to write one.
 fn loses_entries(group: &mut Group, slot: usize, other: usize) {
     group.kill(slot);
     let altered = with_a_gap(group.stored(slot));
@@ -82,9 +83,9 @@ fn a_member_that_was_alone_at_its_checkpoint_repairs_from_later_members() {
     loses_entries(&mut group, 0, 1);
 }
 
-/// Where nobody has what was lost, another member's log takes the place of all behind the checkpoint. That is many
-/// writes: a process that ends between two of them must not take the part that is there for its log, since it
-/// would vote against entries that it had acknowledged.
+/// If no peer has the lost entries, another member's log replaces everything after the checkpoint.
+/// That takes many writes. A process that crashes between two of them must not treat the partial
+/// log as complete, because it would vote against entries that it had acknowledged.
 #[test]
 fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
     let mut group = Group::new(3);
@@ -95,7 +96,7 @@ fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
     }
     (0..3).for_each(|slot| group.start(slot));
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
-    // The checkpoints of a store at rest: the log behind them is short.
+    // Wait for the idle checkpoints, so that the log after them is short.
     group.advance(6_000_000);
     let damaged = group.leader().expect("they serve");
     let mut client = group.connect(damaged);
@@ -117,7 +118,7 @@ fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
         let put = PutRequest { key: b"large", value: &large, ..PutRequest::default() };
         group.call(other, &mut client, &Request::Put(put)).expect("put");
     }
-    // All that it may have acknowledged lies before the end that its log had.
+    // Every entry that the member may have acknowledged is at or before its old last index.
     let end = recover(&group.stored(damaged).wal).unwrap().groups[&GROUP].state.last.index;
     group.start(damaged);
     group.member(damaged).hold_disk(true);

@@ -1,5 +1,5 @@
-//! Replication, "Proposals from any member": sent once, answered by their own entry only, and
-//! meaning the same on every member.
+//! Tests proposals that a follower forwards to the leader: each is applied at most once, completes
+//! only through its own entry, and has the same effect on every member.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Command, ProposalId, PutRequest, RangeRequest};
@@ -17,7 +17,7 @@ fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
     Request::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// One leader hands over to another member.
+/// Transfers leadership from one member to another.
 fn lead(group: &mut Group, old: usize, new: usize) {
     let mut client = group.connect(old);
     let question = ClusterRequest::MoveLeader { target_id: id_of(new) };
@@ -25,7 +25,7 @@ fn lead(group: &mut Group, old: usize, new: usize) {
     assert_eq!(group.leader(), Some(new));
 }
 
-/// (version, modified at) of a key, by the leader.
+/// The version and mod revision of a key, by a linearizable read.
 fn read(group: &mut Group, slot: usize, key: &[u8]) -> Option<(i64, i64)> {
     let mut client = group.connect(slot);
     let range = Request::Range(RangeRequest { key, ..RangeRequest::default() });
@@ -41,7 +41,7 @@ fn an_unsent_proposal_waits_for_the_next_leader() {
     let (old, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(follower);
     group.kill(old);
-    // The follower knows at once that the leader is gone; the next one is some time away.
+    // The follower knows at once that the leader is gone, but the election takes some time.
     let id = group.send(follower, &mut client, &put(b"a", b"1"));
     assert_eq!(group.response(follower, &mut client, id), None);
     assert_eq!(group.leader(), None);
@@ -57,7 +57,7 @@ fn a_proposal_lost_with_its_leader_is_sent_to_the_next_one() {
     let mut client = group.connect(follower);
     group.hold(follower, old, true);
     let id = group.send(follower, &mut client, &put(b"a", b"1"));
-    // It is on the wire, and the wire breaks together with the leader.
+    // The proposal is in flight when the leader dies, and is lost with the connection.
     group.kill(old);
     group.hold(follower, old, false);
     let new = group.next_leader(old);
@@ -118,13 +118,14 @@ fn an_entry_of_an_earlier_incarnation_completes_no_request() {
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
     let mut client = group.connect(follower);
-    // The first proposal of this life is appended, and its author dies without having seen it.
+    // The first proposal of this incarnation is appended, and the follower dies before seeing it.
     group.hold(leader, follower, true);
     group.send(follower, &mut client, &put(b"old", b"1"));
     group.kill(follower);
     group.start(follower);
     let old = read(&mut group, leader, b"old").expect("it was appended").1;
-    // The first one of the next life waits when the entry with that number is applied here.
+    // The next incarnation's first proposal is pending when the old entry, which has the same
+    // counter, is applied.
     let mut client = group.connect(follower);
     let id = group.send(follower, &mut client, &put(b"new", b"2"));
     assert_eq!(group.response(follower, &mut client, id), None);
@@ -192,7 +193,7 @@ fn apply_does_not_depend_on_local_configuration() {
         group.advance(20_000);
     }
     group.advance(8_000_000);
-    // A meta page names the content of the whole store: the newest one is the same everywhere.
+    // A meta page covers the whole store by checksum, so equal meta pages mean equal stores.
     let metas = [0, 1, 2].map(|slot| group.member(slot).storage().pages.meta_slots());
     assert!(metas[0].iter().all(|meta| meta.iter().any(|byte| *byte != 0)), "two checkpoints");
     assert!(metas[0] == metas[1] && metas[1] == metas[2], "pages differ between members");

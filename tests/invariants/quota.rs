@@ -1,4 +1,4 @@
-//! Each member's quota holds, whichever member a write comes through.
+//! Tests that each member's storage quota is enforced, whichever member receives the write.
 
 use api::wire::Request;
 use api::{DeleteRangeRequest, PutRequest};
@@ -25,7 +25,7 @@ fn a_members_quota_holds_for_writes_through_the_others() {
         let alarms = group.http_post(through, "/v3/maintenance/alarm", "{}");
         assert!(alarms.contains(&format!(r#""memberID":"{}""#, id_of(small))), "{alarms}");
 
-        // A deletion does not bring a disarmed alarm back, although the store is still too large.
+        // A deletion does not raise a disarmed alarm again, although the store is still too large.
         let disarm = format!(r#"{{"action":2,"alarm":1,"memberID":{}}}"#, id_of(small));
         group.http_post(through, "/v3/maintenance/alarm", &disarm);
         let delete = DeleteRangeRequest { key: b"k\0", ..DeleteRangeRequest::default() };

@@ -1,4 +1,5 @@
-//! Replication, "Reads and leases": which round confirms a read, and whose clock ends a lease.
+//! Tests linearizable reads and leases: which heartbeat round may confirm a read or a renewal, the
+//! limit on waiting reads, and when a leader may expire a lease.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
@@ -23,7 +24,8 @@ fn a_read_joins_no_round_that_was_sent_before_it() {
     group.hold_inbound(leader, true);
     let first = group.send(leader, &mut client, &get());
     assert_eq!(group.response(leader, &mut client, first), None);
-    // One drain holds the answers to the first round and a read that came after it was sent.
+    // One step receives both the responses to the first round and a read that arrived after that
+    // round was sent.
     let second = client.send(&get());
     client.flush(group.member(leader));
     group.deliver_held(leader);
@@ -56,7 +58,7 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
         _ => None,
     });
     let round = round.expect("the member asks its leader");
-    // Confirmed at an entry that never comes: the leader is gone, and so is the quorum.
+    // The read index is an entry that never arrives: the leader is gone, and so is the quorum.
     leader.send_raft(&mut member, 1, Body::ReadIndexResponse { round, index: Index(9) });
     linearizable.extend((0..100).map(|_| client.send(&get())));
     client.flush(&mut member);
@@ -78,7 +80,7 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
     assert!(refused.into_iter().all(|outcome| outcome.is_err()));
 }
 
-/// How many of one client's calls may be under way.
+/// The limit on outstanding calls per connection.
 const CALLS_OF_ONE: usize = 4_096;
 
 #[test]
@@ -86,7 +88,7 @@ fn waiting_reads_are_bounded_and_health_reports_the_overload() {
     let mut group = Group::serving(3);
     let leader = group.leader().unwrap();
     group.hold_inbound(leader, true);
-    // None of them is answered without the others.
+    // No read can complete without responses from the followers.
     let room = READS_MAX - READS_LOCAL_RESERVED;
     let mut clients: Vec<_> = (0..=room / CALLS_OF_ONE).map(|_| group.connect(leader)).collect();
     for client in &mut clients {
@@ -191,12 +193,12 @@ fn a_new_leader_handles_no_lease_before_its_first_entry_commits() {
     group.advance(1_700_000);
     let others: Vec<_> = group.slots().into_iter().filter(|slot| *slot != old).collect();
     let [new, other] = others[..] else { panic!("there are three") };
-    // Who lacks an entry is not elected.
+    // Make `other` lack an entry, so that it cannot be elected.
     group.hold(old, other, true);
     let put = PutRequest { key: b"other", value: b"v", ..PutRequest::default() };
     group.call(old, &mut client, &Request::Put(put)).expect("the put succeeds");
     group.kill(old);
-    // The one that is hears votes, and then nothing: its first entry is not committed.
+    // `new` receives the votes and nothing after them, so its first entry is not committed.
     group.hold(other, new, true);
     for _ in 0..1_000 {
         let role = group.member(new).raft_status().role;
@@ -237,14 +239,14 @@ fn an_uncommitted_expiry_is_dropped_with_its_term() {
     group.advance(1_600_000);
     group.isolate(old, true);
     let before = group.member(old).raft_status().last;
-    // It does not know yet that it leads nobody, and proposes the expiry in its term.
+    // The old leader does not know yet that it was replaced, and proposes the expiry in its term.
     group.advance(1_000_000);
     let status = group.member(old).raft_status();
     assert!(before.index < status.last.index && status.commit < status.last.index);
     let new = group.next_leader(old);
     group.isolate(old, false);
     group.cut(old);
-    // The new leader gives the whole time to live; nobody hands the old proposal on to it.
+    // The new leader keeps the lease for now, and the old proposal is not forwarded to it.
     group.advance(1_800_000);
     assert_eq!(group.leader(), Some(new));
     assert!(has_key(&mut group, new));
@@ -278,14 +280,15 @@ fn a_follower_does_not_campaign_early_if_its_leader_serves_lease_reads() {
     }
 }
 
-/// Raises or disarms the alarm that forbids every change.
+/// Raises or disarms the CORRUPT alarm, which forbids all writes.
 fn corrupt_alarm(group: &mut Group, slot: usize, action: &str) {
     let body = format!("{{\"action\":\"{action}\",\"alarm\":\"CORRUPT\",\"memberID\":\"1\"}}");
     let answer = group.http_post(slot, "/v3/maintenance/alarm", &body);
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
 
-/// Its keys are there until then, and who takes it for gone would put his own beside them.
+/// The lease's keys exist until the revocation is applied. A client that considered the lease gone
+/// earlier could write its own keys next to them.
 #[test]
 fn a_lease_is_reported_expired_only_once_its_keys_are_deleted() {
     let mut group = Group::serving(1);

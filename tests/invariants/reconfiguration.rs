@@ -1,5 +1,5 @@
-//! Replication, "Membership": what `--strict-reconfig-check` refuses, so that no operator makes a group
-//! that cannot write.
+//! Tests the limits on membership changes: `--strict-reconfig-check`, which refuses changes that
+//! could lose the quorum, and the limits on learners and on records of peers.
 
 use api::wire::{Answer, ClusterRequest};
 use engine::wal::limits::METADATA_RECORDS_MAX;
@@ -8,7 +8,7 @@ use super::group::{Group, id_of};
 use super::scripted::{Scripted, hello_of};
 
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// Members count as connected once they have been so for this long.
+/// A member counts as connected once its connection has lasted this long.
 const CONNECTED_US: u64 = 5_000_000;
 
 fn strict(count: usize) -> Group {
@@ -19,7 +19,7 @@ fn strict(count: usize) -> Group {
     group
 }
 
-/// What the leader answers; nothing if it does it.
+/// Sends a change to the leader. Returns the error message, or `None` if the change is made.
 fn refusal(group: &mut Group, request: &ClusterRequest<'_>) -> Option<String> {
     let leader = group.leader().expect("there is a leader");
     let mut client = group.connect(leader);
@@ -61,7 +61,7 @@ fn a_connected_member_is_not_removed_while_another_is_down() {
     assert_eq!(refusal(&mut group, &remove(away)), None, "who is away may go");
 }
 
-/// Tools know by etcd's text that a member is there whose answer they lost.
+/// Tools that retry an addition after a lost response rely on etcd's "already exists" error.
 #[test]
 fn a_duplicate_learner_is_reported_before_the_learner_limit() {
     let mut group = strict(3);
@@ -81,7 +81,8 @@ fn a_duplicate_learner_is_reported_before_the_learner_limit() {
     }
 }
 
-/// Each of those who are asked sees that there is none yet; the leader sees them one after the other.
+/// Each member that receives a request sees no learner yet. Only the leader sees the requests in
+/// sequence.
 #[test]
 fn the_learner_limit_holds_for_concurrent_additions() {
     let mut group = strict(3);
@@ -101,7 +102,7 @@ fn the_learner_limit_holds_for_concurrent_additions() {
     assert!(refusals.iter().all(|refused| refused.message == too_many), "{refusals:?}");
 }
 
-/// The log holds a bounded number of notes of members.
+/// The WAL holds a bounded number of metadata records about peers.
 #[test]
 fn removing_a_member_frees_its_wal_metadata_record() {
     let mut group = Group::serving(1);

@@ -1,4 +1,5 @@
-//! Runtime, as far as one core shows it: budgets of a step, and answers that do not fit.
+//! Tests how one core shares its time and memory: long requests yield to others, responses stay
+//! within the memory budget, and the I/O policy chooses the right mode.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
@@ -7,7 +8,7 @@ use shard::io_policy::IoHint;
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{DiskOp, SimMember, Storage, config};
 
-/// A member with that many keys.
+/// A member that holds `keys` keys, and a client connected to it.
 fn filled(config: shard::config::Config, keys: usize, value: &[u8]) -> (SimMember, SimClient) {
     let mut member =
         SimMember::start(config, Storage::default(), 1_000_000).expect("the member starts");
@@ -57,7 +58,7 @@ fn a_long_range_does_not_block_other_requests() {
     assert_eq!(range.kvs.len(), 24_000);
 }
 
-/// Steps until a request is answered.
+/// Steps the member until the request with this ID completes.
 fn step_until(member: &mut SimMember, client: &mut SimClient, id: u64) -> Outcome {
     loop {
         member.step();
@@ -207,7 +208,7 @@ fn ranges_in_a_write_count_against_the_response_budget() {
         };
         !range.kvs.is_empty()
     };
-    // More than there is memory for: it is applied before anybody knows.
+    // The response exceeds the budget, which is only known once the transaction has been applied.
     let lost = client.call(&mut member, &txn(b"a", 100, 0)).expect_err("a hundred megabytes");
     assert!(lost.message.contains("the transaction is done"), "{}", lost.message);
     assert!(is_there(&mut member, &mut client, b"a"));
@@ -218,7 +219,8 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     }
     deaf.exchange(&mut member);
     assert!(is_there(&mut member, &mut client, b"b"));
-    // From now on nobody writes who would not hear what he reads.
+    // While the budget is used up, a write whose ranges might not fit is refused before it is
+    // applied.
     let refused = client.call(&mut member, &txn(b"c", 1, 300)).expect_err("900,000 bytes are held");
     assert_eq!(refused.message, "etcdserver: too many requests");
     assert!(!is_there(&mut member, &mut client, b"c"));
@@ -228,7 +230,7 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     client.call(&mut member, &txn(b"c", 1, 300)).expect("nothing is held any more");
 }
 
-/// A member with that many leases.
+/// A member that holds `leases` leases, and a client connected to it.
 fn leased(config: shard::config::Config, leases: usize) -> (SimMember, SimClient) {
     let (mut member, mut client) = filled(config, 0, &[]);
     for _ in 0..leases / 1_000 {
@@ -274,7 +276,7 @@ fn lease_lists_count_against_the_response_budget() {
     assert_eq!(ids.len(), 24_000);
 }
 
-/// The disk works while entries are applied, and nobody's answer waits for more than one step.
+/// The disk works while entries are applied, and no response is delayed by more than one step.
 #[test]
 fn the_next_wal_write_starts_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
@@ -310,7 +312,7 @@ fn the_next_wal_write_starts_before_a_long_apply() {
             continue;
         };
         assert_eq!((at_once, member.hint()), (0, way));
-        // A disk that is done already, and more to write: apply is not put off again.
+        // The disk is already done and there is more to write, but apply is not deferred twice.
         send(&mut member, &mut client);
         assert!(member.sync_one());
         assert_eq!(answered(&mut member, &mut client, &[first, second].concat()), 2 * batch);

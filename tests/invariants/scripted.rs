@@ -1,4 +1,5 @@
-//! A member played by the test: it speaks the shipped peer protocol and says what it is told to.
+//! A test fixture that plays the peers of one real member. It uses the production peer protocol,
+//! and sends exactly the Raft messages that the test specifies.
 
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose, Refusal};
 use raft::{
@@ -10,11 +11,11 @@ use tests::sim::member::{SimMember, Storage};
 
 use super::group::{initial_config, url_of};
 
-/// The shipped member of a scene: slot 0 of three founders.
+/// The ID of the real member under test, which is the first of three initial members.
 pub const MEMBER: u64 = 1;
 const GROUP: u64 = 1;
 
-/// The member that the others are played for.
+/// Starts the member under test.
 pub fn start(storage: Storage, now_us: u64) -> SimMember {
     let mut member =
         SimMember::start(initial_config(0, 3), storage, now_us).expect("the member starts");
@@ -22,7 +23,7 @@ pub fn start(storage: Storage, now_us: u64) -> SimMember {
     member
 }
 
-/// Nobody is there when the member dials.
+/// Refuses all pending dials of the member.
 pub fn refuse_dials(member: &mut SimMember) {
     for (dial, _) in std::mem::take(&mut member.dials) {
         member.dial_failed(dial, DialFailure::Refused);
@@ -30,19 +31,19 @@ pub fn refuse_dials(member: &mut SimMember) {
     member.settle();
 }
 
-/// See the file's head.
+/// A peer that the test controls.
 pub struct Scripted {
     id: u64,
     pub connection: ConnectionId,
     peer: PeerConnection,
-    /// What the member said when the connection opened.
+    /// The member's hello, if it accepted the connection.
     pub hello: Option<Hello>,
-    /// Why it did not.
+    /// The member's reason, if it refused the connection.
     pub refusal: Option<Refusal>,
     inbox: Vec<PeerMessage>,
 }
 
-/// What member `id` says of itself in its first life.
+/// The hello of member `id` in its first incarnation.
 pub fn hello_of(id: u64) -> Hello {
     Hello {
         cluster_id: 0xcd,
@@ -75,7 +76,7 @@ impl Scripted {
         scripted
     }
 
-    /// Answers a dial of the member's as `hello` says.
+    /// Accepts a pending dial of the member, and responds with `hello`.
     pub fn accept(member: &mut SimMember, hello: &Hello) -> Scripted {
         let url = &hello.peer_urls[0];
         let slot = member.dials.iter().position(|(_, dialed)| dialed == url);
@@ -94,14 +95,14 @@ impl Scripted {
         Scripted { id: hello.from_member, connection, peer, hello: None, refusal, inbox }
     }
 
-    /// Hands bytes over both ways and lets the member run.
+    /// Sends the queued messages, runs the member until it is idle, and reads what it sent.
     pub fn exchange(&mut self, member: &mut SimMember) {
         self.flush(member);
         member.settle();
         self.fetch(member);
     }
 
-    /// Hands over what is to be said without letting the member run.
+    /// Sends the queued messages without running the member.
     pub fn flush(&mut self, member: &mut SimMember) {
         while let Some(bytes) = self.peer.take_frame(Vec::new()) {
             member.receive(self.connection, bytes);
@@ -125,7 +126,7 @@ impl Scripted {
         }
     }
 
-    /// Follows the member: acknowledges everything, until it says nothing more.
+    /// Acts as the member's follower: acknowledges everything until the member sends nothing more.
     pub fn follow(&mut self, member: &mut SimMember) {
         self.exchange(member);
         loop {
@@ -140,7 +141,7 @@ impl Scripted {
         }
     }
 
-    /// Answers one message as a follower does that has everything.
+    /// Queues the response that an up-to-date follower would give to a message.
     pub fn acknowledge(&mut self, term: u64, body: Body) {
         let (verdict, committed) = (Verdict::Granted, EntryId::default());
         let answer = match body {
@@ -157,7 +158,7 @@ impl Scripted {
         self.queue(term, answer);
     }
 
-    /// Lets the member become the leader of those that follow it.
+    /// Votes for the member and follows it until it is the leader.
     pub fn elect(&mut self, member: &mut SimMember) {
         for _ in 0..300 {
             if member.raft_status().role == Role::Leader {
@@ -169,7 +170,7 @@ impl Scripted {
         panic!("the member does not lead");
     }
 
-    /// Queues a message of Raft's.
+    /// Queues a Raft message.
     pub fn queue(&mut self, term: u64, body: Body) {
         let (from, to) = (ReplicaId(self.id), ReplicaId(MEMBER));
         let message = Message { from, to, term: Term(term), body };
@@ -180,7 +181,7 @@ impl Scripted {
         self.send_in(GROUP, message);
     }
 
-    /// Says something to the replica of a group.
+    /// Queues a message for the member's replica of `group`.
     pub fn send_in(&mut self, group: u64, message: &PeerMessage) {
         self.peer.send(group, message).expect("the connection is open");
     }
@@ -189,7 +190,7 @@ impl Scripted {
         self.peer.next_sequence()
     }
 
-    /// Says something and gives back what the member says to it at once.
+    /// Sends a Raft message and returns the Raft messages that the member sends back at once.
     pub fn send_raft(&mut self, member: &mut SimMember, term: u64, body: Body) -> Vec<Body> {
         self.fetch(member);
         self.inbox.clear();
@@ -198,7 +199,7 @@ impl Scripted {
         self.received(member)
     }
 
-    /// What the member said of Raft since the last time.
+    /// Takes the Raft messages received since the last call.
     pub fn received(&mut self, member: &mut SimMember) -> Vec<Body> {
         self.received_with_terms(member).into_iter().map(|(_, body)| body).collect()
     }
@@ -217,12 +218,12 @@ impl Scripted {
     }
 }
 
-/// (index, term).
+/// The ID of the entry with this index and term.
 pub fn entry_id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
 
-/// Empty entries after `previous`, one for each term.
+/// An append of empty entries after `previous`, one for each element of `terms`.
 pub fn append(previous: EntryId, terms: &[u64], commit: u64) -> Body {
     let entry = |(slot, term): (usize, &u64)| Entry {
         term: Term(*term),
@@ -253,7 +254,7 @@ pub fn accepted(matched: u64) -> Body {
     Body::AppendResponse { outcome, disk: Default::default() }
 }
 
-/// Whether an append up to `index` is acknowledged.
+/// Whether `body` acknowledges an append up to `index`.
 pub fn acknowledges(body: &Body, index: u64) -> bool {
     let Body::AppendResponse { outcome: AppendOutcome::Accepted { matched }, .. } = body else {
         return false;

@@ -1,5 +1,5 @@
-//! Replication, "Damage" 1 and 3: a start that what is left on the disk is not enough for, and what
-//! the others have dropped is not either, goes on from another member's state.
+//! Tests re-seeding: a member whose disk is too corrupt to start from, and whose missing pages or
+//! entries no peer still has, replaces its store with a snapshot from another member.
 
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;
@@ -14,7 +14,8 @@ use super::transfer::puts;
 
 const GROUP: engine::wal::position::GroupId = engine::wal::position::GroupId(1);
 
-/// A group whose follower is down, with entries behind its checkpoint, and the client of its leader.
+/// A group with a killed follower that has entries after its checkpoint. Also returns the slots of
+/// the leader and that follower, and a client of the leader.
 fn written() -> (Group, [usize; 2], SimClient) {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -32,12 +33,12 @@ fn has_caught_up(group: &mut Group, slots: [usize; 2]) -> bool {
     one.applied == other.applied
 }
 
-/// The bits of a frame change so that entries are lost, and it is known which.
+/// Flips a bit in a WAL frame, so that a known range of entries after the checkpoint is lost.
 pub fn with_a_gap(whole: &Storage) -> Storage {
     with_a_gap_after(whole, applied_of(whole))
 }
 
-/// The same, and the hole reaches behind the entry at `index`.
+/// Like `with_a_gap`, but the lost range extends past the entry at `index`.
 pub fn with_a_gap_after(whole: &Storage, index: u64) -> Storage {
     let mut altered = whole.clone();
     for offset in (0..1 << 20).step_by(512) {
@@ -61,7 +62,7 @@ fn has_gap_after(storage: &Storage, applied: u64) -> bool {
     group.missing.iter().any(|(_, last)| applied < *last) && !group.state.is_corrupt
 }
 
-/// Pages without which the store does not open are broken.
+/// Corrupts every page that the store needs in order to open.
 fn without_roots(mut storage: Storage) -> Storage {
     let [first, second] = storage.pages.meta_slots();
     let meta = choose_meta(&first, &second).unwrap().unwrap();
@@ -76,14 +77,14 @@ fn without_roots(mut storage: Storage) -> Storage {
     storage
 }
 
-/// How a start ends that puts another member's state in place.
+/// The point at which the member is killed while it installs the snapshot.
 #[derive(Clone, Copy)]
 enum Crash {
-    /// It is killed when the copying was asked for, and nothing of it was done.
+    /// The install was requested, and no page has been copied.
     Copying,
-    /// It is killed when all is in place.
+    /// All pages have been copied.
     Copied,
-    /// The disk says twice that the pages are in their places, and they are not.
+    /// The disk has twice reported the install as complete without writing anything.
     PagesLost,
 }
 
@@ -93,13 +94,13 @@ fn reseeds(storage: impl Fn(&Storage) -> Storage) {
     }
 }
 
-/// The follower starts with `storage` when the others have long dropped what it lacks; its first
-/// start ends in the middle, and in the end it is a member like any other.
+/// Restarts the follower with the disk that `storage` returns, after the others have discarded what
+/// it lacks. Kills it during the install, and checks that it then recovers fully.
 fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     let (mut group, [leader, follower], _) = written();
     let altered = storage(group.stored(follower));
     group.restore(follower, altered);
-    // Nor does it know of the others' term.
+    // Start a new term that the follower does not know either.
     group.kill(leader);
     group.start(leader);
     group.run_until("one of the two leads", |group| group.leader().is_some());
@@ -120,7 +121,7 @@ fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
         }
     });
     group.kill(follower);
-    // The log goes on meanwhile.
+    // The log grows meanwhile.
     puts(&mut group, leader, &mut client, 3);
     group.start(follower);
     let slots = [leader, follower];
@@ -132,7 +133,7 @@ fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     group.run_until("it follows", |group| has_caught_up(group, slots));
     let metas = slots.map(|slot| group.member(slot).storage().pages.meta_slots());
     assert!(metas[0] == metas[1], "the same pages at the same checkpoints");
-    // What it writes down now is whole: it starts from that, and may lead.
+    // The follower's disk is now complete, so it restarts without warnings and accepts writes.
     group.kill(follower);
     group.start(follower);
     group.run_until("it is back", |group| has_caught_up(group, slots));
@@ -169,7 +170,7 @@ fn a_member_is_reseeded_repeatedly_in_an_idle_cluster() {
     let (mut group, [leader, follower], _) = written();
     group.start(follower);
     let slots = [leader, follower];
-    // Its log begins where the newest checkpoint of all ends, and goes on a little.
+    // The follower's log begins at the newest checkpoint, and has a few entries after it.
     for _ in 0..2 {
         group.advance(6_000_000);
         group.run_until("the follower has it", |group| has_caught_up(group, slots));

@@ -1,4 +1,5 @@
-//! Storage, as a whole member shows it: what its disk is asked for, and in which order.
+//! Tests storage through whole members: the order of their disk operations, checkpoints, the size
+//! of the WAL, the release of free space, and full disks.
 
 use api::wire::{Answer, Request};
 use api::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -33,7 +34,7 @@ fn count(member: &SimMember, wanted: impl Fn(&DiskOp) -> bool) -> usize {
 #[test]
 fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     let (mut member, mut client) = started(Storage::default());
-    // At rest: no checkpoint is due any more.
+    // Wait until the member is idle and no more checkpoints are due.
     member.advance(5_000_000);
     for _ in 0..1_000 {
         member.advance(10_000);
@@ -50,7 +51,7 @@ fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     for _ in 0..40 {
         member.advance(10_000);
     }
-    // A cover that carries the commit index is covered once more, by an empty one.
+    // A cover frame that carries the commit index is itself covered, by an empty frame.
     let covers = writes(&member);
     assert!(covers <= 2, "{covers} covers");
     for _ in 0..40 {
@@ -65,7 +66,7 @@ fn a_gap_between_checkpoint_and_wal_prevents_a_start() {
     puts(&mut member, &mut client, 400, 900);
     member.advance(3_000_000);
     let mut storage = member.kill();
-    // The page file goes back to its beginning, the log does not.
+    // The page file is emptied, while the WAL has already dropped its first entries.
     storage.pages = Default::default();
     let refused = SimMember::start(config(), storage, 9_000_000).err().expect("pages are missing");
     let is_named = matches!(refused, StartError::PagesLost | StartError::WalGap { .. });
@@ -127,13 +128,13 @@ fn a_torn_first_meta_page_loses_nothing_while_the_wal_is_complete() {
     let mut storage = member.kill();
     let slots = storage.pages.meta_slots();
     assert!(slots[0].iter().all(|byte| *byte == 0), "one checkpoint, in slot 1");
-    // The power went while it was written: its first sectors are there.
+    // Simulate a power cut during the write: only the first sectors of the meta page exist.
     storage.pages.bytes_mut()[4_096 + 1_024..8_192].fill(0);
     let (mut member, mut client) = started(storage.clone());
     let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
     let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
     assert_eq!(deleted.deleted, written, "everything is in the log");
-    // Without the log nothing says what the checkpoint held.
+    // Without the WAL, the contents of the checkpoint are lost.
     storage.wal = Default::default();
     let refused = SimMember::start(config(), storage, 9_000_000).err().expect("all is lost");
     assert!(matches!(refused, StartError::Wal(_) | StartError::Meta(_)), "{refused}");
@@ -158,7 +159,7 @@ fn idle_checkpoints_depend_only_on_applied_entries() {
     group.advance(5_000_000);
     let at_rest: Vec<usize> = (0..3).map(|slot| metas(&mut group, slot)).collect();
     assert_eq!(at_rest[leader], before + 3, "then it comes to rest");
-    // Another leader knows that.
+    // A new leader knows that the store is idle, and writes no more checkpoints.
     group.isolate(leader, true);
     group.next_leader(leader);
     group.advance(5_000_000);
@@ -183,7 +184,7 @@ fn every_member_releases_freed_space_when_idle() {
     }
     let everything = DeleteRangeRequest { key: b"key-", range_end: b"key.", prev_kv: false };
     group.call(leader, &mut client, &Request::DeleteRange(everything)).expect("deleted");
-    // The events of the compact revision itself are kept: let it be another's.
+    // The events of the compact revision itself are kept, so compact at a later revision.
     let mark = PutRequest { key: b"mark", ..PutRequest::default() };
     let (header, _) = group.call(leader, &mut client, &Request::Put(mark)).expect("put");
     let compact = Request::Compact { revision: header.revision, physical: true };
@@ -217,13 +218,13 @@ fn a_nearly_full_disk_on_any_member_stops_writes_on_all() {
         assert_eq!(refused.message, "etcdserver: mvcc: database space exceeded");
         group.call(slot, client, &all_keys()).expect("what makes room is done");
     }
-    // Room alone changes nothing: somebody has to say that it stays.
+    // Free space alone does not clear the alarm. An operator has to disarm it.
     group.member(follower).set_disk_full(false);
     group.advance(100_000);
     group.call(leader, &mut clients[leader], &put).expect_err("the alarm is up");
 }
 
-/// Three members with intervals as they are in life, and a log of small segments.
+/// Three members with production-sized checkpoint intervals and small WAL segments.
 fn with_small_segments() -> Group {
     let mut group = Group::new(3);
     for config in &mut group.configs {
@@ -237,14 +238,14 @@ fn with_small_segments() -> Group {
     group
 }
 
-/// Of the member that keeps most.
+/// The highest number of WAL segments that any member has.
 fn most_segments(group: &mut Group) -> usize {
     let kept = (0..3).map(|slot| group.member(slot).storage().wal.segments().len());
     kept.max().expect("three members")
 }
 
-/// A write alone takes a block of the log and more, however small it is: an interval full of such writes would
-/// hold more segments than are kept.
+/// An unbatched write takes at least one WAL block, however small it is. A checkpoint interval full
+/// of such writes would need more segments than the WAL may keep.
 #[test]
 fn small_unbatched_writes_do_not_fill_the_wal() {
     let mut group = with_small_segments();
@@ -260,7 +261,8 @@ fn small_unbatched_writes_do_not_fill_the_wal() {
     assert!((16..64).contains(&most), "{most} segments were kept");
 }
 
-/// Writes that a full disk refuses are in the log all the same, and what is held back for it is a few segments.
+/// Writes refused for lack of space are still logged, and the disk's reserve holds only a few
+/// segments.
 #[test]
 fn refused_writes_do_not_fill_the_wal_of_a_full_disk() {
     let mut group = with_small_segments();
@@ -283,7 +285,8 @@ fn refused_writes_do_not_fill_the_wal_of_a_full_disk() {
     assert!(most <= before + 5, "{before} segments were kept, then {most}");
 }
 
-/// Each start begins a segment, and a member without a quorum makes no checkpoint that would let one go.
+/// Each start begins a segment, and a member without a quorum writes no checkpoint that would
+/// release one.
 #[test]
 fn restarts_without_a_quorum_do_not_fill_the_wal() {
     let mut group = Group::serving(3);
@@ -312,7 +315,7 @@ fn restarts_without_a_quorum_do_not_fill_the_wal() {
     assert_eq!(found.kvs.iter().next().expect("it was put").version, 40);
 }
 
-/// Figures of a member's store: what it takes of the disk, and what of that is in use.
+/// A member's `dbSize` and `dbSizeInUse`.
 fn sizes(group: &mut Group, slot: usize) -> (u64, u64) {
     let status = group.http_post(slot, "/v3/maintenance/status", "{}");
     let figure = |name: &str| {
@@ -338,7 +341,7 @@ fn defragmentation_releases_space_of_a_busy_store() {
         group.call(0, &mut client, &compact).expect("compacted");
     };
     fill(&mut group, 600, &[7; 4_000]);
-    // Enough that the older checkpoints do not reach what is free any more.
+    // Write enough that the older checkpoints no longer reference the freed pages.
     for _ in 0..5 {
         fill(&mut group, 600, &[7; 200]);
     }
@@ -362,7 +365,7 @@ fn defragmentation_releases_single_pages() {
     }
     let mut revision = 0;
     for (n, key) in keys.iter().enumerate() {
-        // What stays lies between what goes.
+        // Keep every eighth key, so that the free pages are scattered.
         if n % 8 != 0 {
             let delete =
                 DeleteRangeRequest { key: key.as_bytes(), ..DeleteRangeRequest::default() };
@@ -374,7 +377,7 @@ fn defragmentation_releases_single_pages() {
     group.call(0, &mut client, &Request::Compact { revision, physical: true }).expect("compacted");
     let done = group.http_post(0, "/v3/maintenance/defragment", "{}");
     assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
-    // Its checkpoints let go of the rest.
+    // The checkpoints that follow release the remaining pages.
     group.advance(60_000_000);
     let (size, in_use) = sizes(&mut group, 0);
     assert!(size < in_use + in_use / 4, "{in_use} of {size} bytes are in use");
@@ -413,7 +416,8 @@ fn history_of_a_day_is_kept_for_a_day_and_an_hour() {
         revisions.push(header.revision);
         member.advance(MINUTE_US);
     }
-    // One compaction an hour, to what was there a day before, give or take the distance of two notes.
+    // Compaction runs once an hour, to the revision of a day earlier, give or take one sampling
+    // interval.
     let hours_ago = |hours: usize| revisions[revisions.len() - 60 * hours];
     assert!(is_readable(&mut member, &mut client, hours_ago(24)));
     assert!(!is_readable(&mut member, &mut client, hours_ago(26)));

@@ -1,5 +1,5 @@
-//! Storage, "Reading through the map" 1, of a single member: a page write that its disk lost, or put
-//! in another page's place, is told and never served. Nobody else has the page.
+//! Tests that a single member reports, and never serves, a page whose write the disk lost or
+//! misdirected, or that it cannot read.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{SimMember, Storage, config};
 
 const KEYS: usize = 120;
-/// Pages that are damaged, one at a time.
+/// The number of pages that are corrupted, one at a time.
 const SAMPLES: usize = 12;
 const META_PAGES: usize = 2;
 
@@ -23,7 +23,7 @@ fn value(number: usize, round: u8) -> Vec<u8> {
     vec![round; if number % 50 == 7 { 9_000 } else { 150 }]
 }
 
-/// A store at rest after so many rounds of puts, each to two keys of three.
+/// An idle store after the given rounds of puts. Each round writes two keys out of three.
 fn written(mut storage: Storage, rounds: std::ops::Range<u8>) -> Storage {
     for round in rounds {
         let mut member = SimMember::start(config(), storage, 1_000_000).expect("it starts");
@@ -33,7 +33,7 @@ fn written(mut storage: Storage, rounds: std::ops::Range<u8>) -> Storage {
             let put = PutRequest { key: &key, value: &value, ..PutRequest::default() };
             client.call(&mut member, &Request::Put(put)).expect("it is put");
         }
-        // Longer than a store takes to come to rest.
+        // Long enough for the idle checkpoints to be written.
         (0..100).for_each(|_| member.advance(100_000));
         storage = member.kill();
     }
@@ -51,7 +51,8 @@ fn set_page(pages: &mut HeapPages, number: usize, bytes: &[u8]) {
     pages.bytes_mut()[start..start + PAGE_SIZE_BYTES].copy_from_slice(bytes);
 }
 
-/// What a member says of its keys: (refused, read) pieces; `None` if it does not start.
+/// Reads all keys in ranges of twenty. Returns the numbers of ranges refused and served, or `None`
+/// if the member does not start.
 fn read(storage: Storage, model: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<(usize, usize)> {
     let mut member = SimMember::start(config(), storage, 1_000_000).ok()?;
     member.advance(3_000_000);

@@ -1,4 +1,5 @@
-//! What depends on time alone: short timeouts, pauses of the process, disks that hang for long.
+//! Tests behaviour that depends on timing: short election timeouts, paused processes, disks that
+//! hang for a long time, and wake-up intervals.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ fn put() -> Request<'static> {
     Request::Put(PutRequest { key: b"k", value: b"v", ..PutRequest::default() })
 }
 
-/// Two that always wait equally long stay rivals for ever.
+/// Two members with equal timeouts could split the vote forever.
 #[test]
 fn short_election_timeouts_are_randomized() {
     let mut waits = BTreeSet::new();
@@ -43,7 +44,7 @@ fn short_election_timeouts_are_randomized() {
     assert!(8 <= waits.len(), "{waits:?} ms");
 }
 
-/// What waited for the disk while nothing ran at all says nothing of the disk.
+/// Time that a write spent waiting while the process was paused says nothing about the disk.
 #[test]
 fn a_briefly_paused_leader_keeps_leading() {
     let mut group = Group::serving(3);
@@ -53,7 +54,8 @@ fn a_briefly_paused_leader_keeps_leading() {
     group.member(leader).hold_disk(true);
     let first = group.send(leader, &mut client, &put());
     let second = group.send(leader, &mut client, &put());
-    // Nothing is heard of for 80 ms; the write in flight ended long ago, the next one never began.
+    // The process is paused for 80 ms. The write in flight completed long before, and the next one
+    // never began.
     assert!(group.member(leader).sync_one());
     group.member(leader).advance(80_000);
     group.member(leader).hold_disk(false);
@@ -65,7 +67,7 @@ fn a_briefly_paused_leader_keeps_leading() {
     }
 }
 
-/// Who follows learns with the change itself that the leader is none any more.
+/// Applying the removal is enough for the followers to know that they have no leader.
 #[test]
 fn a_leader_that_is_removed_is_succeeded_at_once() {
     let mut group = Group::serving(3);
@@ -81,8 +83,8 @@ fn a_leader_that_is_removed_is_succeeded_at_once() {
     assert!(us < 300_000, "it took {us} us");
 }
 
-/// The revocation of a lease that ran out waits in the log for the others' disks, longer than anybody waits for
-/// an answer. A second one behind it would hit who took the lease's name in between.
+/// The revocation of an expired lease waits for the followers' disks for longer than the request
+/// timeout. A second revocation behind it would end a new lease that reuses the ID.
 #[test]
 fn a_lease_is_revoked_once_however_long_that_takes() {
     const ID: i64 = 7;
@@ -94,7 +96,7 @@ fn a_lease_is_revoked_once_however_long_that_takes() {
     let others: Vec<usize> = (0..3).filter(|slot| *slot != leader).collect();
     others.iter().for_each(|slot| group.member(*slot).hold_disk(true));
     group.advance(3_000_000);
-    // It is to be had again as soon as the revocation is applied.
+    // This grant reuses the ID right after the revocation is applied.
     let again = group.send(leader, &mut client, &Request::LeaseGrant { id: ID, ttl_s: 60 });
     group.advance(8_000_000);
     others.iter().for_each(|slot| group.member(*slot).hold_disk(false));
@@ -106,7 +108,7 @@ fn a_lease_is_revoked_once_however_long_that_takes() {
     assert!(0 < lease.ttl_s, "{lease:?}");
 }
 
-/// A learner waits for the leader's heartbeats as followers do.
+/// A learner expects the leader's heartbeats as a follower does.
 #[test]
 fn a_leader_without_another_voter_wakes_for_its_learners() {
     let mut group = Group::serving(1);

@@ -1,4 +1,5 @@
-//! Storage, "State transfer": a member that lags behind the log is given pages, and then the log.
+//! Tests snapshots: a member that needs entries the leader has discarded receives the pages of a
+//! checkpoint, and then the log after it. Covers crashes and disk faults during the install.
 
 use api::wire::Request;
 use api::{DeleteRangeRequest, PutRequest};
@@ -12,7 +13,7 @@ use tests::sim::member::{DiskOp, Storage};
 use super::group::Group;
 use super::scripted::{Scripted, acknowledges, append, hello_of, start};
 
-/// Puts by the hundred, all answered.
+/// Sends `hundreds` batches of a hundred puts, and waits until all succeed.
 pub fn puts(group: &mut Group, slot: usize, client: &mut SimClient, hundreds: usize) {
     for hundred in 0..hundreds {
         let value = vec![hundred as u8; 200];
@@ -32,7 +33,8 @@ pub fn puts(group: &mut Group, slot: usize, client: &mut SimClient, hundreds: us
     }
 }
 
-/// Leader and a follower that was away for so long that the log does not reach back to it; it is back.
+/// A group whose follower has just restarted, after being down for so long that it needs a
+/// snapshot. Also returns the slots of the leader and that follower, and a client of the leader.
 fn with_one_behind() -> (Group, [usize; 2], SimClient) {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
@@ -46,7 +48,7 @@ fn with_one_behind() -> (Group, [usize; 2], SimClient) {
 #[test]
 fn a_lagging_member_receives_a_snapshot_and_then_the_entries_written_meanwhile() {
     let (mut group, [leader, follower], mut client) = with_one_behind();
-    // Writes go on while the pages travel.
+    // Writes continue while the snapshot is sent.
     puts(&mut group, leader, &mut client, 10);
     let caught_up = |group: &mut Group| {
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
@@ -65,7 +67,7 @@ fn the_meta_page_from_before_an_install_is_never_chosen() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().unwrap(), group.follower());
     let mut client = group.connect(leader);
-    // A checkpoint of its own first, in both slots.
+    // First let the follower write checkpoints of its own, in both meta slots.
     puts(&mut group, leader, &mut client, 20);
     group.kill(follower);
     puts(&mut group, leader, &mut client, 70);
@@ -86,7 +88,7 @@ fn the_meta_page_from_before_an_install_is_never_chosen() {
     storage.pages.bytes_mut()[at..at + PAGE_SIZE_BYTES].fill(0);
     group.restore(follower, storage);
     group.start(follower);
-    // Another member's state is given to it, instead of what is left under the other meta page.
+    // The follower receives a new snapshot instead of opening the older meta page.
     let caught_up = |group: &mut Group| {
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
     };
@@ -102,7 +104,7 @@ fn an_offer_of_an_already_committed_snapshot_is_acknowledged() {
     let mut leader = Scripted::join(&mut member, 2);
     leader.send_raft(&mut member, 1, append(EntryId::default(), &[1, 1], 2));
     assert_eq!(member.raft_status().commit, Index(2));
-    // Its answer to the state, or to these entries, was lost: the leader offers what it has.
+    // If the member's acknowledgement was lost, the leader offers a snapshot that it does not need.
     let last = EntryId { index: Index(2), term: Term(1) };
     let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
     let offer = Body::Snapshot { snapshot: Snapshot { last, configuration } };
@@ -130,7 +132,7 @@ fn an_install_that_the_disk_lost_is_repeated() {
     assert!(member.warnings[0].contains("copying it again"), "{:?}", member.warnings);
 }
 
-/// A second copy does not help where it is lost too, or where the first one landed on a page that the
+/// A second install does not help if it is lost too, or if the first one overwrote a page that the
 /// member kept from its own store.
 #[test]
 fn a_snapshot_still_corrupt_after_a_second_install_is_repaired_from_peers() {
@@ -164,7 +166,7 @@ fn a_snapshot_still_corrupt_after_a_second_install_is_repaired_from_peers() {
     }
 }
 
-/// What is free in the store that goes may be in use in the one that comes.
+/// A page that is free in the old store may be in use in the snapshot.
 #[test]
 fn no_hole_is_punched_during_an_install() {
     let mut group = Group::serving(3);
@@ -180,7 +182,7 @@ fn no_hole_is_punched_during_an_install() {
     puts(&mut group, leader, &mut client, 1);
     let compact = Request::Compact { revision: header.revision + 1, physical: true };
     group.call(leader, &mut client, &compact).expect("compacted");
-    // At rest most of the store is free.
+    // After the idle checkpoints, most of the store is free.
     group.advance(15_000_000);
     group.kill(follower);
     puts(&mut group, leader, &mut client, 70);
@@ -198,7 +200,7 @@ fn no_hole_is_punched_during_an_install() {
     assert!(!deeds[begun..].iter().any(is_hole), "{:?}", &deeds[begun..]);
 }
 
-/// It votes as before, and what it was sent takes no space; once there is room it catches up.
+/// The member keeps running, and catches up once the disk has space again.
 #[test]
 fn a_snapshot_that_does_not_fit_on_the_disk_is_fetched_again_later() {
     let (mut group, [leader, follower], _) = with_one_behind();
@@ -231,7 +233,7 @@ fn a_snapshot_connection_that_opens_too_late_is_closed() {
     assert!(!member.is_connected(late.connection));
 }
 
-/// Raft speaks by the same connection.
+/// Page repair shares its connection with Raft messages.
 #[test]
 fn a_page_repair_keeps_its_connection_while_snapshot_requests_are_at_their_limit() {
     let mut member = start(Storage::default(), 1_000_000);

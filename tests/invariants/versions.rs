@@ -1,4 +1,4 @@
-//! The cluster version: where a new cluster starts, and when it may be raised.
+//! Tests the cluster version: its value in a new cluster, and when it may be raised.
 
 use api::wire::VersionRequest;
 use net::peer::{Hello, Refusal};

@@ -1,28 +1,31 @@
-//! What a refused client is told: gRPC code and etcd's text, typed once more on purpose.
+//! The errors that a client can receive, as a gRPC code and etcd's message text.
+//!
+//! The texts are deliberately written out again here, so that a typo in the server's copy fails a
+//! test.
 
-/// A refusal.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// gRPC code.
+    /// The gRPC status code.
     pub code: u32,
-    /// etcd's text.
+    /// The message, in etcd's wording.
     pub message: String,
 }
 
 impl Failure {
-    /// A refusal in etcd's words.
+    /// An error with this code and message.
     pub fn new(code: u32, message: &str) -> Failure {
         Failure { code, message: message.to_string() }
     }
 
-    /// Whether it says that nothing was done and nothing will be.
+    /// Whether the error guarantees that the request had no effect and never will.
     ///
-    /// UNAVAILABLE, CANCELED, DEADLINE_EXCEEDED and UNKNOWN leave open whether a write happens.
+    /// After CANCELED, UNKNOWN, DEADLINE_EXCEEDED or UNAVAILABLE a write may still take effect.
     pub fn is_definite(&self) -> bool {
         ![1, 2, 4, 14].contains(&self.code)
     }
 
-    /// Whether this is the given one.
+    /// Whether the error has this code and message.
     pub fn is(&self, other: (u32, &str)) -> bool {
         self.code == other.0 && self.message == other.1
     }
@@ -34,28 +37,28 @@ impl From<(u32, &str)> for Failure {
     }
 }
 
-/// No key was given.
+/// The key is empty.
 pub const EMPTY_KEY: (u32, &str) = (3, "etcdserver: key is not provided");
-/// A value beside `ignore_value`.
+/// A put has both a value and `ignore_value`.
 pub const VALUE_PROVIDED: (u32, &str) = (3, "etcdserver: value is provided");
-/// A lease beside `ignore_lease`.
+/// A put has both a lease and `ignore_lease`.
 pub const LEASE_PROVIDED: (u32, &str) = (3, "etcdserver: lease is provided");
-/// One key changed twice in a transaction.
+/// A transaction changes one key twice.
 pub const DUPLICATE_KEY: (u32, &str) = (3, "etcdserver: duplicate key given in txn request");
-/// A list of a transaction is too long.
+/// A transaction has too many comparisons or operations.
 pub const TOO_MANY_OPS: (u32, &str) = (3, "etcdserver: too many operations in txn request");
-/// `ignore_value` or `ignore_lease` on a key that is not there.
+/// A put has `ignore_value` or `ignore_lease`, and the key does not exist.
 pub const KEY_NOT_FOUND: (u32, &str) = (3, "etcdserver: key not found");
-/// The revision is gone.
+/// The revision has been compacted.
 pub const COMPACTED: (u32, &str) = (11, "etcdserver: mvcc: required revision has been compacted");
-/// The revision is not there yet.
+/// The revision does not exist yet.
 pub const FUTURE_REVISION: (u32, &str) =
     (11, "etcdserver: mvcc: required revision is a future revision");
-/// No such lease.
+/// The lease does not exist.
 pub const LEASE_NOT_FOUND: (u32, &str) = (5, "etcdserver: requested lease not found");
-/// The id is taken.
+/// The lease ID is in use.
 pub const LEASE_EXISTS: (u32, &str) = (9, "etcdserver: lease already exists");
-/// Nothing was done: a learner does not serve this.
+/// A learner does not serve this request. The request had no effect.
 pub const LEARNER: (u32, &str) = (9, "etcdserver: rpc not supported for learner");
-/// Nothing was done: too much is under way.
+/// The member is overloaded. The request had no effect.
 pub const TOO_MANY_REQUESTS: (u32, &str) = (8, "etcdserver: too many requests");

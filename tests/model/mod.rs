@@ -1,9 +1,11 @@
-//! etcd as its meaning: an ordered map with history, transactions, leases and watches, over what a
-//! client sees. Nothing of the engine is used here, so that a mistake there is not made again.
+//! A reference model of etcd's key-value semantics as a client sees them: an ordered map with
+//! history, transactions and watches. The checkers compare the real store's responses with it.
 //!
-//! Invariants: a version is never changed once it is there; evaluating a request changes nothing;
-//! only [`store::Store::commit`] does, by one revision at a time.
-//! Source: fact sheet of etcd's behaviour, sections 1 to 7 and 16.
+//! Invariants:
+//! - The model shares no code with the storage engine, so it does not repeat the engine's bugs.
+//! - Evaluating a request changes nothing. Only [`store::Store::commit`] changes the store, by one
+//!   revision at a time.
+//! - A committed version never changes.
 
 pub mod failure;
 pub mod request;

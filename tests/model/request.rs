@@ -1,4 +1,7 @@
-//! What a client may ask, owned: a history outlives the buffers that its requests were sent from.
+//! The model's request types, and conversions to the binary protocol's requests.
+//!
+//! The types own their bytes, because a history outlives the buffers that its requests were sent
+//! from.
 
 use api::{
     self, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest,
@@ -16,7 +19,7 @@ pub struct Range {
     pub is_serializable: bool,
     pub is_keys_only: bool,
     pub is_count_only: bool,
-    /// Newest key first.
+    /// Sort the keys in descending order.
     pub is_descending: bool,
     pub min_mod_revision: i64,
     pub max_create_revision: i64,
@@ -43,7 +46,7 @@ pub struct Delete {
     pub wants_previous: bool,
 }
 
-/// What a guard looks at and compares with.
+/// The field that a comparison tests, and the operand that it is compared with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Value {
@@ -54,7 +57,7 @@ pub enum Value {
     Bytes(Vec<u8>),
 }
 
-/// Relation of a guard: current RELATION given.
+/// The operator of a comparison. The key's current field is on its left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Relation {
@@ -64,7 +67,7 @@ pub enum Relation {
     Greater,
 }
 
-/// One guard.
+/// One comparison of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Compare {
@@ -84,7 +87,7 @@ pub enum Op {
     Txn(Txn),
 }
 
-/// Guards, then one of two branches.
+/// A transaction: comparisons that select one of two branches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Txn {
@@ -93,7 +96,7 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
-/// What a client asks.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Request {
@@ -110,12 +113,12 @@ pub enum Request {
 }
 
 impl Range {
-    /// One key.
+    /// A read of one key.
     pub fn key(key: &[u8]) -> Range {
         Range { key: key.to_vec(), ..Range::default() }
     }
 
-    /// Every key there is.
+    /// A read of all keys.
     pub fn everything() -> Range {
         Range { key: vec![0], range_end: vec![0], ..Range::default() }
     }
@@ -191,7 +194,7 @@ impl Txn {
         }
     }
 
-    /// Whether it may change something.
+    /// Whether either branch contains a write.
     pub fn may_write(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Range(_) => false,
@@ -217,7 +220,7 @@ impl Op {
 }
 
 impl Request {
-    /// The request as the binary protocol takes it.
+    /// Borrows the request as the binary protocol's type.
     pub fn wire(&self) -> wire::Request<'_> {
         match self {
             Request::Range(range) => wire::Request::Range(range.wire()),
@@ -239,7 +242,7 @@ impl Request {
         }
     }
 
-    /// Whether a lost answer leaves open what was done.
+    /// Whether the request may change state, so that a lost response leaves its effect unknown.
     pub fn may_write(&self) -> bool {
         match self {
             Request::Put(_)
@@ -253,7 +256,7 @@ impl Request {
         }
     }
 
-    /// Whether a local, possibly stale answer was asked for.
+    /// Whether the request may be served from local, possibly stale state.
     pub fn is_serializable(&self) -> bool {
         let is_stale = |op: &Op| matches!(op, Op::Range(range) if range.is_serializable);
         match self {

@@ -1,10 +1,10 @@
-//! What a client is answered, in the model's own words.
+//! The model's response types, and conversions from the binary protocol's responses.
 //!
-//! Key-values stay packed as they came: a run keeps those of every answer to its end.
+//! Key-values stay in their packed form, because a run keeps every response until it ends.
 
 use api::{self, KeyValue, KvList, ResponseOp, wire};
 
-/// A key's state.
+/// One version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Kv {
@@ -16,7 +16,7 @@ pub struct Kv {
     pub lease: i64,
 }
 
-/// The answer of a range.
+/// The response to a range request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct RangeResponse {
@@ -25,7 +25,7 @@ pub struct RangeResponse {
     pub count: i64,
 }
 
-/// The answer of one operation in a transaction.
+/// The response to one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum OpResponse {
@@ -35,7 +35,7 @@ pub enum OpResponse {
     Txn { is_success: bool, responses: Vec<OpResponse> },
 }
 
-/// The answer of a request; its revision stands beside it.
+/// The response to a request, without its header revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Response {
@@ -52,7 +52,7 @@ pub enum Response {
 }
 
 impl Kv {
-    /// As it is told.
+    /// Borrows this version as the API's type.
     pub fn as_key_value(&self) -> KeyValue<'_> {
         KeyValue {
             key: &self.key,
@@ -64,7 +64,7 @@ impl Kv {
         }
     }
 
-    /// The state that was told so.
+    /// Copies a key-value of the API.
     pub fn of(told: &KeyValue<'_>) -> Kv {
         Kv {
             key: told.key.to_vec(),
@@ -106,7 +106,7 @@ impl OpResponse {
 }
 
 impl Response {
-    /// An answer as it came over the wire; `None` for one that the model does not know.
+    /// Converts a response of the binary protocol. Returns `None` for kinds that are not modelled.
     pub fn of(answer: wire::Answer) -> Option<Response> {
         Some(match answer {
             wire::Answer::Range(range) => Response::Range(RangeResponse::of(range)),

@@ -1,9 +1,11 @@
-//! An ordered map with every version it ever had, by revision.
+//! The model's store: an ordered map that keeps every version of every key.
 //!
-//! Invariants: versions of a key stand in the order of their revisions; a revision's events are
-//! what `commit` was given, once. A request is evaluated at any revision, as if the store stood
-//! there, so one store judges answers that were given at different times.
-//! Source: fact sheet of etcd's behaviour, sections 1 to 4.
+//! A request can be evaluated at any past revision, so one store can check responses that were
+//! given at different times.
+//!
+//! Invariants:
+//! - The versions of a key are sorted by revision.
+//! - The events of a revision are exactly those passed to `commit`, and never change.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,50 +23,50 @@ use super::txn;
 pub struct Event {
     /// The key.
     pub key: Vec<u8>,
-    /// Its new state; `None` when it was deleted.
+    /// The key's new version; `None` if it was deleted.
     pub kv: Option<Arc<Kv>>,
-    /// Its state before this revision, if it was there.
+    /// The key's version before this revision, if it existed.
     pub previous: Option<Arc<Kv>>,
 }
 
-/// What a request comes to at some revision.
+/// The result of evaluating a request at some revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evaluated {
-    /// The header's revision.
+    /// The revision in the response header.
     pub revision: i64,
-    /// The answer.
+    /// The response.
     pub response: Response,
-    /// What it changes, in order; nothing for a read.
+    /// The changes that the request makes, in order. Empty for a read.
     pub events: Vec<Event>,
 }
 
-/// All states of a key, in the order of their revisions.
+/// All versions of one key, sorted by revision.
 #[derive(Clone, Debug, Default)]
 struct Versions {
-    /// The revisions, close together: they are searched for each read of an older state.
+    /// The revisions, kept in their own vector because every historical read searches them.
     revisions: Vec<i64>,
     /// `None` where the key was deleted.
     kvs: Vec<Option<Arc<Kv>>>,
 }
 
-/// See the file's head.
+/// An ordered map with its full history.
 #[derive(Clone, Debug)]
 pub struct Store {
     keys: BTreeMap<Vec<u8>, Versions>,
-    /// Events of revision r in slot r; slots 0 and 1 are empty.
+    /// The events of revision r are at index r. Indexes 0 and 1 are empty.
     changes: Vec<Vec<Event>>,
 }
 
-/// The store as it stood at a revision, with what a request under way changed.
+/// The store at one revision, overlaid with the writes of the request being evaluated.
 pub(super) struct View<'a> {
     store: &'a Store,
     pub at: i64,
     pub events: Vec<Event>,
-    /// The last event of each key, in key order.
+    /// The index in `events` of each written key's last event, in key order.
     own: Vec<usize>,
 }
 
-/// What a read finds, where it lies.
+/// The result of a read, borrowed from the store.
 struct Found<'a> {
     kvs: Vec<&'a Arc<Kv>>,
     is_more: bool,
@@ -98,7 +100,7 @@ impl Store {
         self.changes.len() as i64 - 1
     }
 
-    /// What a revision changed; nothing for one that is not there.
+    /// The events of a revision; empty if the revision does not exist.
     pub fn changes(&self, revision: i64) -> &[Event] {
         let slot = usize::try_from(revision).unwrap_or(usize::MAX);
         self.changes.get(slot).map_or(&[], |events| events)
@@ -118,12 +120,12 @@ impl Store {
         self.changes.push(events);
     }
 
-    /// A key's state at a revision.
+    /// A key's version at a revision.
     pub fn key_at(&self, key: &[u8], revision: i64) -> Option<&Arc<Kv>> {
         self.keys.get(key)?.newest(revision)
     }
 
-    /// All keys with this lease at a revision, in their order.
+    /// The keys attached to a lease at a revision, in key order.
     pub fn keys_of_lease(&self, lease: i64, revision: i64) -> Vec<Vec<u8>> {
         assert!(lease != 0);
         let attached =
@@ -132,7 +134,7 @@ impl Store {
         keys.map(|(key, _)| key.clone()).collect()
     }
 
-    /// What deletes these keys in one revision after `revision`.
+    /// The events that delete `keys` in the revision after `revision`.
     pub fn deletion(&self, keys: &[Vec<u8>], revision: i64) -> Vec<Event> {
         let gone = |key: &Vec<u8>| Event {
             key: key.clone(),
@@ -142,8 +144,8 @@ impl Store {
         keys.iter().map(gone).collect()
     }
 
-    /// Whether a read is answered so when the store stands at `at`: what `evaluate` says, compared
-    /// where it lies.
+    /// Whether a response is the correct one for `range` at revision `at`. Equivalent to comparing
+    /// it with the result of `evaluate`, but copies no keys or values.
     pub fn is_response(&self, range: &Range, at: i64, told: &RangeResponse) -> bool {
         if check_key(&range.key).is_err() {
             return false;
@@ -159,11 +161,11 @@ impl Store {
         })
     }
 
-    /// What a key-value request comes to when the store stands at `at`. Compaction and leases are
-    /// others' to judge: they are not part of a revision.
+    /// Evaluates a key-value request as if the store were at revision `at`. Compactions and the
+    /// existence of leases are ignored; they have their own checkers.
     ///
     /// # Errors
-    /// etcd's refusal.
+    /// The error that etcd returns for this request.
     pub fn evaluate(&self, request: &Request, at: i64) -> Result<Evaluated, Failure> {
         check(request)?;
         let mut view = View::new(self, at);
@@ -195,10 +197,10 @@ impl Store {
     }
 }
 
-/// What is refused by its form alone.
+/// Validates a request without looking at the store.
 ///
 /// # Errors
-/// etcd's refusal.
+/// The error that etcd returns for this request.
 pub fn check(request: &Request) -> Result<(), Failure> {
     match request {
         Request::Range(range) => check_key(&range.key),
@@ -246,12 +248,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Where a key's own event is in `own`, or would be.
+    /// The position of `key` in `own`, or the position at which it would be inserted.
     fn own(&self, key: &[u8]) -> Result<usize, usize> {
         self.own.binary_search_by(|slot| self.events[*slot].key.as_slice().cmp(key))
     }
 
-    /// The keys of a range, at `revision` or with the request's own writes.
+    /// The keys of a range at `revision`, or, for `None`, including the request's own writes.
     pub fn keys(&self, key: &[u8], range_end: &[u8], revision: Option<i64>) -> Vec<&Arc<Kv>> {
         let at = revision.unwrap_or(self.at);
         if range_end.is_empty() {
@@ -278,7 +280,7 @@ impl<'a> View<'a> {
         found.into_values().collect()
     }
 
-    /// What exists already is checked before anything is changed.
+    /// Checks a put against the state before the request.
     pub fn check_put(&self, put: &Put) -> Result<(), Failure> {
         let needs_key = put.ignores_value || put.ignores_lease;
         if needs_key && self.store.key_at(&put.key, self.at).is_none() {
@@ -291,7 +293,7 @@ impl<'a> View<'a> {
         if self.at < revision { Err(failure::FUTURE_REVISION.into()) } else { Ok(()) }
     }
 
-    /// The state before, if it was asked for and there was one.
+    /// Applies a put. Returns the previous version if it was requested and exists.
     pub fn put(&mut self, put: &Put) -> KvList {
         let main = self.at + 1;
         let before = self.key(&put.key).cloned();
@@ -308,7 +310,7 @@ impl<'a> View<'a> {
         before.iter().filter(|_| put.wants_previous).map(|kv| kv.as_key_value()).collect()
     }
 
-    /// The states that were there before, in key order.
+    /// Applies a deletion. Returns the deleted versions in key order.
     pub fn delete(&mut self, delete: &Delete) -> Vec<Arc<Kv>> {
         let there = self.keys(&delete.key, &delete.range_end, None);
         let there: Vec<Arc<Kv>> = there.into_iter().cloned().collect();
@@ -350,7 +352,8 @@ impl<'a> View<'a> {
     }
 
     fn change(&mut self, key: &[u8], kv: Option<Arc<Kv>>) {
-        // Who creates a key tells of nothing before, even where the revision deleted it first.
+        // An event that creates a key has no previous version, even if this revision first deleted
+        // the key.
         let is_created = kv.as_ref().is_some_and(|kv| kv.create_revision == kv.mod_revision);
         let previous = self.store.key_at(key, self.at).filter(|_| !is_created).cloned();
         let slot = self.events.len();
@@ -362,9 +365,9 @@ impl<'a> View<'a> {
     }
 }
 
-/// An empty store stands here.
+/// The revision of an empty store.
 pub const FIRST_REVISION: i64 = 1;
-/// Operations in a list of a transaction: etcd's default.
+/// The maximum length of each list in a transaction. This is etcd's default.
 const TXN_OPS_MAX: usize = 128;
 
 #[cfg(test)]

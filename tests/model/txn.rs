@@ -1,8 +1,8 @@
-//! Transactions: their form, their guards, the branches they take.
+//! Validates and evaluates transactions for the model store.
 //!
-//! Invariants: all guards on the chosen path look at the state before the transaction; a refusal
-//! changes nothing.
-//! Source: fact sheet of etcd's behaviour, section 4.
+//! Invariants:
+//! - All comparisons, nested ones included, see the state before the transaction.
+//! - A transaction that is refused changes nothing.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use super::request::{Compare, Delete, Op, Relation, Txn, Value};
 use super::response::{Kv, OpResponse};
 use super::store::{View, check_key, check_put};
 
-/// The branch taken, and those of the transactions in it.
+/// The branch that a transaction takes, and the branches of the transactions nested in it.
 pub(super) struct Path<'a> {
     is_success: bool,
     steps: Vec<Step<'a>>,
@@ -25,7 +25,7 @@ enum Step<'a> {
     Txn(Path<'a>),
 }
 
-/// What a transaction's form refuses.
+/// Validates a transaction without looking at the store.
 pub(super) fn check(txn: &Txn, ops_max: usize) -> Result<(), Failure> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     if ops_max < longest {
@@ -48,14 +48,14 @@ pub(super) fn check(txn: &Txn, ops_max: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Keys put and ranges deleted by a branch, unless one key would be changed twice.
+/// The keys that a branch puts and the ranges that it deletes. Fails if it changes a key twice.
 fn changes(branch: &[Op]) -> Result<(BTreeSet<&[u8]>, Vec<&Delete>), Failure> {
     let mut puts: BTreeSet<&[u8]> = BTreeSet::new();
     let mut deletes: Vec<&Delete> = branch
         .iter()
         .filter_map(|op| if let Op::Delete(delete) = op { Some(delete) } else { None })
         .collect();
-    // A deletion to the open end counts against no put.
+    // As in etcd, a deletion with an open end conflicts with no put.
     let is_deleted = |deletes: &[&Delete], key: &[u8]| {
         let mut closed = deletes.iter().filter(|delete| delete.range_end != [0]);
         closed.any(|delete| range_contains(&delete.key, &delete.range_end, key))
@@ -82,7 +82,7 @@ fn changes(branch: &[Op]) -> Result<(BTreeSet<&[u8]>, Vec<&Delete>), Failure> {
     Ok((puts, deletes))
 }
 
-/// Looks at the guards.
+/// Evaluates the comparisons and selects the branches.
 pub(super) fn choose<'a>(view: &View<'_>, txn: &'a Txn) -> Path<'a> {
     let is_success = txn.compare.iter().all(|compare| holds(view, compare));
     let branch = if is_success { &txn.success } else { &txn.failure };
@@ -93,7 +93,7 @@ pub(super) fn choose<'a>(view: &View<'_>, txn: &'a Txn) -> Path<'a> {
     Path { is_success, steps: steps.collect() }
 }
 
-/// Everything that may refuse, before anything is changed.
+/// Runs every check that can refuse the transaction, before anything is changed.
 pub(super) fn check_path(view: &View<'_>, path: &Path<'_>) -> Result<(), Failure> {
     for step in &path.steps {
         match step {
@@ -106,7 +106,7 @@ pub(super) fn check_path(view: &View<'_>, path: &Path<'_>) -> Result<(), Failure
     Ok(())
 }
 
-/// Runs what was chosen.
+/// Executes the selected branches.
 pub(super) fn run(
     view: &mut View<'_>,
     path: &Path<'_>,

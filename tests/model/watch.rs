@@ -1,6 +1,4 @@
-//! What a watch has to hear, from the history of the store.
-//!
-//! Source: fact sheet of etcd's behaviour, section 5.
+//! Derives from the model store the events that a watch must receive.
 
 use std::sync::Arc;
 
@@ -9,7 +7,7 @@ use api::{self, EventType, KeyValue, range_contains};
 use super::response::Kv;
 use super::store::{Event, Store};
 
-/// What a watch asked for.
+/// The key range and options of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct WatchSpec {
@@ -20,21 +18,21 @@ pub struct WatchSpec {
     pub is_without_deletes: bool,
 }
 
-/// One event as a watch hears it, where it lies.
+/// One event as a watch receives it, with borrowed keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedEvent<'a> {
     /// Revision of the change.
     pub mod_revision: i64,
     /// The key.
     pub key: &'a [u8],
-    /// Its new state; `None` when it was deleted.
+    /// The key's new version; `None` if it was deleted.
     pub kv: Option<KeyValue<'a>>,
-    /// The state before, if it was told.
+    /// The key's previous version, if the event includes it.
     pub previous: Option<KeyValue<'a>>,
 }
 
 impl<'a> ObservedEvent<'a> {
-    /// An event that was told.
+    /// Converts an event of the API.
     pub fn of(told: api::Event<'a>) -> ObservedEvent<'a> {
         ObservedEvent {
             mod_revision: told.kv.mod_revision,
@@ -44,7 +42,7 @@ impl<'a> ObservedEvent<'a> {
         }
     }
 
-    /// The event as it is told.
+    /// Converts to an event of the API.
     pub fn as_api_event(&self) -> api::Event<'a> {
         let gone =
             KeyValue { key: self.key, mod_revision: self.mod_revision, ..KeyValue::default() };
@@ -57,12 +55,12 @@ impl<'a> ObservedEvent<'a> {
 }
 
 impl WatchSpec {
-    /// Everything, with the states before.
+    /// A watch on all keys, with previous versions.
     pub fn everything() -> WatchSpec {
         WatchSpec { key: vec![0], range_end: vec![0], wants_previous: true, ..WatchSpec::default() }
     }
 
-    /// What a revision has for this watch, in order.
+    /// The events of a revision that match this watch, in order.
     pub fn events<'a>(
         &'a self,
         store: &'a Store,
@@ -77,7 +75,7 @@ impl WatchSpec {
         })
     }
 
-    /// An event as this watch hears it.
+    /// A model event in the form in which this watch receives it.
     pub fn observe<'a>(&self, event: &'a Event, revision: i64) -> ObservedEvent<'a> {
         let previous = event.previous.as_ref().filter(|_| self.wants_previous);
         ObservedEvent {

@@ -1,4 +1,5 @@
-//! One member in the simulated world: writes, reads, leases, crashes, restarts, checkpoints.
+//! Scripted tests of one simulated member: writes, reads, leases, crashes, restarts and clean
+//! stops.
 
 use api::wire::{Answer, Request};
 use api::{KvList, PutRequest, RangeRequest};
@@ -147,7 +148,8 @@ fn a_lease_expires_with_its_keys() {
     assert!(matches!(kept, Ok((_, Answer::LeaseKeepAlive { ttl_s: 0, .. }))), "{kept:?}");
 }
 
-/// It has begun a message, which takes of what all clients share, and more waits for it than is handed over.
+/// The client has sent part of a message, which holds memory from the budget shared by all clients,
+/// and has more output waiting than the unsent-bytes limit.
 #[test]
 fn a_websocket_that_neither_sends_nor_reads_is_closed() {
     let (mut member, mut client) = started(Storage::default());
@@ -162,7 +164,8 @@ fn a_websocket_that_neither_sends_nor_reads_is_closed() {
     assert!(!member.is_connected(socket));
 }
 
-/// It asks another member for the same key at once: a deletion that came late would leave two holders.
+/// The waiter retries with the same key on another member at once, so a late deletion of the key
+/// would leave the lock with two holders.
 #[test]
 fn a_gateway_lock_waiter_keeps_its_key_at_a_stop() {
     let (mut member, mut client) = started(Storage::default());
@@ -202,7 +205,7 @@ fn websockets_are_notified_of_a_stop_and_start_no_new_call() {
     assert!(is_told(&mut member, watching));
 }
 
-/// A WebSocket to `path`, over which `message` was sent unless that is empty.
+/// Opens a WebSocket to `path` and sends `message`, unless it is empty.
 fn websocket(member: &mut SimMember, path: &str, message: &str) -> ConnectionId {
     let socket = member.connect(ListenerKind::Client);
     let handshake = format!(
@@ -217,7 +220,7 @@ fn websocket(member: &mut SimMember, path: &str, message: &str) -> ConnectionId 
     socket
 }
 
-/// What stands before a short message, masked by zeros.
+/// The frame header for a short text message, with a zero mask.
 fn text_frame_header(message: &str) -> Vec<u8> {
     vec![0x81, 0x80 | message.len() as u8, 0, 0, 0, 0]
 }

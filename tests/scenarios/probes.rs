@@ -1,9 +1,10 @@
-//! Probes over HTTP/1 on one member in the simulated world.
+//! Scripted tests of one simulated member's HTTP/1 endpoints (health probes, version and metrics),
+//! and of the timeout for connections that send nothing.
 
 use shard::input::ListenerKind;
 use tests::sim::member::{SimMember, Storage, config};
 
-/// Asks in pieces of `piece_size_bytes`; returns what came back.
+/// Sends a request in pieces of `piece_size_bytes` and returns the response.
 fn send_in_pieces(member: &mut SimMember, request: &str, piece_size_bytes: usize) -> String {
     let connection = member.connect(ListenerKind::Client);
     member.settle();

@@ -1,4 +1,4 @@
-//! Watches on one member in the simulated world, through the binary protocol.
+//! Scripted tests of watches on one simulated member, over the binary protocol.
 
 use api::wire::{Request, WatchCreateRequest};
 use api::{DeleteRangeRequest, PutRequest};
@@ -31,7 +31,7 @@ fn watch(client: &mut SimClient, member: &mut SimMember, start_revision: i64, cr
     id
 }
 
-/// Revisions of the events that a watch was told, in the order they came.
+/// The revisions of the events that a watch received, in order of arrival.
 fn revisions(client: &SimClient, watch: u64) -> Vec<i64> {
     let said = client.watch_updates.iter().filter(|(id, _)| *id == watch);
     said.flat_map(|(_, said)| match said {

@@ -1,10 +1,12 @@
-//! What happened in a run, counted: whether seeds get to where bugs may be.
+//! Counts notable events of simulator runs (elections, crashes, repairs and so on), to show whether
+//! the seeds reach the interesting code.
 //!
-//! Invariant: counting changes nothing of a run; its figures take no part in any verdict.
+//! Invariants:
+//! - Counting does not affect a run, and no checker reads the counts.
 
 use std::fmt;
 
-/// Something worth counting.
+/// A kind of event that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Counter {
@@ -53,7 +55,7 @@ pub enum Counter {
     DeadlinePassed,
 }
 
-/// Their names, in the same order.
+/// The printed names of the counters, in the same order.
 const NAMES: &[&str] = &[
     "elections",
     "kills",
@@ -100,7 +102,7 @@ const NAMES: &[&str] = &[
     "time limits passed",
 ];
 
-/// How often each was seen.
+/// The value of every counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: [u64; NAMES.len()],
@@ -113,17 +115,17 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    /// It happened once more.
+    /// Increments a counter.
     pub fn add(&mut self, sight: Counter) {
         self.counts[sight as usize] += 1;
     }
 
-    /// How often it happened.
+    /// The value of a counter.
     pub fn count(&self, sight: Counter) -> u64 {
         self.counts[sight as usize]
     }
 
-    /// What a line of a member's log says of it.
+    /// Counts the event that a member's log line reports, if any.
     pub fn on_log(&mut self, message: &str, fields: &[(&'static str, serde_json::Value)]) {
         let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
         match message {
@@ -150,7 +152,7 @@ impl Coverage {
         }
     }
 
-    /// Another run's counts are added.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Coverage) {
         for (count, more) in self.counts.iter_mut().zip(other.counts) {
             *count += more;

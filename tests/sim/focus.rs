@@ -1,37 +1,38 @@
-//! What a seed may dwell on, and what that makes of its plan.
+//! Focus modes (`sim --focus`), which bias a seed's plan towards one area, such as elections or
+//! disk corruption.
 //!
-//! Invariant: a plan that dwells on something is drawn as any other first, so that the rest of it
-//! meets what it dwells on in every combination.
+//! A focused plan is first drawn like any other and then adjusted, so the chosen area still meets
+//! every combination of the other settings.
 
 use super::plan::{CORRUPTIONS, Churn, FaultKind, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers};
 use super::random::Random;
 
-/// What a seed dwells on. Plans that dwell on something are shorter, and denser in what it needs:
-/// they are for bugs of one kind, where a swarm looks for all of them.
+/// The area that a seed concentrates on. Focused runs are shorter and have more of the faults and
+/// calls that their area needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Focus {
-    /// Nothing: everything is drawn.
+    /// No focus: every setting is random
     #[default]
     Swarm,
-    /// Elections, and who leads or believes to.
+    /// Elections, competing leaders and stale leaders
     Duels,
-    /// What a disk keeps.
+    /// Power cuts and slow disks
     Power,
-    /// Leases under changing leaders.
+    /// Leases across leader changes
     Leases,
-    /// Watches that come back to history, and compaction behind them.
+    /// Watches that reconnect and catch up, with compaction
     Watches,
-    /// What one disk forgets, and who was away for too long.
+    /// Bit rot on one disk, and members that fall far behind
     Rot,
-    /// What one disk loses, misplaces and cannot read.
+    /// Lost writes, misdirected writes and read errors on one disk
     Disk,
-    /// Pages that rot under a running member.
+    /// Bit rot in the pages of a running member
     Decay,
-    /// A store that differs from the others'.
+    /// One store that differs from the others
     Divergence,
-    /// Members that come and go while leaders change.
+    /// Membership changes across leader changes
     Members,
-    /// Data directories put back from copies, and forced clusters.
+    /// Data directories restored from copies, and forced clusters
     Recovery,
 }
 
@@ -56,7 +57,7 @@ impl Focus {
 }
 
 impl Plan {
-    /// As [`Plan::draw`], dwelling on something.
+    /// Like [`Plan::draw`], but biased towards `focus`.
     pub fn focused(seed: u64, members: usize, focus: Focus) -> Plan {
         let mut plan = Plan::draw(seed, members);
         if focus == Focus::Swarm {
@@ -119,14 +120,15 @@ impl Plan {
                 plan.shares.read += 20;
             }
             Focus::Divergence => {
-                // Faults that keep a voter away for long would leave no majority, and raise the alarm.
+                // Faults that keep a voter down for long would leave no majority, and raise the
+                // alarm.
                 use FaultKind::{Break, BreakAll, Kill, Pause, PowerCut, SlowDisk, Stop};
                 let short = [Kill, PowerCut, Stop, Pause, Break, BreakAll, SlowDisk];
                 plan.faults.retain(|(kind, _)| short.contains(kind));
                 plan.set_fault(FaultKind::Divergence, 3 * often(random));
                 plan.churn = None;
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
-                // Then a canceled watch is one that a re-seeding member ended.
+                // Without compactions, only a re-seeding member cancels a watch.
                 plan.shares.compact = 0;
             }
             Focus::Members => {
@@ -186,7 +188,7 @@ impl Plan {
         plan
     }
 
-    /// A kind of fault happens this often, whatever was drawn.
+    /// Sets the mean interval of a kind of fault, replacing whatever was drawn.
     fn set_fault(&mut self, kind: FaultKind, mean_us: u64) {
         self.faults.retain(|(known, _)| *known != kind);
         if !(self.members == 1 && needs_peers(kind)) {

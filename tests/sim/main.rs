@@ -1,14 +1,5 @@
-//! `sim`: runs seeds of the simulated cluster, on all cores, until one is wrong or all are done.
-//!
-//!     cargo run --release -p corestone-tests --bin sim -- [--seed N] [--seeds A..B] [--hours H]
-//!         [--members M] [--threads T] [--trace none|faults|calls|all]
-//!         [--keep-going] [--except CHECK] [--steady]
-//!         [--focus swarm|duels|power|leases|watches|rot|disk|decay|divergence|members|recovery]
-//!
-//! A seed alone prints its trace. The first seed that is wrong is printed with the command that
-//! shows it again, and ends the program with status 1; `--keep-going` goes on to the others,
-//! `--except` past complaints of one checker. `--steady` measures: a minute of load
-//! without faults, and how long it took.
+//! The `sim` command: runs seeds of the simulated cluster in parallel until one fails or all have
+//! passed. `sim --help` lists the options.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -36,21 +27,21 @@ struct Options {
     focus: Focus,
 }
 
-/// What all threads have done.
+/// Totals over all threads.
 #[derive(Default)]
 struct Totals {
     seeds: AtomicU64,
     virtual_us: AtomicU64,
     calls: AtomicU64,
-    /// Complaints that are not to be looked at.
+    /// The number of seeds whose violation `--except` ignored.
     excepted: AtomicU64,
     has_failed: AtomicBool,
-    /// Also whose turn it is to print.
+    /// This lock also keeps the threads' output from interleaving.
     coverage: Mutex<Coverage>,
 }
 
 thread_local! {
-    /// What runs on this thread, for whoever looks at a panic.
+    /// The seed, cluster size and focus running on this thread, for the panic message.
     static RUNNING: Cell<(u64, usize, Focus)> = const { Cell::new((0, 0, Focus::Swarm)) };
 }
 
@@ -106,7 +97,7 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         let members = options.members.unwrap_or_else(|| members_of(seed));
         RUNNING.set((seed, members, options.focus));
         let is_alone = options.seeds.end - options.seeds.start == 1;
-        // A panic ends the program, unless it was built to unwind.
+        // A panic aborts the program, unless it was built to unwind.
         let plan = Plan::focused(seed, members, options.focus);
         let ran = std::panic::catch_unwind(|| run(plan, options.level, is_alone));
         let Ok(report) = ran else {
@@ -130,7 +121,8 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
     }
 }
 
-/// Most seeds are of three members; of ten, two are of one, and one is of five.
+/// The default cluster size: of ten seeds, seven have three members, two have one, and one has
+/// five.
 fn members_of(seed: u64) -> usize {
     match seed % 10 {
         0 | 5 => 1,
@@ -183,7 +175,7 @@ fn measure(options: &Options) -> ExitCode {
     ExitCode::from(u8::from(report.violation.is_some()))
 }
 
-/// What this process has used of the cores.
+/// The CPU time that this process has used, in seconds.
 fn cpu_s() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9

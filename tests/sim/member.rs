@@ -1,7 +1,8 @@
-//! One member in the simulated world: the production shard, its disk, its connections.
+//! A single simulated member for scripted tests: the production shard with an in-memory disk and
+//! connections that the test drives by hand.
 //!
-//! The world decides when a completion arrives; here everything completes at the next step unless
-//! the disk is held.
+//! All I/O completes by the next step, unless the test holds it back. For seeded runs with latency
+//! and random faults, see `world`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,18 +27,18 @@ use shard::{DEFAULT_GROUP, Shard, StartError};
 
 use super::world::disk::WalDisk;
 
-/// What survives a crash.
+/// A member's files, which survive a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Storage {
-    /// WAL segments.
+    /// The WAL segments.
     pub wal: WalDisk,
-    /// The page file as it was written.
+    /// The page file.
     pub pages: HeapPages,
-    /// The side file of a state transfer.
+    /// The staging file for a snapshot that is being received.
     pub staging: HeapPages,
 }
 
-/// A member that runs, or one core of it.
+/// A running member, or one core of it.
 pub struct SimMember {
     shard: Shard<HeapPages>,
     storage: Storage,
@@ -50,37 +51,37 @@ pub struct SimMember {
     /// WAL writes that are not synced yet.
     unsynced: Vec<WalWrite>,
     is_disk_held: bool,
-    /// So many installs are told done without having been.
+    /// The number of upcoming snapshot installs that report success without writing anything.
     installs_lost: usize,
     /// The first page of the next install is also written over this page.
     install_target: Option<u64>,
-    /// Installs are begun and never done.
+    /// Snapshot installs start and never complete.
     are_installs_stuck: bool,
-    /// The side file finds no room on the disk.
+    /// The disk has no space for the staging file.
     is_staging_full: bool,
-    /// Connections whose bytes the kernel does not take.
+    /// Connections whose socket accepts no more bytes.
     stalled: BTreeSet<ConnectionId>,
-    /// Dials that wait for an answer.
+    /// Dials that the test has not completed yet.
     pub dials: Vec<(DialId, String)>,
-    /// What the other cores of the member are to hear.
+    /// Messages for the member's other cores.
     pub forwarded: Vec<(CoreId, Box<Message>)>,
-    /// Connections that are another core's, by what came by them.
+    /// Connections handed to another core, each with the bytes received on it so far.
     pub handed_over: Vec<(CoreId, Vec<u8>)>,
-    /// What was asked of the disk, and what of it is done.
+    /// The disk operations so far, in order.
     pub disk_ops: Vec<DiskOp>,
-    /// The shard said that clients may come.
+    /// The shard is ready for clients.
     pub is_serving: bool,
-    /// The shard said that the stop is complete.
+    /// The shard has completed a clean stop.
     pub is_stopped: bool,
-    /// The shard said that it does not belong to the cluster any more, or may not go on.
+    /// The shard asked to end the process, because it was removed or cannot continue.
     pub has_exited: bool,
-    /// The process ended itself: no step follows.
+    /// The shard reported a fatal error, and is not stepped again.
     has_failed: bool,
-    /// Log lines at WARN and above.
+    /// Log lines at WARN and above, and the reason for a fatal error.
     pub warnings: Vec<String>,
 }
 
-/// Something that a disk was asked for or has done.
+/// A disk operation that was requested or completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum DiskOp {
@@ -93,7 +94,7 @@ pub enum DiskOp {
     PagesInstall,
 }
 
-/// A configuration for tests: small intervals, so that checkpoints happen.
+/// A configuration for tests, with small checkpoint intervals so that checkpoints happen.
 pub fn config() -> Config {
     Config {
         core: CoreId(0),
@@ -152,7 +153,7 @@ pub fn config() -> Config {
 }
 
 impl Storage {
-    /// What a start does first: an install that a crash interrupted is done from its beginning.
+    /// Repeats a snapshot install that a crash interrupted, as the server does first at start-up.
     fn finish_install(&mut self) {
         let install = shard::pending_install(&self.wal, DEFAULT_GROUP);
         let side = std::mem::take(&mut self.staging);
@@ -179,7 +180,7 @@ impl Storage {
     }
 }
 
-/// What the simulated worlds make of a password: its hash can be read.
+/// Runs a password job with a fake, readable hash instead of bcrypt.
 pub fn password_outcome(order: PasswordJob) -> PasswordOutcome {
     let hash = |password: &str| format!("hash of {password}");
     match order {
@@ -199,7 +200,7 @@ impl SimMember {
         SimMember::start_on_disk(config, storage, now_us, false)
     }
 
-    /// The same, with a disk that may hold up what is written from the first write on.
+    /// Like `start`, but `is_disk_held` holds back WAL syncs from the very first write.
     pub fn start_on_disk(
         config: Config,
         mut storage: Storage,
@@ -249,14 +250,14 @@ impl SimMember {
         connection
     }
 
-    /// Bytes from a client.
+    /// Delivers bytes received on a connection.
     pub fn receive(&mut self, connection: ConnectionId, bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.inputs.push(Input::Received { connection, bytes });
         }
     }
 
-    /// The client goes.
+    /// Closes a connection from the remote end.
     pub fn disconnect(&mut self, connection: ConnectionId) {
         self.inputs.push(Input::Closed { connection });
         self.sent.remove(&connection);
@@ -267,12 +268,12 @@ impl SimMember {
         !self.closed.contains(&connection)
     }
 
-    /// Takes what was sent to a client.
+    /// Takes the bytes that the member sent on a connection.
     pub fn take_sent(&mut self, connection: ConnectionId) -> Vec<u8> {
         self.sent.get_mut(&connection).map(std::mem::take).unwrap_or_default()
     }
 
-    /// From now on syncs do not complete (or do again).
+    /// Holds back the completion of WAL writes, or releases them.
     pub fn hold_disk(&mut self, is_held: bool) {
         self.is_disk_held = is_held;
         if !is_held {
@@ -280,7 +281,7 @@ impl SimMember {
         }
     }
 
-    /// One WAL write is durable; false if none is under way.
+    /// Completes the oldest pending WAL write. Returns false if there is none.
     pub fn sync_one(&mut self) -> bool {
         if self.unsynced.is_empty() {
             return false;
@@ -290,12 +291,12 @@ impl SimMember {
         true
     }
 
-    /// The kernel takes nothing more of a connection.
+    /// Makes a connection's socket accept no more bytes.
     pub fn stall(&mut self, connection: ConnectionId) {
         self.stalled.insert(connection);
     }
 
-    /// A dial succeeds.
+    /// Completes a dial with a new connection.
     pub fn dialed(&mut self, dial: DialId) -> ConnectionId {
         let connection = ConnectionId(self.next_connection);
         self.next_connection += 1;
@@ -304,22 +305,22 @@ impl SimMember {
         connection
     }
 
-    /// A dial fails.
+    /// Completes a dial with a failure.
     pub fn dial_failed(&mut self, dial: DialId, failure: DialFailure) {
         self.inputs.push(Input::DialFailed { dial, failure });
     }
 
-    /// Another core of the member says something.
+    /// Delivers a message from another core of the member.
     pub fn receive_from_core(&mut self, from: CoreId, message: Box<Message>) {
         self.inputs.push(Input::Forwarded { from, message });
     }
 
-    /// Whether something happened that no step has seen.
+    /// Whether inputs are waiting for the next step.
     pub fn has_inputs(&self) -> bool {
         !self.inputs.is_empty()
     }
 
-    /// What Raft knows.
+    /// The status of the member's Raft node.
     pub fn raft_status(&self) -> raft::Status {
         self.shard.raft_status().expect("the member has a group")
     }
@@ -329,12 +330,12 @@ impl SimMember {
         self.shard.metrics().value(scalar)
     }
 
-    /// What is on the disk.
+    /// The member's files.
     pub fn storage(&self) -> &Storage {
         &self.storage
     }
 
-    /// A page changes on the disk while the member runs: a byte of it is inverted.
+    /// Flips one bit of a page, on the disk and in the running member's mapping.
     pub fn alter_page(&mut self, page: u64) {
         let at = page as usize * PAGE_SIZE_BYTES + 2_000;
         self.storage.pages.bytes_mut()[at] ^= 1;
@@ -342,7 +343,7 @@ impl SimMember {
         map.bytes_mut()[at] ^= 1;
     }
 
-    /// The disk says that the next `count` installs are done, and does nothing.
+    /// Makes the next `count` snapshot installs report success without writing anything.
     pub fn lose_installs(&mut self, count: usize) {
         self.installs_lost = count;
     }
@@ -352,49 +353,49 @@ impl SimMember {
         self.install_target = Some(page);
     }
 
-    /// From now on installs are begun and never done.
+    /// Makes all later snapshot installs hang.
     pub fn stick_installs(&mut self) {
         self.are_installs_stuck = true;
     }
 
-    /// From now on the disk has no room for another member's state, or has it again.
+    /// Sets whether the disk lacks the space to receive a snapshot.
     pub fn set_staging_full(&mut self, is_short: bool) {
         self.is_staging_full = is_short;
     }
 
-    /// Asks for a clean stop.
+    /// Requests a clean stop.
     pub fn shut_down(&mut self) {
         self.inputs.push(Input::ShutdownRequested);
     }
 
-    /// The disk is full but for a reserve, or is so no more.
+    /// Notifies the member that its disk is full except for the reserve, or no longer is.
     pub fn set_disk_full(&mut self, is_short: bool) {
         self.inputs.push(Input::DiskSpaceLow { is_low: is_short });
     }
 
-    /// Time passes.
+    /// Advances the clock and runs the member until it is idle.
     pub fn advance(&mut self, us: u64) {
         self.now_us += us;
         self.settle();
     }
 
-    /// Now.
+    /// The member's current time.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// The process is killed: what was written stays readable.
+    /// Kills the process. Everything written stays readable.
     pub fn kill(self) -> Storage {
         self.storage
     }
 
-    /// The power goes: of what was not synced any subset of sectors stays.
+    /// Cuts the power. Each unsynced WAL sector survives if `keeps` returns true.
     pub fn lose_power(mut self, keeps: impl FnMut() -> bool) -> Storage {
         self.storage.wal.lose_power(keeps);
         self.storage
     }
 
-    /// Steps until nothing happens without time passing.
+    /// Steps the member until it has nothing to do at the current time.
     pub fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
@@ -405,7 +406,7 @@ impl SimMember {
         panic!("the member does not come to rest");
     }
 
-    /// How long after the last step the next one was asked for, if nothing happens.
+    /// The time until the wake-up that the last step requested.
     pub fn wakes_after_us(&self) -> Option<u64> {
         self.effects.wake_at_us.map(|at_us| at_us.saturating_sub(self.now_us))
     }
@@ -415,7 +416,7 @@ impl SimMember {
         self.effects.hint
     }
 
-    /// One step of the shard, and what it asked for.
+    /// Steps the shard once and performs its effects.
     pub fn step(&mut self) {
         if self.has_failed {
             return self.inputs.clear();
@@ -557,7 +558,7 @@ impl SimMember {
     }
 }
 
-/// A step takes this long.
+/// The simulated duration of a step.
 const STEP_US: u64 = 10;
-/// Steps without time passing; more is a loop.
+/// `settle` treats more steps than this as an endless loop.
 const STEPS_MAX: usize = 100_000;

@@ -1,7 +1,9 @@
-//! Members in a simulated world: the shipped shards, no sockets, no disks, no clock.
+//! The deterministic simulator: runs the production shard code with simulated time, network and
+//! disks.
 //!
-//! `member` and `client` are one member that does everything at once, for scripts. `world` is a
-//! cluster with time, network, disks and faults, by seed.
+//! It has two entry points. [`run::run`] runs a whole cluster with clients and faults drawn from a
+//! seed, and then checks the result. [`member::SimMember`] is a single member whose I/O completes
+//! at once, for scripted tests.
 
 pub mod clients;
 pub mod coverage;

@@ -1,63 +1,68 @@
-//! What a seed is about: how big the cluster is, which faults exist and how strong they are, what
-//! clients do. Drawn once; swarm testing leaves most of it out of most seeds, so that what is left
-//! meets in every combination.
-//! Source: Groce et al., Swarm Testing (2012); issue 5.
+//! The plan of a simulator run, drawn from its seed: the cluster's configuration, the clients'
+//! workload, and which faults occur how often.
+//!
+//! Following swarm testing, each seed leaves out most kinds of fault and request, so that the
+//! remaining ones meet in many combinations.
+//!
+//! Source: Groce et al., "Swarm Testing" (2012).
 
 use super::random::Random;
 use super::world::clock::RATE_ONE;
 use super::world::network::Conditions;
 use super::world::sectors::Survival;
 
-/// A kind of fault that happens again and again.
+/// A kind of fault that recurs during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A process is killed: what it wrote stays readable.
+    /// A process is killed. What it wrote stays readable.
     Kill,
-    /// The power of a member goes: any subset of what was not synced stays.
+    /// A member loses power. Any subset of its unsynced sectors survives.
     PowerCut,
-    /// The power of all members goes.
+    /// All members lose power.
     Blackout,
-    /// A member is asked to stop.
+    /// A member is stopped cleanly.
     Stop,
-    /// A process stands still.
+    /// A process is paused.
     Pause,
     /// A clock jumps ahead.
     ClockJump,
-    /// Nothing gets from one member to another.
+    /// Traffic from one member to another is blocked.
     CutOneWay,
-    /// Nothing gets from or to a member.
+    /// All traffic between a member and its peers is blocked.
     Isolate,
     /// A connection breaks.
     Break,
     /// All connections of a member break.
     BreakAll,
-    /// Syncs take long.
+    /// Syncs are slow for a while.
     SlowDisk,
-    /// One write or sync fails: the process ends.
+    /// One write or sync fails, which ends the process.
     IoError,
-    /// Nothing more fits on a disk for a while: a process that needs room ends.
+    /// A disk is full for a while. A process that needs more space ends.
     FullDisk,
-    /// The network is slow.
+    /// The network's bandwidth changes.
     Throttle,
-    /// Blows that belong together, for who leads or is about to; see `ambush`.
+    /// A sequence of faults aimed at a leader or candidate; see `faults::targeted`.
     Targeted,
-    /// What one member's disk holds changes by itself; see `rot`.
+    /// A bit flips on a stopped member's disk; see `faults::rot`.
     Rot,
-    /// A write of pages that its disk says is done never happened, or landed elsewhere; see `stray`.
+    /// A page write is lost or lands at the wrong offset; see `faults::misdirected`.
     MisdirectedWrite,
-    /// A block of its disk cannot be read any more; see `latent`.
+    /// A disk block becomes unreadable; see `faults::latent`.
     LatentError,
-    /// A member's data directory is put back from a copy; see `disaster`.
+    /// A member's data directory is restored from an old copy; see `faults::disaster`.
     Rollback,
-    /// All members are lost but one, which is started with `--force-new-cluster`; see `disaster`.
+    /// All members are lost but one, which restarts with `--force-new-cluster`; see
+    /// `faults::disaster`.
     Force,
-    /// A page changes under its running process, which may have verified it before; see `decay`.
+    /// A bit flips in a page that a running process may already have verified; see `faults::decay`.
     LiveRot,
-    /// Its store becomes a different one with right checksums; see `decay`. Only a focus has it.
+    /// A store changes and keeps valid checksums; see `faults::decay`. Only a focused plan has
+    /// this.
     Divergence,
 }
 
-/// All kinds that are drawn, but for the disasters, which are drawn by themselves.
+/// The kinds that every plan draws from. Rollbacks and forced clusters are drawn separately.
 pub const KINDS: [FaultKind; 19] = [
     FaultKind::Kill,
     FaultKind::PowerCut,
@@ -80,7 +85,7 @@ pub const KINDS: [FaultKind; 19] = [
     FaultKind::LiveRot,
 ];
 
-/// Kinds that one member's disk alone suffers: what it loses, others hold.
+/// The kinds that corrupt a disk. They affect only one member, so the others keep intact copies.
 pub(super) const CORRUPTIONS: [FaultKind; 5] = [
     FaultKind::Rot,
     FaultKind::MisdirectedWrite,
@@ -88,11 +93,12 @@ pub(super) const CORRUPTIONS: [FaultKind; 5] = [
     FaultKind::LiveRot,
     FaultKind::Divergence,
 ];
-/// Of them, those that are drawn apart, so that plans without them are what they were.
+/// The kinds that are drawn from a separate generator, so that they do not change a seed's other
+/// draws.
 const DRAWN_SEPARATELY: [FaultKind; 3] =
     [FaultKind::MisdirectedWrite, FaultKind::LatentError, FaultKind::LiveRot];
 
-/// What clients do, as shares of a sum.
+/// The relative weights of the kinds of request. A `mistake` is a deliberately invalid request.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct Shares {
@@ -105,87 +111,89 @@ pub struct Shares {
     pub mistake: u64,
 }
 
-/// Members come and go, as one operator asks for it.
+/// How the simulated operator changes the membership.
 #[derive(Clone, Debug)]
 pub struct Churn {
     /// Mean time between two changes.
     pub mean_us: u64,
-    /// Not more members than this.
+    /// The maximum number of members.
     pub members_max: usize,
-    /// Not fewer voters than this.
+    /// The minimum number of voters.
     pub voters_min: usize,
-    /// Directories are wiped, one at a time. What was acknowledged by it and one more member has
-    /// then one copy; see `members`.
+    /// Data directories are wiped, one at a time. A write that only the wiped member and one other
+    /// had acknowledged is then left with one copy; see `world::membership`.
     pub has_wipes: bool,
 }
 
-/// See the file's head.
+/// The settings of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// Members.
+    /// The number of initial members.
     pub members: usize,
-    /// A member has so many cores at most.
+    /// The maximum number of cores per member.
     pub cores_max: u16,
-    /// Clients that call.
+    /// The number of clients that make calls.
     pub callers: usize,
-    /// So many of a thousand clients speak gRPC.
+    /// The share of clients that use gRPC.
     pub grpc_permille: u64,
-    /// So many of the callers take their time: they ask again long after others led and wrote.
+    /// The number of callers with long pauses, whose next call may reach a long-deposed leader.
     pub slow_callers: usize,
-    /// Watches besides the one that hears everything.
+    /// The number of watchers, besides the one that watches all keys.
     pub watchers: usize,
-    /// How long faults go on, microseconds.
+    /// The duration of the fault phase.
     pub fault_us: u64,
-    /// How long clients go on without faults.
+    /// How long clients continue after the faults end.
     pub calm_us: u64,
-    /// Kinds of faults that exist, with the mean time between two of a kind.
+    /// The kinds of fault in this run, each with its mean interval.
     pub faults: Vec<(FaultKind, u64)>,
-    /// The only member whose disk is damaged: what it loses, others hold.
+    /// The slot of the only member whose disk may be corrupted or rolled back.
     pub corrupt_member: usize,
-    /// What power cuts leave.
+    /// The patterns in which unsynced sectors may survive a power cut.
     pub survivals: Vec<Survival>,
-    /// The network at its best.
+    /// The network conditions at the start of the run.
     pub conditions: Conditions,
-    /// Least and most time of a sync.
+    /// The minimum and maximum latency of a sync.
     pub sync_us: (u64, u64),
-    /// Rates of clocks differ by at most so many millionths.
+    /// The maximum deviation of a member's clock rate, in parts per million.
     pub clock_skew: u64,
-    /// Least and most time between two calls of a client.
+    /// The minimum and maximum pause between two calls of a client.
     pub think_us: (u64, u64),
-    /// Calls of a client that wait for their answers at a time.
+    /// The maximum number of outstanding calls per client.
     pub pipeline: usize,
-    /// Mean time between two moves of leadership that are asked for.
+    /// The mean interval between requested leadership transfers, if there are any.
     pub move_leader_us: Option<u64>,
-    /// How members come and go, if they do.
+    /// The membership changes, if there are any.
     pub churn: Option<Churn>,
-    /// Changes of members that would lose the quorum are refused at the door.
+    /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
-    /// Keys.
+    /// The number of distinct keys.
     pub keys: usize,
-    /// Largest value.
+    /// The maximum size of a value.
     pub value_size_bytes_max: usize,
-    /// What clients do.
+    /// The mix of requests.
     pub shares: Shares,
-    /// Time-outs of the members.
+    /// The members' election timeout.
     pub election_timeout_us: u64,
-    /// See `election_timeout_us`.
+    /// The members' heartbeat interval.
     pub heartbeat_interval_us: u64,
-    /// Size of checkpoint intervals.
+    /// The size limit of a checkpoint interval, in pages.
     pub interval_pages_max: u32,
-    /// See `interval_pages_max`.
+    /// The size limit of a checkpoint interval, in bytes.
     pub interval_bytes_max: u64,
-    /// Keys from which on a deletion buries them as a tree.
+    /// The number of keys from which a deletion uses a range tombstone.
     pub range_tombstone_keys_min: u32,
-    /// Applied entries kept for followers: few, so that who was away is sent pages.
+    /// The number of applied entries kept for followers. It is small, so that a member that was
+    /// down needs a snapshot.
     pub log_tail_entries: u64,
-    /// Size of WAL segments: small ones are left, released and recycled within a run.
+    /// The size of a WAL segment. It is small, so that segments are filled and recycled within a
+    /// run.
     pub wal_segment_size_bytes: u64,
 }
 
 impl Plan {
-    /// What `seed` is about, in a cluster of `members`.
+    /// Draws the plan of `seed` for a cluster of `members`.
     pub fn draw(seed: u64, members: usize) -> Plan {
         let mut random = Random::new(seed ^ 0x5157_a7e1);
         let random = &mut random;
@@ -206,7 +214,7 @@ impl Plan {
             }
         }
         let value_size_bytes_max = *random.pick(&[20, 20, 300, 5_000, 40_000]);
-        // The history keeps every value: big ones come at a leisurely pace.
+        // The history keeps every value in memory, so large values get a low request rate.
         let paces: &[(u64, u64)] = match value_size_bytes_max {
             ..1_000 => &[(2_000, 6_000), (1_000, 20_000), (1_000, 50_000), (1_000, 300_000)],
             _ => &[(1_000, 50_000), (1_000, 300_000)],
@@ -257,8 +265,9 @@ impl Plan {
         plan
     }
 
-    /// Leaves out disasters that would lose writes together with other faults of the plan: beside a
-    /// damaged disk, or where a new member has no watermark of the one that is rolled back.
+    /// Removes the disasters that could legitimately lose writes in this plan: any of them together
+    /// with disk corruption, and a rollback together with membership changes, since a new member
+    /// has no watermark for the member that is rolled back.
     pub(super) fn drop_impossible_disasters(&mut self) {
         let (damages, has_turnover) = (self.has_corruption(), self.churn.is_some());
         self.faults.retain(|(kind, _)| match kind {
@@ -268,7 +277,7 @@ impl Plan {
         });
     }
 
-    /// The steady load that a benchmark measures: no faults, a minute of it.
+    /// The plan for benchmarking the simulator: one minute of steady load without faults.
     pub fn steady(seed: u64, members: usize) -> Plan {
         let mut plan = Plan::draw(seed, members);
         plan.faults.clear();
@@ -305,28 +314,28 @@ impl Plan {
         plan
     }
 
-    /// Members that there may be at a time.
+    /// The maximum number of members at any time.
     pub fn members_max(&self) -> usize {
         self.churn.as_ref().map_or(self.members, |turnover| turnover.members_max)
     }
 
-    /// Whether a member's disk may hold something else than was written there.
+    /// Whether this member's disk may be corrupted.
     pub fn may_be_corrupt(&self, member: usize) -> bool {
         member == self.corrupt_member && self.has_corruption()
     }
 
-    /// Whether one member's disk loses what was durable.
+    /// Whether the plan corrupts a disk.
     pub fn has_corruption(&self) -> bool {
         CORRUPTIONS.iter().any(|kind| self.has(*kind))
     }
 
-    /// Whether faults of a kind happen.
+    /// Whether the plan has faults of this kind.
     pub fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|(there, _)| *there == kind)
     }
 
-    /// How fast a leader's clock may run against the world's, in a thousand: the fastest clock,
-    /// and a little for rounding. Jumps are without bound.
+    /// The highest rate of a leader's clock relative to simulated time, in thousandths and rounded
+    /// up. `None` if clocks can jump, since then there is no bound.
     pub fn clock_rate_permille_max(&self) -> Option<u64> {
         let has_jumps = self.faults.iter().any(|(kind, _)| *kind == FaultKind::ClockJump);
         (!has_jumps).then(|| (RATE_ONE + self.clock_skew).div_ceil(1_000) + 1)
@@ -348,8 +357,8 @@ pub(super) fn needs_peers(kind: FaultKind) -> bool {
     )
 }
 
-/// Voters that stay where one disk is damaged: what it loses is to be held by another one, at all
-/// times.
+/// The minimum number of voters in a run with disk corruption, so that another member always holds
+/// what the corrupt one loses.
 pub(super) const VOTERS_MIN_WITH_CORRUPTION: usize = 3;
 
 fn draw_churn(random: &mut Random, members: usize, rots: bool) -> Option<Churn> {

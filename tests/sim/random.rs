@@ -1,4 +1,4 @@
-//! Randomness of a run: everything drawn comes from its seed (SplitMix64).
+//! The simulator's seeded random generator, with helpers for ranges, probabilities and choices.
 
 /// A sequence of pseudo-random numbers.
 #[derive(Clone, Debug)]
@@ -20,28 +20,28 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Another sequence, which what is drawn here later does not disturb.
+    /// Splits off an independent generator, which later draws from this one do not affect.
     pub fn fork(&mut self) -> Random {
         Random::new(self.bits())
     }
 
-    /// At least `from` and below `to`.
+    /// A number in `from..to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         assert!(from < to);
         from + self.bits() % (to - from)
     }
 
-    /// Below `to`, as a slot of something.
+    /// An index in `0..to`.
     pub fn slot(&mut self, to: usize) -> usize {
         self.between(0, to as u64) as usize
     }
 
-    /// True in so many of a thousand cases.
+    /// True with a probability of `permille` in a thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.bits() % 1_000 < permille
     }
 
-    /// One of these.
+    /// A random element of `among`.
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
         &among[self.slot(among.len())]
     }

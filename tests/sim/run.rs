@@ -1,5 +1,4 @@
-//! One run of a seed: the world from its beginning to its end, then every checker that looks at a
-//! whole history.
+//! Runs one plan to its end, and then runs the checkers that need the whole history.
 
 use super::clients::Program;
 use super::clients::watcher::Watcher;
@@ -14,32 +13,32 @@ use crate::check::{Violation, leases, linearizable, watches};
 use crate::model::failure::LEARNER;
 use crate::model::{Request, Response};
 
-/// What a run was.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Hash of everything that happened.
+    /// The hash of all events.
     pub trace_hash: u64,
-    /// Events in it.
+    /// The number of events in the hash.
     pub events: u64,
-    /// How much time passed in the world.
+    /// The simulated duration.
     pub virtual_us: u64,
-    /// Calls made, and answered.
+    /// The numbers of calls made and of calls with a known outcome.
     pub calls: (usize, usize),
-    /// Newest revision.
+    /// The highest revision in a response.
     pub revision: i64,
-    /// Processes started.
+    /// The number of process starts.
     pub starts: u64,
-    /// Checkpoint intervals and committed entries that were compared.
+    /// The numbers of checkpoints and of committed entries that were compared between members.
     pub compared: (usize, usize),
-    /// What happened, counted.
+    /// The coverage counters.
     pub coverage: Coverage,
-    /// Lines of the trace, if they were kept.
+    /// The trace's lines, unless they were printed.
     pub lines: String,
-    /// What is wrong, if anything is.
+    /// The first violation found, if any.
     pub violation: Option<Violation>,
 }
 
-/// Runs a plan.
+/// Runs a plan. Trace lines up to `level` are printed if `is_printed`, and returned otherwise.
 pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
     let complaint =
@@ -63,7 +62,7 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     }
 }
 
-/// Everything that is judged at the end.
+/// Runs all checks that apply at the end of a run.
 fn check_end(world: &mut World) -> Result<(), Violation> {
     if let Some(slot) = world.left_behind() {
         let what = format!("member {slot} lacks entries that the most advanced has no more");
@@ -121,7 +120,8 @@ fn verify_watcher(
     watcher.histories.iter().try_for_each(|watched| watches::check(watched, &truth.store, marks))
 }
 
-/// Without faults every client is served, every member answers, and every lease ends.
+/// Checks that, after the faults end, calls succeed, every member serves the newest revision, and
+/// every lease expires.
 fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
     let complain = |what: String| Err(Violation::new("liveness", what));
     let calm_us = world.plan.fault_us;
@@ -132,7 +132,7 @@ fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
             from_us <= call.invoked_us && call.invoked_us < to_us && call.revision().is_some()
         })
     };
-    // Servers and clients wait for at most this before they give a call up.
+    // By this time, servers and clients have given up the calls from the fault phase.
     let settled_us = calm_us + world.plan.calm_us / 2;
     if !is_served(settled_us, quiet_us) {
         return complain(format!("no call was served between {settled_us} and {quiet_us} us"));
@@ -140,7 +140,8 @@ fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
     let mut probes = 0;
     for call in calls.iter().filter(|call| quiet_us <= call.invoked_us) {
         if let (Request::Range(_), Outcome::Refused(failure)) = (&call.request, &call.outcome) {
-            // Who a learner is, and who is none, is for `members` to judge.
+            // A learner's refusal counts as a completed probe. The `members` checker covers its
+            // role.
             probes += usize::from(failure.is(LEARNER));
         }
         let Outcome::Done { revision, response: answer } = &call.outcome else { continue };

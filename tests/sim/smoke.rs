@@ -1,4 +1,5 @@
-//! Seeds that every change runs, each twice: nothing is wrong, and both runs are the same run.
+//! Runs a few simulator seeds as part of `cargo test`. Each must pass all checks, and running it
+//! twice must give the same trace hash.
 
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;

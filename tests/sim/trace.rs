@@ -1,27 +1,28 @@
-//! What happened in a run: a hash of all of it, and lines of as much as is wanted.
+//! The trace of a simulator run: a hash of all events, and optional log lines for debugging.
 //!
-//! Invariant: the hash covers every event with its time, whatever level is printed, so two runs of
-//! one seed are the same run if and only if their hashes agree (up to collisions).
+//! Invariants:
+//! - The hash covers every event and its time, whatever the log level. Barring collisions, two runs
+//!   are identical exactly if their hashes are equal.
 
 use std::fmt::Write as _;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How much is kept as lines.
+/// How much of a run is logged. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Nothing.
+    /// Nothing
     #[default]
     Silent,
-    /// Faults, lives of members, roles.
+    /// Faults, process starts and the members' own log lines
     Faults,
-    /// And calls of clients.
+    /// Also the calls of clients
     Calls,
-    /// And everything that members and network do.
+    /// Everything
     All,
 }
 
-/// See the file's head.
+/// The hash and the log lines of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -32,12 +33,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A trace that keeps lines up to a level, or prints them as they come.
+    /// A trace that logs up to `level`. It prints its lines if `is_printed`, and keeps them
+    /// otherwise.
     pub fn new(level: Level, is_printed: bool) -> Trace {
         Trace { level, is_printed, ..Trace::default() }
     }
 
-    /// Something happened.
+    /// Adds an event to the hash.
     pub fn mix(&mut self, at_us: u64, kind: u64, number: u64, bytes: &[u8]) {
         let mut mixed = self.hash;
         for part in [at_us, kind, number, if bytes.is_empty() { 0 } else { xxh3_64(bytes) }] {
@@ -47,7 +49,7 @@ impl Trace {
         self.events += 1;
     }
 
-    /// A line for people. Made only if the level asks for it.
+    /// Logs a line. `line` is called only if `level` is enabled.
     pub fn log(&mut self, level: Level, at_us: u64, line: impl FnOnce() -> String) {
         if self.level < level {
             return;
@@ -66,7 +68,7 @@ impl Trace {
         self.hash
     }
 
-    /// How many events it covers.
+    /// The number of events in the hash.
     pub fn events(&self) -> u64 {
         self.events
     }

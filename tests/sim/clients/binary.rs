@@ -1,4 +1,5 @@
-//! A client of the binary protocol in the simulated world: the production codec, no sockets.
+//! A client for scripted tests that talks to one [`SimMember`] over the binary protocol, using the
+//! production codec and no sockets.
 
 use api::wire::{
     Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, Request, Versions,
@@ -8,46 +9,46 @@ use shard::input::{ConnectionId, ListenerKind};
 
 use crate::sim::member::SimMember;
 
-/// A failure as the server told it.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// gRPC code.
+    /// The gRPC status code.
     pub code: u32,
-    /// etcd's text.
+    /// The message, in etcd's wording.
     pub message: String,
 }
 
-/// What a request came to.
+/// The result of a request.
 pub type Outcome = Result<(WireResponseHeader, Answer), Failure>;
 
-/// Something a watch was told.
+/// A message received by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchUpdate {
-    /// It is there, from this revision.
+    /// The watch was created at this revision.
     Created(i64),
     /// (is delete, key, mod revision) of each event.
     Events(Vec<(bool, Vec<u8>, i64)>),
-    /// Everything up to here was delivered.
+    /// All events up to this revision have been delivered.
     Progress(i64),
-    /// It is over; compact revision and reason.
+    /// The watch was canceled. Holds the compact revision and the reason.
     Canceled(i64, String),
 }
 
-/// One connection and what came back on it.
+/// One connection and the responses received on it.
 pub struct SimClient {
     session: ClientSession,
-    /// Of the member that it is connected to.
+    /// The connection's ID at the member.
     pub connection: ConnectionId,
-    /// Answers that came, by request id.
+    /// The results received, each with its request ID.
     pub outcomes: Vec<(u64, Outcome)>,
-    /// What watches were told, by watch.
+    /// The watch messages received, each with its watch ID.
     pub watch_updates: Vec<(u64, WatchUpdate)>,
-    /// Responses to requests about versions, in the order in which they came.
+    /// Responses to version requests, in order of arrival.
     pub versions: Vec<Versions>,
 }
 
 impl SimClient {
-    /// Connects and says hello.
+    /// Connects and completes the handshake.
     pub fn connect(member: &mut SimMember) -> SimClient {
         let connection = member.connect(ListenerKind::Binary);
         let session = ClientSession::new(&ClientHello { client: "sim", ..ClientHello::default() });
@@ -64,19 +65,19 @@ impl SimClient {
         client
     }
 
-    /// Sends a request; its answer is to be fetched by `exchange`.
+    /// Queues a request and returns its ID. `exchange` sends it and receives the response.
     pub fn send(&mut self, request: &impl ClientRequest) -> u64 {
         self.session.request(request).expect("test requests fit")
     }
 
-    /// Lets bytes flow both ways until nothing happens.
+    /// Sends the queued requests, runs the member until it is idle, and reads what it sent.
     pub fn exchange(&mut self, member: &mut SimMember) {
         self.flush(member);
         member.settle();
         self.fetch(member);
     }
 
-    /// Hands the requests over without letting the member run.
+    /// Sends the queued requests without running the member.
     pub fn flush(&mut self, member: &mut SimMember) {
         let bytes = self.session.take_output(Vec::new());
         member.receive(self.connection, bytes);
@@ -124,29 +125,29 @@ impl SimClient {
         fed.expect("the server's bytes are well-formed");
     }
 
-    /// One request and its answer.
+    /// Sends one request and returns its result.
     pub fn call(&mut self, member: &mut SimMember, request: &Request<'_>) -> Outcome {
         let id = self.send(request);
         self.exchange(member);
         self.outcome(id).expect("the member answered")
     }
 
-    /// Gives a watch credit.
+    /// Grants a watch more flow-control credit.
     pub fn credit(&mut self, watch: u64, credit_bytes: i64) {
         self.session.watch_credit(watch, credit_bytes);
     }
 
-    /// Ends a watch.
+    /// Cancels a watch.
     pub fn cancel(&mut self, watch: u64) {
         self.session.watch_cancel(watch);
     }
 
-    /// Asks a watch how far it is.
+    /// Requests a progress notification for a watch.
     pub fn progress(&mut self, watch: u64) {
         self.session.watch_progress(watch);
     }
 
-    /// The answer of a request, if it came.
+    /// Removes and returns the result of a request, if it has arrived.
     pub fn outcome(&mut self, id: u64) -> Option<Outcome> {
         let slot = self.outcomes.iter().position(|(known, _)| *known == id)?;
         Some(self.outcomes.remove(slot).1)

@@ -1,7 +1,10 @@
-//! A client that makes calls, and writes down what it was told.
+//! A simulated client that sends random key-value and lease requests and records each call in the
+//! history.
 //!
-//! Invariants: a call is in the history before its bytes leave, with an unknown outcome until it is
-//! answered; nothing is asked twice.
+//! Invariants:
+//! - A call enters the history before its bytes are sent, with an unknown outcome until a response
+//!   arrives.
+//! - A request is never retried.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 
-/// See the file's head.
+/// A client that makes calls and records them.
 #[derive(Debug)]
 pub struct Caller {
     number: usize,
@@ -25,28 +28,28 @@ pub struct Caller {
     think_us: (u64, u64),
     pipeline: usize,
     connection: Connection<ProtocolSession>,
-    /// The member that it talks to.
+    /// The member that the client is connected to.
     member: usize,
     next_us: u64,
-    /// Slots in the history of calls without an answer, by request id.
+    /// For each outstanding request ID, the call's index in the history.
     pending: BTreeMap<u64, usize>,
-    /// Probes that were answered.
+    /// The number of final probes that have completed.
     probed: usize,
 }
 
-/// A call without an answer after this long is given up with its connection.
+/// After this long without a response, the client gives up the call and its connection.
 const CALL_TIMEOUT_US: u64 = 12_000_000;
-/// So many calls have a time limit, where the protocol has such.
+/// The share of calls that carry a deadline, if the protocol has deadlines.
 const DEADLINE_PERMILLE: u64 = 50;
-/// Longest time limit.
+/// The longest deadline.
 const TIMEOUT_MS_MAX: u64 = 2_000;
-/// So often the oldest call is given up, where the protocol can.
+/// The chance, per timer tick, of canceling the oldest call, if the protocol can cancel calls.
 const ABANDONED_PERMILLE: u64 = 10;
-/// A read of everything, then the list of leases.
+/// The number of final probes: a read of all keys, then the list of leases.
 const PROBES: usize = 2;
 
 impl Caller {
-    /// The client of this number.
+    /// Creates the caller with this number.
     pub fn new(
         number: usize,
         random: Random,
@@ -70,7 +73,7 @@ impl Caller {
     }
 
     fn call(&mut self, request: Request, scene: &mut Context<'_>) {
-        // Only what nobody depends on is asked in a hurry.
+        // The final probes must succeed, so they carry no deadline.
         let is_hurried = scene.phase < Phase::Quiet && self.random.chance(DEADLINE_PERMILLE);
         let timeout_ms = is_hurried.then(|| self.random.between(1, TIMEOUT_MS_MAX));
         let request_id = self.connection.protocol().call(&request, timeout_ms);
@@ -93,7 +96,7 @@ impl Caller {
         self.pending.len() < self.pipeline && self.connection.protocol().accepts_calls()
     }
 
-    /// Gives the oldest call up now and then.
+    /// Occasionally cancels the oldest call.
     fn maybe_abandon(&mut self, scene: &mut Context<'_>) {
         let Some((&id, _)) = self.pending.first_key_value() else { return };
         let may_be = scene.phase < Phase::Quiet && self.random.chance(ABANDONED_PERMILLE);
@@ -144,7 +147,7 @@ impl Caller {
             }
             Err(failure) if failure.is_definite() => {
                 if scene.phase == Phase::Probing && failure.is(LEARNER) {
-                    // That is all that a learner tells.
+                    // A learner serves neither probe.
                     self.probed = PROBES;
                 }
                 call.outcome = Outcome::Refused(failure);
@@ -179,7 +182,7 @@ impl Client for Caller {
         let is_late = oldest.is_some_and(|slot| {
             scene.history.calls[*slot].invoked_us + CALL_TIMEOUT_US < scene.now_us
         });
-        // In the end each member is asked by somebody.
+        // At the end of a run every member is probed by some caller.
         let own = scene.present[self.number % scene.present.len()];
         let is_elsewhere = Phase::Quiet <= scene.phase
             && self.member != own
@@ -234,7 +237,7 @@ impl Client for Caller {
             self.connection.hang_up(wishes);
             return self.reconnect_soon(scene, wishes);
         }
-        // Windows and settings are answered at once.
+        // Send HTTP/2 window updates and settings acknowledgements at once.
         self.connection.flush(wishes);
         let is_due = self.next_us <= scene.now_us || scene.phase == Phase::Probing;
         if self.connection.is_open() && (!was_open || is_due) {
@@ -250,7 +253,7 @@ impl Client for Caller {
     }
 }
 
-/// A time limit has passed.
+/// The gRPC status code DEADLINE_EXCEEDED.
 const DEADLINE_EXCEEDED: u32 = 4;
-/// A client looks after itself this often.
+/// The interval of the client's timer.
 const WAKE_US: u64 = 50_000;

@@ -1,6 +1,6 @@
-//! A client that moves leadership around.
+//! A simulated client that periodically requests a leadership transfer to a random member.
 //!
-//! Invariant: it asks one thing at a time, of one member at a time; whatever comes of it is fine.
+//! It has one request outstanding at a time and accepts any outcome.
 
 use api::wire::{ClusterRequest, Message};
 
@@ -9,11 +9,11 @@ use crate::sim::random::Random;
 use crate::sim::trace::Level;
 use crate::sim::world::process::initial_member;
 
-/// See the file's head.
+/// A client that requests leadership transfers.
 #[derive(Debug)]
 pub struct LeaderMover {
     random: Random,
-    /// Mean time between two moves.
+    /// Mean time between two transfers.
     mean_us: u64,
     connection: Connection,
     next_us: u64,
@@ -21,7 +21,7 @@ pub struct LeaderMover {
 }
 
 impl LeaderMover {
-    /// One that moves leadership every so often.
+    /// A client that requests a transfer about every `mean_us`.
     pub fn new(random: Random, mean_us: u64) -> LeaderMover {
         LeaderMover {
             random,
@@ -51,7 +51,7 @@ impl Client for LeaderMover {
             let member = scene.random_member(&mut self.random);
             self.connection.connect(member, scene.now_us, wishes);
         } else if self.is_waiting || self.connection.is_overdue(scene.now_us) {
-            // The next one is asked elsewhere.
+            // Reconnect, so that the next request goes to a random member.
             self.connection.hang_up(wishes);
             self.draw_next(scene.now_us);
         } else if self.connection.is_open() {
@@ -91,5 +91,5 @@ impl Client for LeaderMover {
     }
 }
 
-/// It looks after itself this often.
+/// The interval of the client's timer.
 const WAKE_US: u64 = 50_000;

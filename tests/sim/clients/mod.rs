@@ -1,7 +1,9 @@
-//! The clients of a world: which there are, how they connect, what the world does for them.
+//! Creates the simulated clients of a run, connects them to members, and carries out their requests
+//! to the simulator.
 //!
-//! Invariant: a client acts when its time comes or something happens on its connection, and in no
-//! other way on the world than by its wishes.
+//! Invariants:
+//! - A client runs only when its timer fires or something happens on its connection.
+//! - A client affects the cluster only through the [`WorldRequest`]s that it returns.
 
 pub mod binary;
 pub mod caller;
@@ -32,18 +34,18 @@ use super::world::process::initial_member;
 use super::world::queue::Event;
 use crate::model::watch::WatchSpec;
 
-/// A program that talks to members, and where it stands with the world.
+/// A client and the state of its connection and timer.
 pub struct ClientSlot {
-    /// The program.
+    /// The client's logic.
     pub program: Program,
     pub(super) link: Option<LinkId>,
     pub(super) attempt: u64,
-    /// What it connects to.
+    /// The listener that the client connects to.
     pub(super) listener: ListenerKind,
     pub(super) wake_us: Option<u64>,
 }
 
-/// Kinds of clients.
+/// The kinds of client.
 #[allow(missing_docs)]
 pub enum Program {
     Caller(Box<Caller>),
@@ -79,7 +81,7 @@ impl World {
         let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
         let link = self.register([ours, theirs]);
         if door == ListenerKind::Client {
-            // Nothing in these protocols notices bytes that are lost on the way.
+            // HTTP has no checksums, so it cannot detect bytes dropped from a connection.
             self.network.make_lossless(link);
         }
         self.clients[client].link = Some(link);
@@ -157,7 +159,7 @@ pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> 
     let door = ListenerKind::Binary;
     let slot =
         |program| ClientSlot { program, link: None, attempt: 0, listener: door, wake_us: None };
-    // Apart, so that plans are what they were.
+    // A separate generator, so that the choice of protocol does not change a seed's other draws.
     let mut apart = Random::new(plan.seed ^ 0x7096_0000);
     let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.conditions.latency_us;
     let mut tongue = || match apart.chance(plan.grpc_permille) {
@@ -203,5 +205,5 @@ pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> 
     clients
 }
 
-/// Slow callers think for up to so many times as long.
+/// The factor by which a slow caller's longest pause between calls exceeds the usual one.
 const SLOW_FACTOR: u64 = 40;

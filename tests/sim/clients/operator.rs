@@ -1,11 +1,14 @@
-//! A client that has members come and go, as an operator would: it looks at the list, asks for one
-//! change, looks again.
+//! A simulated operator that changes the cluster's membership. It repeatedly fetches the member
+//! list and requests one change: an addition, removal, promotion or leadership transfer.
 //!
-//! Invariants: one question at a time; whoever is on a list it was told is started; a member whose
-//! directory was wiped is removed before anything else changes; no directory is wiped while the
-//! outcome of a removal is open, or while the members that run have not applied one (again), since
-//! that one takes effect later.
-//! Source: etcd, Runtime reconfiguration; replication.md, Membership; issue 5.
+//! Invariants:
+//! - At most one request is outstanding.
+//! - Every member in a list that the operator receives gets a process.
+//! - A member whose directory was wiped is removed before any other change.
+//! - No directory is wiped while a removal has an unknown outcome or has not been applied by the
+//!   running members, because that removal could take effect later and cost the quorum.
+//!
+//! Source: docs/design/replication.md.
 
 use api::Member;
 use api::wire::{Answer, ClusterRequest, Message};
@@ -21,7 +24,7 @@ use crate::sim::random::Random;
 use crate::sim::trace::Level;
 use crate::sim::world::process::peer_url;
 
-/// What it may ask.
+/// A request that the operator can send.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     List { is_linearizable: bool },
@@ -31,34 +34,35 @@ enum Operation {
     Move { to: u64 },
 }
 
-/// See the file's head.
+/// A client that adds, removes and promotes members.
 #[derive(Debug)]
 pub struct Operator {
     random: Random,
     churn: Churn,
     connection: Connection,
     next_us: u64,
-    /// What it waits for, and since when.
+    /// The outstanding request and the time at which it was sent.
     pending: Option<(Operation, u64)>,
-    /// As told last; empty when it has to be asked for.
+    /// The member list received last; empty if it must be fetched again.
     list: Vec<Member>,
-    /// A member whose directory is gone, and that is to be removed.
+    /// A member whose directory was wiped and that must be removed.
     wiped: Option<u64>,
-    /// Where a directory was wiped and the old member is no more.
+    /// A host whose directory was wiped, and that may be reused for a new member.
     free_host: Option<usize>,
     next_host: usize,
-    /// Where a member may have been added: the answer was lost, and no list named it yet.
+    /// A host where a member may have been added: the response was lost, and no list has shown the
+    /// member yet.
     uncertain_host: Option<usize>,
-    /// What a peer port answered so far, and since when it is asked.
+    /// A query to a peer port: the response bytes so far, and the time at which it began.
     peer_query: Option<(Vec<u8>, u64)>,
-    /// A new cluster was forced: it does nothing any more.
+    /// A new cluster was forced, so the operator makes no more changes.
     is_retired: bool,
-    /// What it was told for certain.
+    /// The changes requested so far and their known outcomes.
     pub ledger: Ledger,
 }
 
 impl Operator {
-    /// One that looks after a cluster of so many founders.
+    /// An operator for a cluster with these initial members.
     pub fn new(random: Random, turnover: Churn, founders: &[u64]) -> Operator {
         Operator {
             random,
@@ -77,13 +81,13 @@ impl Operator {
         }
     }
 
-    /// A new cluster was forced, with this member alone.
+    /// Stops the operator, because a new cluster was forced with only this member.
     pub fn retire(&mut self, member_id: u64) {
         self.is_retired = true;
         self.ledger = Ledger::new(&[member_id]);
     }
 
-    /// A directory was wiped, as it wished.
+    /// Records that a member's directory was wiped at the operator's request.
     pub fn on_wiped(&mut self, id: u64) {
         assert_eq!(self.wiped, None, "one at a time");
         self.wiped = Some(id);
@@ -112,10 +116,11 @@ impl Operator {
         self.pending = Some((question, scene.now_us));
     }
 
-    /// The list first, then one change by what it says.
+    /// Fetches the member list or, if it is fresh, requests one change based on it.
     fn next_operation(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         if self.list.is_empty() {
-            // In the end even a quorum may lack whom an addition named whose answer was lost.
+            // After the faults end, read the list locally: a quorum may depend on a member that was
+            // added by a request whose response was lost, and that has not been started yet.
             let is_linearizable = scene.phase == Phase::Faults && self.random.chance(300);
             return self.send(Operation::List { is_linearizable }, scene, wishes);
         }
@@ -159,13 +164,13 @@ impl Operator {
         }
     }
 
-    /// Whether nobody on the list is removed, or may be: then all of them count, as does the quorum
-    /// that is left without one.
+    /// Whether no member on the list is or may be removed. Only then can the operator rely on a
+    /// quorum remaining after a wipe.
     fn knows_removals(&self, list: &[Member]) -> bool {
         !self.ledger.has_unknown_removals() && !self.ledger.is_stale(list)
     }
 
-    /// What is left to do before a cluster is at rest.
+    /// The next change needed before the run can end: remove a wiped member or promote a learner.
     fn draw_cleanup(&mut self, list: &[Member]) -> Option<Operation> {
         if let Some(id) = self.wiped {
             return Some(Operation::Remove { id });
@@ -244,7 +249,7 @@ impl Operator {
         self.schedule_next(scene.now_us);
         let text = failure.message.as_str();
         if let (Operation::Remove { id }, true) = (question, text == NOT_FOUND) {
-            // Removed by an earlier question whose answer was lost.
+            // An earlier request, whose response was lost, removed the member.
             return self.on_removed(id);
         }
         if failure.is_definite() || text == UNHEALTHY {
@@ -254,7 +259,7 @@ impl Operator {
         self.record_unknown(question);
     }
 
-    /// Nobody will tell what came of it.
+    /// Records that the outcome of a request is unknown.
     fn record_unknown(&mut self, question: Operation) {
         match question {
             Operation::Add { host, .. } => {
@@ -283,8 +288,8 @@ impl Operator {
         }
     }
 
-    /// Asks a peer port for the members: without whom it hopes to have added there may be no
-    /// quorum, and then no client is let in.
+    /// Queries a peer port for the member list. If the uncertain addition took effect, there may be
+    /// no quorum, and then the client ports accept no connections.
     fn begin_peer_query(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         let member = scene.random_member(&mut self.random);
         scene.trace.log(Level::Faults, scene.now_us, || format!("asks peer port of {member}"));
@@ -309,7 +314,7 @@ impl Operator {
         }
     }
 
-    /// A host whose directory was wiped and whose old member is no more may have a new one.
+    /// Records that a host whose directory was wiped may be reused for a new member.
     pub fn on_host_free(&mut self, host: usize) {
         self.free_host = Some(host);
     }
@@ -325,7 +330,7 @@ impl Client for Operator {
             .as_ref()
             .is_some_and(|(_, since_us)| since_us + REQUEST_TIMEOUT_US < scene.now_us);
         if is_late || self.connection.is_overdue(scene.now_us) {
-            // The next one is asked elsewhere.
+            // Reconnect, so that the next request goes to a random member.
             return self.disconnect(scene, wishes);
         }
         wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
@@ -411,7 +416,7 @@ impl Client for Operator {
 
 const NOT_FOUND: &str = "etcdserver: member not found";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// What etcd may say to a change that is not made, typed once more on purpose.
+/// The errors with which etcd may refuse a change. They are deliberately written out again here.
 const REFUSALS: [&str; 11] = [
     UNHEALTHY,
     NOT_FOUND,
@@ -425,7 +430,7 @@ const REFUSALS: [&str; 11] = [
     "etcdserver: bad leader transferee",
     "etcdserver: too many requests",
 ];
-/// It looks after itself this often.
+/// The interval of the client's timer.
 const WAKE_US: u64 = 50_000;
-/// A question without an answer after this long is given up.
+/// After this long without a response, the operator gives up a request.
 const REQUEST_TIMEOUT_US: u64 = 4_000_000;

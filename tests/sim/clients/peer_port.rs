@@ -1,16 +1,16 @@
-//! Who belongs to the cluster, asked at a peer port as a member that is about to join does.
+//! The `GET /members` request to a peer port, and a parser for its response.
 //!
-//! A member without a quorum lets no client in, but tells this: an operator that was not answered
-//! whom its addition made finds out here.
-//! Invariant: an answer that is not whole, to the byte, says nothing.
-//! Source: etcd, GET /members at a peer URL; RFC 9112 sections 3 and 6.
+//! A member without a quorum accepts no clients but still serves this request. The simulated
+//! operator uses it to learn the result of an addition whose response was lost.
+//!
+//! Source: RFC 9112 sections 3 and 6.
 
 use api::Member;
 
-/// The question.
+/// The HTTP request.
 pub const REQUEST: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
 
-/// The members that an answer lists; `None` while it is not whole.
+/// Parses the member list. Returns `None` if the response is incomplete or not a success.
 pub fn members_of(answer: &[u8]) -> Option<Vec<Member>> {
     let text = std::str::from_utf8(answer).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
@@ -26,7 +26,7 @@ fn content_length(head: &str) -> Option<usize> {
     lengths.next()?.1.trim().parse().ok()
 }
 
-/// One member, from behind the name of its first field.
+/// Parses one member, starting just after the name of its first field.
 fn member_of(json: &str) -> Option<Member> {
     let (id, _) = json.split_once(',')?;
     let (_, urls) = json.split_once("\"peerURLs\":[\"")?;

@@ -1,6 +1,7 @@
-//! How a client speaks with its member: one of two protocols, the same words.
+//! One interface to the binary protocol and gRPC for simulated clients.
 //!
-//! Invariant: whichever it is, checkers are told the same facts of the same calls.
+//! Invariants:
+//! - A call is recorded for the checkers in the same form whichever protocol carried it.
 
 use api::wire;
 use api::wire::{
@@ -14,28 +15,28 @@ use crate::check::watches::WatchMessage;
 use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request, Response};
 
-/// What a client is told.
+/// Something that a client received.
 #[derive(Debug)]
 pub enum Incoming {
-    /// A call was answered.
+    /// A call succeeded.
     Done {
-        /// The call.
+        /// The call's ID.
         id: u64,
-        /// The header's revision.
+        /// The revision in the response header.
         revision: i64,
-        /// The answer.
+        /// The response.
         response: Response,
     },
     /// A call failed.
     Failed {
-        /// The call.
+        /// The call's ID.
         id: u64,
-        /// Why.
+        /// The error.
         failure: Failure,
     },
-    /// The watch was told something.
+    /// The connection's watch received a message.
     Watch(WatchMessage),
-    /// The connection is of no more use.
+    /// The connection is no longer usable.
     Finished,
 }
 
@@ -44,12 +45,12 @@ pub enum Incoming {
 pub enum ProtocolKind {
     /// The binary protocol.
     Binary,
-    /// gRPC, in its own way.
+    /// gRPC with these options.
     Grpc(grpc::GrpcOptions),
 }
 
 impl ProtocolKind {
-    /// The same for a watch, which has to keep up with what others write.
+    /// Turns off slow reading. A watcher has to keep up with the writes of all other clients.
     pub fn without_slow_reads(mut self) -> ProtocolKind {
         if let ProtocolKind::Grpc(habits) = &mut self {
             habits.http2.is_slow = false;
@@ -58,27 +59,27 @@ impl ProtocolKind {
     }
 }
 
-/// A connection in either protocol.
+/// The protocol state of one connection.
 #[derive(Debug)]
 pub enum ProtocolSession {
-    /// The binary protocol, and its watch.
+    /// The binary protocol, and the ID of the connection's watch.
     Binary(ClientSession, Option<u64>),
     /// gRPC.
     Grpc(Box<grpc::Session>),
 }
 
-/// Why a removed member creates no watch.
+/// The reason that a removed member gives for refusing a watch.
 const STOPPED: &str = "etcdserver: server stopped";
-/// Credit of a watch of the binary protocol.
+/// The initial flow-control credit of a watch in the binary protocol.
 const CREDIT_BYTES: i64 = 256 << 10;
 
-/// A session of the binary protocol at its beginning.
+/// A new session of the binary protocol.
 pub fn new_session() -> ClientSession {
     ClientSession::new(&ClientHello { client: "simulated", ..ClientHello::default() })
 }
 
 impl ProtocolSession {
-    /// A connection at its beginning.
+    /// The state of a new connection.
     pub fn new(tongue: &ProtocolKind) -> ProtocolSession {
         match tongue {
             ProtocolKind::Binary => ProtocolSession::Binary(new_session(), None),
@@ -88,7 +89,7 @@ impl ProtocolSession {
         }
     }
 
-    /// Makes a call; `timeout_ms` holds where the protocol has time limits.
+    /// Starts a call and returns its ID. Only gRPC uses `timeout_ms`.
     pub fn call(&mut self, request: &Request, timeout_ms: Option<u64>) -> u64 {
         match self {
             ProtocolSession::Binary(session, _) => match session.request(&request.wire()) {
@@ -99,7 +100,7 @@ impl ProtocolSession {
         }
     }
 
-    /// Time has passed: slow readers make room.
+    /// Lets a slow reader send its window updates.
     pub fn tick(&mut self) {
         if let ProtocolSession::Grpc(session) = self {
             session.tick();
@@ -114,7 +115,7 @@ impl ProtocolSession {
         }
     }
 
-    /// Gives a call up, where the protocol can.
+    /// Cancels a call if the protocol can, and returns whether it did.
     pub fn abandon(&mut self, id: u64) -> bool {
         match self {
             ProtocolSession::Binary(..) => false,
@@ -147,7 +148,7 @@ impl ProtocolSession {
         *watch = Some(session.request(&request).expect("watches are small"));
     }
 
-    /// Asks the watch how far it is.
+    /// Requests a progress notification for the watch.
     pub fn request_progress(&mut self) {
         match self {
             ProtocolSession::Binary(session, Some(watch)) => session.watch_progress(*watch),
@@ -216,7 +217,7 @@ impl Protocol for ProtocolSession {
     }
 }
 
-/// A message of the binary protocol in common words.
+/// Converts a message of the binary protocol to the protocol-independent form.
 fn translate(message: Message<'_>, on_said: &mut dyn FnMut(Incoming)) {
     match message {
         Message::Response { request_id: id, opcode, body } => {
@@ -241,7 +242,7 @@ fn translate(message: Message<'_>, on_said: &mut dyn FnMut(Incoming)) {
             on_said(Incoming::Watch(WatchMessage::Progress(header.revision)));
         }
         Message::WatchCanceled { canceled, .. } if canceled.reason == STOPPED => {
-            // It was not created.
+            // The watch was never created.
             on_said(Incoming::Finished);
         }
         Message::WatchCanceled { canceled, .. } => {

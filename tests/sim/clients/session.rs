@@ -1,6 +1,8 @@
-//! A client's side of a connection in the world, and what a client may wish for.
+//! The interface between simulated clients and the simulator: the [`Client`] trait, the requests
+//! that a client may make of the simulator, and the connection state machine that all clients use.
 //!
-//! Invariant: what a client does is a function of what it was told and its own randomness.
+//! Invariants:
+//! - A client's behaviour depends only on its inputs and its own seeded random generator.
 
 use api::Member;
 use api::wire::{ClientSession, Message};
@@ -13,97 +15,97 @@ use crate::sim::coverage::Coverage;
 use crate::sim::random::Random;
 use crate::sim::trace::Trace;
 
-/// What goes on in the world, as far as clients care.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Faults happen.
+    /// Faults are injected.
     Faults,
-    /// No faults any more; clients go on.
+    /// Faults have ended, and clients continue.
     Calm,
-    /// Clients make no new calls, and leases run out.
+    /// Clients make no new calls, and leases expire.
     Quiet,
-    /// Every member is asked for everything.
+    /// Clients read all keys and leases from every member.
     Probing,
 }
 
-/// What a client sees and may change.
+/// The parts of the simulator that a client may use.
 pub struct Context<'a> {
-    /// Now.
+    /// The current simulated time.
     pub now_us: u64,
-    /// Members that there are to talk to, by slot.
+    /// The slots of the members that clients may connect to.
     pub present: &'a [usize],
-    /// What goes on.
+    /// The current phase.
     pub phase: Phase,
-    /// All calls.
+    /// The calls of all clients.
     pub history: &'a mut History,
-    /// What is known of the store.
+    /// The revisions that clients have seen.
     pub seen: &'a mut Seen,
-    /// For lines.
+    /// The run's trace.
     pub trace: &'a mut Trace,
-    /// For figures.
+    /// The run's coverage counters.
     pub coverage: &'a mut Coverage,
 }
 
 impl Context<'_> {
-    /// One of the members.
+    /// The slot of a random member.
     pub fn random_member(&self, random: &mut Random) -> usize {
         *random.pick(self.present)
     }
 }
 
-/// What a client wants of the world.
+/// A request from a client to the simulator.
 #[derive(Debug)]
 pub enum WorldRequest {
-    /// A connection to one of this member's ports.
+    /// Connect to this listener of the member in this slot.
     Connect(usize, ListenerKind),
-    /// These bytes sent.
+    /// Send these bytes.
     Send(Vec<u8>),
-    /// The connection closed.
+    /// Close the connection.
     HangUp,
-    /// To be woken at this time.
+    /// Wake the client at this time.
     Wake(u64),
-    /// Processes for all members of a list.
+    /// Start a process for each new member in this list.
     Enroll(Vec<Member>),
-    /// The directory of a member wiped, if these are the members and nobody else needs it.
+    /// Wipe a member's directory, if the cluster can tolerate that.
     Wipe {
-        /// Whose.
+        /// The member's ID.
         id: u64,
-        /// The members.
+        /// The IDs of all members. Nothing is wiped if the actual membership differs.
         expected: Vec<u64>,
     },
 }
 
-/// A program that talks to members.
+/// A simulated client.
 pub trait Client {
-    /// Its time has come.
+    /// Called when the client's timer fires.
     fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
-    /// The connection it wished for is there, under a number never used before.
+    /// Called when the requested connection opens. `number` is unique within the run.
     fn on_connected(
         &mut self,
         number: u64,
         scene: &mut Context<'_>,
         wishes: &mut Vec<WorldRequest>,
     );
-    /// Bytes came.
+    /// Called when bytes arrive.
     fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
-    /// The connection is gone, or did not come about.
+    /// Called when the connection breaks or could not be opened.
     fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
 }
 
-/// What is spoken on a connection, bytes in and bytes out.
+/// The client side of a protocol, without I/O.
 pub trait Protocol: 'static {
-    /// What the other side says.
+    /// A message from the server.
     type Incoming<'a>;
 
-    /// Where it is spoken.
+    /// The listener that serves this protocol.
     fn listener(&self) -> ListenerKind;
-    /// Whether the other side has let it in.
+    /// Whether the handshake is complete.
     fn is_established(&self) -> bool;
-    /// Begins anew, for another connection.
+    /// Resets the state for a new connection.
     fn restart(&mut self);
-    /// Bytes to send.
+    /// Takes the bytes to send.
     fn take_output(&mut self) -> Vec<u8>;
-    /// Takes bytes. False if they were none of the protocol's.
+    /// Processes received bytes. Returns false if they are malformed.
     fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Self::Incoming<'_>)) -> bool;
 }
 
@@ -135,7 +137,7 @@ impl Protocol for ClientSession {
     }
 }
 
-/// How far a connection has come.
+/// The state of a connection.
 #[derive(Debug)]
 enum State {
     Disconnected,
@@ -144,12 +146,12 @@ enum State {
     Open,
 }
 
-/// The line of a client to a member.
+/// A client's connection to a member.
 #[derive(Debug)]
 pub struct Connection<P = ClientSession> {
     state: State,
     protocol: P,
-    /// Number of the connection.
+    /// The connection's number, unique within the run.
     pub number: u64,
     since_us: u64,
 }
@@ -161,27 +163,27 @@ impl Default for Connection {
 }
 
 impl<P: Protocol> Connection<P> {
-    /// A line that is not there yet.
+    /// A connection that is not connected yet.
     pub fn new(speech: P) -> Connection<P> {
         Connection { state: State::Disconnected, protocol: speech, number: 0, since_us: 0 }
     }
 
-    /// Whether requests may be made.
+    /// Whether the handshake is complete, so that requests may be sent.
     pub fn is_open(&self) -> bool {
         matches!(self.state, State::Open)
     }
 
-    /// Whether there is nothing and nothing is wished for.
+    /// Whether the connection is neither open nor being opened.
     pub fn is_disconnected(&self) -> bool {
         matches!(self.state, State::Disconnected)
     }
 
-    /// Whether it has not opened in a long time.
+    /// Whether connecting or the handshake has taken too long.
     pub fn is_overdue(&self, now_us: u64) -> bool {
         !self.is_open() && !self.is_disconnected() && self.since_us + HANDSHAKE_US_MAX < now_us
     }
 
-    /// Wishes for a connection.
+    /// Requests a connection to a member.
     pub fn connect(&mut self, member: usize, now_us: u64, wishes: &mut Vec<WorldRequest>) {
         assert!(self.is_disconnected());
         self.state = State::Connecting;
@@ -189,7 +191,7 @@ impl<P: Protocol> Connection<P> {
         wishes.push(WorldRequest::Connect(member, self.protocol.listener()));
     }
 
-    /// It is there: the greeting goes out.
+    /// Starts the handshake on the newly opened connection.
     pub fn on_connected(&mut self, number: u64, wishes: &mut Vec<WorldRequest>) {
         self.state = State::Handshaking;
         self.number = number;
@@ -197,23 +199,23 @@ impl<P: Protocol> Connection<P> {
         self.flush(wishes);
     }
 
-    /// It is gone.
+    /// Records that the connection broke.
     pub fn on_broken(&mut self) {
         self.state = State::Disconnected;
     }
 
-    /// Gives it up.
+    /// Closes the connection.
     pub fn hang_up(&mut self, wishes: &mut Vec<WorldRequest>) {
         self.state = State::Disconnected;
         wishes.push(WorldRequest::HangUp);
     }
 
-    /// The protocol.
+    /// The protocol state.
     pub fn protocol(&mut self) -> &mut P {
         &mut self.protocol
     }
 
-    /// What the protocol has to say goes out.
+    /// Sends the protocol's pending output.
     pub fn flush(&mut self, wishes: &mut Vec<WorldRequest>) {
         let bytes = self.protocol.take_output();
         if !bytes.is_empty() {
@@ -221,8 +223,8 @@ impl<P: Protocol> Connection<P> {
         }
     }
 
-    /// Takes bytes. False if they were none of the protocol's: the connection is of no more use,
-    /// which a client may see only where the network loses bytes.
+    /// Processes received bytes. Returns false if they are malformed, which makes the connection
+    /// unusable. That can only happen when the network drops bytes.
     pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(P::Incoming<'_>)) -> bool {
         let is_right = self.protocol.feed(bytes, on_said);
         if self.protocol.is_established() && matches!(self.state, State::Handshaking) {
@@ -232,10 +234,10 @@ impl<P: Protocol> Connection<P> {
     }
 }
 
-/// A time in the near future, to try again.
+/// A random time in the near future, for a retry.
 pub fn soon_us(now_us: u64, random: &mut Random) -> u64 {
     now_us + random.between(5_000, 100_000)
 }
 
-/// A connection that has not opened after this long is given up.
+/// The timeout for connecting and completing the handshake.
 const HANDSHAKE_US_MAX: u64 = 3_000_000;

@@ -1,7 +1,10 @@
-//! A client with one watch, which it takes up again wherever it was cut off.
+//! A simulated client that keeps one watch open, resumes it after every disconnection, and records
+//! the messages that it receives.
 //!
-//! Invariant: what it heard is kept connection by connection; the next one starts behind the last
-//! revision heard or promised.
+//! Invariants:
+//! - Messages are recorded separately for each connection.
+//! - Each new watch starts just after the last revision covered by an event or a progress
+//!   notification.
 
 use api::EventList;
 
@@ -13,30 +16,30 @@ use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 
-/// See the file's head.
+/// A client with one watch.
 #[derive(Debug)]
 pub struct Watcher {
     number: usize,
     random: Random,
     spec: WatchSpec,
-    /// It hears everything, and others trust it.
+    /// This is the watch on all keys, from which the checkers reconstruct the revisions.
     is_auditor: bool,
     connection: Connection<ProtocolSession>,
-    /// First revision not heard yet; 0 before the first watch.
+    /// The first revision not yet received; 0 before the first watch is created.
     next: i64,
-    /// What was heard on each connection.
+    /// The messages received on each connection.
     pub histories: Vec<WatchHistory>,
     progress_requested_us: u64,
     resumes_after_cancellation: bool,
 }
 
-/// Progress is asked for this often, at most.
+/// The minimum interval between progress requests.
 const PROGRESS_INTERVAL_US: u64 = 300_000;
-/// It looks after itself this often.
+/// The interval of the client's timer.
 const WAKE_US: u64 = 100_000;
 
 impl Watcher {
-    /// A watch from a revision on; 0 is what comes next.
+    /// A watcher that starts at `start_revision`; 0 means the next revision.
     pub fn new(
         number: usize,
         random: Random,
@@ -57,24 +60,25 @@ impl Watcher {
         }
     }
 
-    /// The watch of everything, from the first revision on.
+    /// The watcher of all keys, from the first revision on.
     pub fn auditor(number: usize, random: Random, tongue: &ProtocolKind) -> Watcher {
         let first = crate::model::store::FIRST_REVISION + 1;
         let watcher = Watcher::new(number, random, tongue, WatchSpec::everything(), first);
         Watcher { is_auditor: true, ..watcher }
     }
 
-    /// Nothing is compacted in this run: a canceled watch goes on where it was, as after a broken connection.
+    /// Makes the watcher resume a canceled watch as it would after a broken connection. Only valid
+    /// in a run without compactions.
     pub fn resume_after_cancellation(&mut self) {
         self.resumes_after_cancellation = true;
     }
 
-    /// Which client it is.
+    /// The client's number.
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// What it heard, ordered by revision; within one as it was told.
+    /// All events received, sorted by revision and, within a revision, in order of arrival.
     pub fn observed_events(&self) -> Vec<ObservedEvent<'_>> {
         let told = self.histories.iter().flat_map(|watched| &watched.messages);
         let events = told.filter_map(|(_, told)| match told {
@@ -87,7 +91,7 @@ impl Watcher {
         heard
     }
 
-    /// Everything below was heard.
+    /// The first revision not yet received.
     pub fn next(&self) -> i64 {
         self.next
     }
@@ -127,7 +131,7 @@ impl Watcher {
         watched.messages.push((scene.now_us, told));
     }
 
-    /// In the end, asks until it heard all there is.
+    /// Requests progress occasionally, and regularly once the clients have stopped writing.
     fn maybe_request_progress(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
         let wants = scene.phase >= Phase::Quiet || self.random.chance(20);
         let is_created = self.histories.last().is_some_and(|watched| !watched.messages.is_empty());
@@ -154,7 +158,7 @@ impl Client for Watcher {
             let member = scene.random_member(&mut self.random);
             self.connection.connect(member, scene.now_us, wishes);
         } else if self.connection.is_open() {
-            // A member that is cut off says nothing: move on now and then.
+            // A partitioned member sends nothing, so occasionally switch to another one.
             if scene.phase < Phase::Quiet
                 && self.random.chance(if self.is_auditor { 20 } else { 5 })
             {
@@ -196,7 +200,7 @@ impl Client for Watcher {
         if !was_open && self.connection.is_open() {
             self.open_watch(scene, wishes);
         } else {
-            // What was taken may be sent again.
+            // Return flow-control credit for what was received.
             self.connection.flush(wishes);
         }
     }

@@ -1,13 +1,14 @@
-//! What a client asks next.
+//! Generates the random requests of a simulated client.
 //!
-//! Invariant: every put of a run writes another value, so that an answer that was lost can be told
-//! from its traces.
+//! Invariants:
+//! - Every put in a run writes a unique value, so the checkers can identify a write whose response
+//!   was lost.
 
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 use crate::sim::plan::Shares;
 use crate::sim::random::Random;
 
-/// What a client knows while it draws its calls.
+/// The request generator of one client.
 #[derive(Debug)]
 pub struct Workload {
     client: u64,
@@ -15,30 +16,31 @@ pub struct Workload {
     value_size_bytes_max: usize,
     shares: Shares,
     drawn: u64,
-    /// Leases it asked for and has not given up.
+    /// The leases that the client has requested and still uses.
     leases: Vec<i64>,
 }
 
-/// What all clients know of the store, for calls that are not all in vain.
+/// What the clients know of the store. They use it to pick revisions that exist.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
-    /// Highest revision in an answer.
+    /// The highest revision in any response.
     pub revision: i64,
-    /// The watch of everything has heard all up to here: nothing behind it may be compacted.
+    /// The watch on all keys has received everything up to this revision. Later revisions must not
+    /// be compacted.
     pub audited_revision: i64,
 }
 
-/// Leases a client has at a time.
+/// The maximum number of leases that a client uses at a time.
 const LEASES_MAX: usize = 4;
 
 impl Workload {
-    /// The calls of one client.
+    /// A generator for the client with this number.
     pub fn new(client: u64, keys: usize, value_size_bytes_max: usize, shares: Shares) -> Workload {
         let leases = Vec::new();
         Workload { client, keys, value_size_bytes_max, shares, drawn: 0, leases }
     }
 
-    /// The next call.
+    /// Draws the next request.
     pub fn draw(&mut self, random: &mut Random, seen: Seen) -> Request {
         self.drawn += 1;
         let shares = &self.shares;
@@ -75,7 +77,7 @@ impl Workload {
         format!("key-{:03}", random.slot(self.keys)).into_bytes()
     }
 
-    /// A key and a range end: often one key, sometimes a range, sometimes all.
+    /// Draws a key and a range end: usually one key, sometimes a range or all keys.
     fn keys(&self, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
         match random.between(0, 10) {
             0 => (vec![0], vec![0]),
@@ -134,7 +136,7 @@ impl Workload {
         Txn { compare, success, failure }
     }
 
-    /// Operations whose keys do not meet: what is put is not touched again.
+    /// Draws the operations of a transaction branch, such that no key is changed twice.
     fn branch(&mut self, random: &mut Random, seen: Seen, depth: u64) -> Vec<Op> {
         let mut ops = Vec::new();
         let mut put_keys = Vec::new();
@@ -197,7 +199,7 @@ impl Workload {
                 Request::LeaseRevoke { id }
             }
             1 => {
-                // Left alone, it has to run out by itself.
+                // Stop renewing the lease, so that it has to expire.
                 self.leases.swap_remove(slot);
                 Request::LeaseTimeToLive { id }
             }
@@ -207,7 +209,7 @@ impl Workload {
         }
     }
 
-    /// What has to be refused, or done to nothing.
+    /// Draws a request that must be refused or have no effect.
     fn mistake(&mut self, random: &mut Random, seen: Seen) -> Request {
         match random.between(0, 7) {
             0 => Request::Put(Put { key: Vec::new(), ..self.put(random) }),

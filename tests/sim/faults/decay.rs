@@ -1,9 +1,10 @@
-//! A store that goes wrong behind the member's back: pages that rot after they were verified, and a
-//! store that diverges with all its checksums right.
+//! Injects corruption that a member cannot notice at start-up: a bit flip in a page under a running
+//! process, and a store that differs from the others' although all its checksums are valid.
 //!
-//! Fault model: one member of the run, as for `rot`. A divergence sets a reserved bit in the root of the
-//! system tree. Every later copy of that page inherits the bit, so the member's checkpoints differ from
-//! the others' until it re-seeds, while its responses stay right and the history can be judged as usual.
+//! Only the plan's `corrupt_member` is affected. Divergence is injected by setting a reserved bit
+//! in the root page of the system tree. Every later copy of that page inherits the bit, so the
+//! member's checkpoints differ from the others' until it re-seeds. Its responses stay correct, so
+//! the history can be checked as usual.
 
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
@@ -19,7 +20,7 @@ const META_PAGES: u64 = 2;
 const SYSTEM_TREE: usize = 2;
 
 impl World {
-    /// A bit of a page changes on the disk, and the running process sees that on its next read.
+    /// Flips a bit of a page on the disk and in the running process's mapping.
     pub(crate) fn rot_live_page(&mut self) {
         let slot = self.plan.corrupt_member;
         let member = &mut self.members[slot];
@@ -40,7 +41,7 @@ impl World {
         });
     }
 
-    /// The member is killed, and its newest checkpoint becomes a different, valid one.
+    /// Kills the member and turns its newest checkpoint into a different, valid one.
     pub(crate) fn diverge(&mut self) {
         let slot = self.plan.corrupt_member;
         self.kill(slot);
@@ -61,7 +62,7 @@ impl World {
         self.trace.log(Level::Faults, self.now_us, || format!("member {slot}'s store diverged"));
     }
 
-    /// At rest, members with a checkpoint of the same entry have the same checkpoint.
+    /// Checks that members whose newest checkpoints are at the same entry have equal checkpoints.
     pub(crate) fn check_convergence(&self) -> Result<(), Violation> {
         let metas: Vec<Meta> =
             self.present.iter().filter_map(|slot| self.newest_meta(*slot)).collect();

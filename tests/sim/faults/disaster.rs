@@ -1,10 +1,12 @@
-//! Faults that an operator causes: a data directory put back from a copy, and a forced new cluster.
+//! Injects two operator actions from disaster recovery: restoring a data directory from an old
+//! copy, and forcing a new cluster.
 //!
-//! Fault model:
-//! - One member of at least three is rolled back, and only to a copy that every other member can tell from
-//!   the watermark in its WAL. A newer copy looks like a crash to them, and no protocol can detect it.
-//! - A new cluster is forced from a member with the most complete log, so no acknowledged write may be
-//!   lost. That member may be a voter, a learner or a removed one. The others never come back.
+//! Invariants:
+//! - A rollback affects one member of at least three, and only uses a copy that every other member
+//!   can detect as old from the watermark in its WAL. A newer copy is indistinguishable from a
+//!   crash.
+//! - A new cluster is forced from a member with the most complete log, so no acknowledged write may
+//!   be lost. That member may be a voter, a learner or a removed member. The others never restart.
 
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
@@ -21,7 +23,7 @@ use crate::sim::world::storage::DiskImage;
 /// The default keyspace's group.
 const GROUP: GroupId = GroupId(1);
 
-/// Where a disk's log ends.
+/// The last entry and the current term in a disk's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct LogEnd {
     last_term: u64,
@@ -40,7 +42,8 @@ fn log_end(disk: &DiskImage) -> LogEnd {
 }
 
 impl World {
-    /// Takes a copy of one member's disk, or puts the copy back once the others can notice.
+    /// Copies one member's disk or, if a copy exists and the others can detect it, restores that
+    /// copy.
     pub(crate) fn roll_back(&mut self) {
         let slot = self.plan.corrupt_member;
         if self.present.len() < 3 {
@@ -56,7 +59,7 @@ impl World {
         }
         self.coverage.add(Counter::RolledBack);
         self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is rolled back"));
-        // An operator may use the same copy again.
+        // An operator may restore the same copy again.
         self.copy = self.random.chance(300).then(|| copy.clone());
         let is_silent = self.random.chance(300);
         self.end_process(slot, is_silent);
@@ -64,7 +67,7 @@ impl World {
         self.members[slot].wal_written.clear();
         self.raft_checker.on_rolled_back(slot as u64);
         self.start_later(slot);
-        // What the member forgot is in most danger when its only other holder is away.
+        // The entries that the member lost are most at risk while their only other holder is down.
         let leader = self.present.iter().copied().find(|other| self.members[*other].is_leading);
         if let Some(leader) = leader.filter(|_| self.random.chance(500)) {
             self.kill(leader);
@@ -77,7 +80,8 @@ impl World {
         disk
     }
 
-    /// Whether every other member has durably seen `slot` beyond the end of `copy`.
+    /// Whether every other member has a durable watermark for `slot` that is beyond the end of
+    /// `copy`.
     fn can_all_notice(&mut self, slot: usize, copy: LogEnd) -> bool {
         let id = self.members[slot].config.member_id;
         self.present.clone().into_iter().filter(|other| *other != slot).all(|other| {
@@ -88,7 +92,7 @@ impl World {
         })
     }
 
-    /// Ends all members for good but one, which is started with `--force-new-cluster`.
+    /// Stops all members permanently, except one that restarts with `--force-new-cluster`.
     pub(crate) fn force_new_cluster(&mut self) {
         let slots: Vec<usize> = (0..self.members.len())
             .filter(|slot| self.members[*slot].standing == Standing::Present)
@@ -123,7 +127,8 @@ impl World {
         self.start_later(chosen);
     }
 
-    /// A member serves. If it was forced, the operator takes the flag away and often restarts it.
+    /// Called when a member starts serving. If it was forced, removes the flag and often restarts
+    /// it.
     pub(crate) fn on_serving(&mut self, slot: usize) {
         let was_forced = std::mem::take(&mut self.members[slot].config.raft.is_force_new_cluster);
         if was_forced

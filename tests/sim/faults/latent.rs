@@ -1,12 +1,16 @@
-//! Blocks of a disk that cannot be read any more: of pages, of WAL frames, of a side file.
+//! Injects latent sector errors: 4 KiB blocks of the page file, the WAL or the staging file that
+//! return a read error until they are written again.
 //!
-//! Fault model (replication.md, Damage 2): one member of the run, as for `rot`, and no more of a
-//! WAL than there: never the newest frames. A block is what a file system reads at once, so a small
-//! frame loses both ends with it. A process meets a broken page when it reads it, if the page is not
-//! in the page cache, else at its next start; of its WAL a process reads nothing while it runs. What
-//! is written again can be read again. Who cannot know its own vote any more refuses to start: it has
-//! to be replaced, and for the run it is a member that stays away.
-//! Source: issue 5, item 1; storage.md, "Reading through the map" 1.
+//! A running process sees a bad page at once if the page is not in the page cache, and otherwise at
+//! its next start. It reads its WAL only at start-up. A small frame loses both copies of its header
+//! with one block; a member that then cannot recover its vote refuses to start, and stays down for
+//! the rest of the run.
+//!
+//! Invariants:
+//! - Only the plan's `corrupt_member` is affected.
+//! - The newest WAL frames are never affected.
+//!
+//! Source: docs/design/repair.md.
 
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
@@ -18,17 +22,18 @@ use crate::sim::world::World;
 use crate::sim::world::process::Standing;
 
 impl World {
-    /// Something on the damaged disk cannot be read from now on.
+    /// Makes one block of the corrupt member's disk unreadable.
     pub(crate) fn break_block(&mut self) {
         let slot = self.plan.corrupt_member;
         match self.random.between(0, 100) {
-            // Who cannot know its vote stays away: nobody tells the operator to replace it.
+            // A member that loses its vote stays down, and the simulated operator would not know to
+            // replace it. So WAL blocks fail only in runs without membership changes.
             0..45 if self.plan.churn.is_none() => self.break_frame(slot),
             45..60 if self.break_staging(slot) => {}
             _ => self.break_page(slot),
         }
         if self.random.chance(KILLS_PERMILLE) {
-            // The next start reads it.
+            // Restart the member, so that it reads the block.
             self.kill(slot);
         }
     }
@@ -58,7 +63,7 @@ impl World {
     fn break_frame(&mut self, slot: usize) {
         let Some(written) = self.take_old_frame(slot) else { return };
         if written.offset_bytes == 0 && !self.random.chance(HEADS_PERMILLE) {
-            // Who loses the head of its only segment loses everything.
+            // A member that loses the head of its only segment loses everything, so make this rare.
             return;
         }
         let blocks = written.size_bytes / BLOCK_SIZE_BYTES;
@@ -70,14 +75,14 @@ impl World {
         });
     }
 
-    /// Whether a start is refused because of what cannot be read: a frame was lost at both its ends,
-    /// and nothing behind it says whom the member voted for.
+    /// Whether an injected read error explains a refusal to start: both copies of a frame's header
+    /// are unreadable, and no later frame records the member's vote.
     pub(crate) fn is_expected_refusal(&self, slot: usize, refusal: &StartError) -> bool {
         let is_lost = matches!(refusal, StartError::WalUnreadable(_));
         is_lost && self.plan.may_be_corrupt(slot) && self.plan.has(FaultKind::LatentError)
     }
 
-    /// The member is lost, and says so: the others go on without it.
+    /// Leaves a member that refuses to start out of the rest of the run.
     pub(crate) fn lose_member(&mut self, slot: usize, refusal: &StartError) {
         self.members[slot].standing = Standing::Gone;
         self.present.retain(|present| *present != slot);
@@ -85,7 +90,7 @@ impl World {
         self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is lost: {refusal}"));
     }
 
-    /// False if no state is on its way.
+    /// Returns false if the member is not receiving a snapshot.
     fn break_staging(&mut self, slot: usize) -> bool {
         let Some(file) = self.members[slot].disk.maybe_staging_mut() else { return false };
         let count = file.size_bytes() / BLOCK_SIZE_BYTES;
@@ -101,12 +106,12 @@ impl World {
     }
 }
 
-/// What a file system reads at once.
+/// The unit in which a file system reads.
 const BLOCK_SIZE_BYTES: u64 = 4096;
-/// Of the heads of segments that are drawn, so many break.
+/// The chance that the head of a segment is made unreadable when it is drawn.
 const HEADS_PERMILLE: u64 = 100;
-/// Of the blocks that break, so many are met by a start soon.
+/// The chance that the member is restarted after a block fails.
 const KILLS_PERMILLE: u64 = 300;
-/// Of the pages that break, so many are meta pages.
+/// The share of unreadable pages that are meta pages.
 const META_PERMILLE: u64 = 150;
 const META_PAGES: u64 = 2;

@@ -1,11 +1,15 @@
-//! Writes of pages that go astray: the disk says that they are done and durable, but they never
-//! happened, or they lie in another page's place.
+//! Injects lost and misdirected page writes: the disk reports a write as durable, but dropped it or
+//! put it at another page's offset.
 //!
-//! Fault model (replication.md, Damage 2): one member of the run, as for `rot`. Until the sync the
-//! page cache shows what was written; from then on the disk holds the page as it was before, whole
-//! and with a right checksum of its own, and the process sees that at once if the page left the
-//! cache, else after its next start. Meta pages go astray like any other, and may be hit like any.
-//! Source: storage.md, "Reading through the map" 1; issue 5, item 1.
+//! Until the sync, the page cache shows the written data. After it, the disk holds the page's old
+//! contents, which are valid in themselves. The process sees this at once if the page is evicted
+//! from the cache, and otherwise after its next start. A meta page can be the write that is lost,
+//! or the page that is overwritten.
+//!
+//! Invariants:
+//! - Only the plan's `corrupt_member` is affected.
+//!
+//! Source: docs/design/repair.md.
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
@@ -14,38 +18,38 @@ use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 
-/// Which of a member's writes of pages goes astray.
+/// Which upcoming page write of a member will be lost or misdirected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MisdirectNext {
-    /// None.
+    /// No write.
     #[default]
     None,
-    /// The next one.
+    /// The next page write.
     AnyPage,
-    /// The next one of a meta page.
+    /// The next write of a meta page.
     MetaPage,
 }
 
-/// Pages of a write that will not be where they should when it is synced.
+/// Pages of an unsynced write that will not be at their offset after the sync.
 #[derive(Clone, Copy, Debug)]
 pub struct MisdirectedWrite {
     first: u64,
     pages: u64,
-    /// Where they are instead.
+    /// The page where they land instead; `None` if they are lost.
     target: Option<u64>,
-    /// They leave the page cache.
+    /// The pages are evicted from the page cache, so the running process sees the fault.
     is_evicted: bool,
 }
 
 impl World {
-    /// One of the next writes of the member whose disk is damaged goes astray.
+    /// Marks an upcoming page write of the corrupt member to be lost or misdirected.
     pub(crate) fn arm_misdirection(&mut self) {
         let is_meta = self.random.chance(META_PERMILLE);
         let astray = if is_meta { MisdirectNext::MetaPage } else { MisdirectNext::AnyPage };
         self.members[self.plan.corrupt_member].misdirect_next = astray;
     }
 
-    /// Pages were written, not synced.
+    /// Called for each page write before its sync. Records the fault if this write was marked.
     pub(crate) fn maybe_misdirect(&mut self, slot: usize, write: &PageWrite) {
         let is_meta = write.first.0 < META_PAGES;
         match self.members[slot].misdirect_next {
@@ -71,7 +75,7 @@ impl World {
         });
     }
 
-    /// Everything written to a page file is durable, where it lies by now.
+    /// Syncs a member's page file, after applying the recorded faults to it.
     pub(crate) fn sync_pages(&mut self, slot: usize) {
         for stray in std::mem::take(&mut self.members[slot].misdirected) {
             self.misdirect(slot, stray);
@@ -85,7 +89,7 @@ impl World {
         let mut bytes = vec![0; pages as usize * PAGE_SIZE_BYTES];
         let file = self.members[slot].disk.pages_mut();
         if file.read(offset_bytes, &mut bytes).is_err() {
-            // It broke since.
+            // The block has become unreadable since the write.
             return;
         }
         file.lose_write(offset_bytes, bytes.len());
@@ -110,6 +114,6 @@ impl World {
     }
 }
 
-/// Of the writes that go astray, so many are those of meta pages.
+/// The share of faults that wait for the write of a meta page.
 const META_PERMILLE: u64 = 150;
 const META_PAGES: u64 = 2;

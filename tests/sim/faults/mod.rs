@@ -1,7 +1,8 @@
-//! What befalls members: the kinds of a plan, again and again, and their end.
+//! Schedules and injects the faults of a run's plan, and removes them all when the fault phase
+//! ends.
 //!
-//! Fault model: see `plan`, `sectors` and `network`. A process that ends is started again later;
-//! what its disk keeps depends on how it ended.
+//! Each kind of fault in the plan recurs at random intervals. This module handles the simple kinds
+//! (pauses, partitions, slow and failing disks), and its submodules handle the others.
 
 pub(crate) mod decay;
 pub(crate) mod disaster;
@@ -41,7 +42,7 @@ impl World {
         self.queue.push(at_us, Event::Fault { kind });
     }
 
-    /// A fault of the plan happens.
+    /// Injects the plan's fault with this index, and schedules its next occurrence.
     pub(super) fn inject(&mut self, number: usize) {
         if self.phase != Phase::Faults {
             return;
@@ -53,7 +54,8 @@ impl World {
         self.trace.log(Level::Faults, self.now_us, || format!("{kind:?} at member {slot}"));
         match kind {
             FaultKind::Kill => self.kill(slot),
-            // The worst moment is between a write and its sync, when others were told already.
+            // The worst moment is between a write and its sync, when the entries have already been
+            // sent.
             FaultKind::PowerCut if self.random.chance(600) => {
                 let member = &mut self.members[slot];
                 match self.random.chance(500) {
@@ -121,7 +123,7 @@ impl World {
             let cut = self.network.cut(Host::Member(from), Host::Member(to));
             self.queue.push(heals_us, Event::Heals { cut });
             for link in self.network.links_between(Host::Member(from), Host::Member(to)) {
-                // Long cuts outlast the patience of TCP.
+                // A long partition makes the TCP connection time out.
                 let at_us = self.now_us + self.random.between(200_000, 10_000_000);
                 if at_us < heals_us {
                     self.queue.push(at_us, Event::Breaks { link });
@@ -142,7 +144,7 @@ impl World {
         }
     }
 
-    /// A write or sync fails: part of it may have happened, and the process ends.
+    /// Fails a write or sync: part of the data may have been written, and the process ends.
     pub(super) fn fail_disk(&mut self, slot: usize, effect: Effect) {
         let permille = self.random.between(0, 1_001);
         match effect {
@@ -160,14 +162,14 @@ impl World {
         self.kill(slot);
     }
 
-    /// A write of pages breaks off: so many of its sectors were written.
+    /// Performs a short page write: only a random number of leading sectors is written.
     fn write_short(&mut self, slot: usize, first: u64, bytes: &[u8]) {
         let sectors = bytes.len() / SECTOR_SIZE_BYTES;
         let written = self.random.slot(sectors + 1) * SECTOR_SIZE_BYTES;
         self.members[slot].disk.write_pages(first, &bytes[..written]);
     }
 
-    /// The process ends; what it wrote stays readable, what was on its way may have arrived.
+    /// Kills the process. Completed writes stay readable, and a WAL write in flight may be partial.
     pub(super) fn kill(&mut self, slot: usize) {
         let Some(process) = &mut self.members[slot].process else { return };
         self.coverage.add(Counter::Kill);
@@ -203,7 +205,7 @@ impl World {
     }
 
     pub(super) fn start_later(&mut self, slot: usize) {
-        // Who was asked to stop may end when the faults have: then nothing keeps it away.
+        // A clean stop may finish after the fault phase. The member then restarts promptly.
         let is_soon = self.random.chance(800) || Phase::Faults < self.phase;
         let after_us = match is_soon {
             true => self.random.between(20_000, 1_000_000),
@@ -212,7 +214,7 @@ impl World {
         self.queue.push(self.now_us + after_us, Event::Starts { member: slot });
     }
 
-    /// A process starts, unless one runs.
+    /// Starts the member's process, unless it is running or permanently gone.
     pub(super) fn start(&mut self, slot: usize) {
         let member = &self.members[slot];
         if member.process.is_some() || member.standing == Standing::Gone {
@@ -235,7 +237,7 @@ impl World {
         self.wake(slot, now_us + 1);
     }
 
-    /// No faults from now on: everything works, everybody is there.
+    /// Ends the fault phase: heals the network and the disks, and starts every member.
     pub(super) fn end_faults(&mut self) {
         self.trigger = Trigger::None;
         self.network.heal_all(self.now_us, &mut self.queue);
@@ -262,7 +264,7 @@ impl World {
         }
     }
 
-    /// What the disks hold in the end.
+    /// Checks the contents of all disks at the end of a run.
     pub(super) fn check_disks(&mut self) -> Result<(), Violation> {
         (0..self.members.len()).try_for_each(|slot| {
             if self.members[slot].standing == Standing::Gone {
@@ -275,7 +277,7 @@ impl World {
         })
     }
 
-    /// What the page file of a member holds is well-formed.
+    /// Checks that a member's page file is well-formed.
     pub(super) fn check_trees(&mut self, slot: usize) -> Result<(), Violation> {
         let disk = &self.members[slot].disk;
         self.trees.on_pages(slot as u64, |pages| disk.map_pages_to(pages))
@@ -291,11 +293,11 @@ impl World {
         }
         let Some(group) = recovered.groups.get_mut(&GROUP) else { return Ok(()) };
         if group.state.is_corrupt || !group.missing.is_empty() {
-            // The others tell it what it held.
+            // The member will repair its log from the others.
             return Ok(());
         }
         let state = group.state.hard_state;
-        // What a checkpoint holds was committed, whatever the hard state says.
+        // Everything in a checkpoint was committed, whatever the hard state says.
         let slots = self.members[slot].disk.meta_slots();
         let slots = slots.map(|page| page.unwrap_or_else(|| vec![0; PAGE_SIZE_BYTES]));
         let meta = choose_meta(&slots[0], &slots[1]).ok().flatten();

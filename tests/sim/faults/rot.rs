@@ -1,10 +1,13 @@
-//! A disk that forgets: bits change in what was synced, while the process is down.
+//! Injects bit rot: kills a member and flips one bit in its synced WAL or its page file.
 //!
-//! Fault model (replication.md, Damage 2): one member of the run, so that the others hold an intact
-//! copy of every committed entry, and hard states on a quorum. One bit in a frame at a time, so that
-//! one copy of its directory stays; never in the newest frames, since what no later frame tells to be
-//! synced cannot be told from a write that a power cut tore; any bit of any page.
-//! Source: storage.md, WAL rule 3; issue 5, item 6.
+//! Invariants:
+//! - Only the plan's `corrupt_member` is affected, so the others keep an intact copy of every
+//!   committed entry, and a quorum keeps its hard state.
+//! - Each WAL frame is hit at most once, so one of the two copies of its header survives.
+//! - The newest frames are never hit. Until a later frame confirms their sync, corruption in them
+//!   is indistinguishable from a torn write.
+//!
+//! Source: docs/design/repair.md.
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::position::SegmentId;
@@ -13,29 +16,29 @@ use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
 
-/// Newest synced writes of a WAL that keep their bits.
+/// The number of newest synced WAL writes that are never corrupted.
 const NEWEST_WRITES: usize = 4;
-/// Synced writes that are remembered.
+/// The number of synced WAL writes that are remembered as targets.
 const WRITES_MAX: usize = 256;
-/// The head of a frame, and in small ones all that is not padding.
+/// Covers the header of a frame and, in a small frame, everything but the padding.
 const HEAD_SIZE_BYTES: u64 = 600;
-/// Of the pages that rot, so many are meta pages.
+/// The share of corrupted pages that are meta pages.
 const META_PERMILLE: u64 = 150;
 const META_PAGES: u64 = 2;
 
-/// A WAL write that is durable: where it lies.
+/// The location of a synced WAL write.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncedWrite {
-    /// The segment's name then.
+    /// The segment's ID at the time of the write.
     pub segment: SegmentId,
-    /// Where it begins.
+    /// The offset in the segment.
     pub offset_bytes: u64,
-    /// How long it is.
+    /// The length of the write.
     pub size_bytes: u64,
 }
 
 impl World {
-    /// A member's WAL write is durable.
+    /// Remembers a synced WAL write as a possible target.
     pub(crate) fn on_wal_written(&mut self, slot: usize, written: SyncedWrite) {
         let writes = &mut self.members[slot].wal_written;
         writes.push_back(written);
@@ -44,7 +47,7 @@ impl World {
         }
     }
 
-    /// The process of the rotten member is killed, and something on its disk changes.
+    /// Kills the corrupt member's process and flips one bit on its disk.
     pub(crate) fn rot(&mut self) {
         let slot = self.plan.corrupt_member;
         self.kill(slot);
@@ -73,7 +76,7 @@ impl World {
         });
     }
 
-    /// A frame of a member's WAL that was not hit yet, and is none of the newest.
+    /// Picks a WAL frame that has not been hit yet and is not among the newest.
     pub(crate) fn take_old_frame(&mut self, slot: usize) -> Option<SyncedWrite> {
         let member = &mut self.members[slot];
         let sizes = member.disk.segment_sizes();
@@ -83,7 +86,7 @@ impl World {
             return None;
         }
         let number = self.random.slot(count);
-        // A frame that is hit twice may lose both copies of its directory.
+        // A frame that is hit twice may lose both copies of its header.
         member.wal_written.remove(number)
     }
 

@@ -1,10 +1,14 @@
-//! Ambushes: trouble for those who lead, or are about to, at the moments that matter.
+//! Injects targeted faults: short sequences of partitions, pauses and crashes aimed at the leader
+//! or a candidate at critical moments.
 //!
-//! Faults drawn one by one seldom meet: that a vote is lost shows only if who got it vanishes before
-//! its first entry and somebody else asks in the same term; that a leader's own write does not count
-//! only if it loses its power while who holds the entry is away. An ambush is a few blows that
-//! belong together. Invariant: what it does, single faults could do as well.
-//! Source: fact sheet of scenarios A to D; Raft thesis figure 3.7.
+//! Independent random faults rarely coincide in the way that consensus bugs need. For example, a
+//! lost vote shows only if the winner disappears before its first entry and another candidate runs
+//! in the same term.
+//!
+//! Invariants:
+//! - Every sequence could also arise from independent faults.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.7.
 
 use raft::Role;
 
@@ -14,76 +18,76 @@ use crate::sim::world::World;
 use crate::sim::world::network::Host;
 use crate::sim::world::queue::Event;
 
-/// What waits for the next change of a role.
+/// The targeted fault that is waiting for a member to change its Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trigger {
-    /// Nothing.
+    /// No fault is waiting.
     None,
-    /// The next election is to go wrong.
+    /// Disturb the next election.
     Election,
-    /// Two leaders are to follow each other, and the first is to come back.
+    /// Let a second leader replace the first, then let the first return.
     Return {
-        /// Who led.
+        /// The slot of the first leader.
         first: usize,
-        /// Who did next, if anybody yet.
+        /// The slot of the second leader, once it is elected.
         second: Option<usize>,
     },
 }
 
-/// One part of an ambush.
+/// One action of a targeted fault. Members are identified by slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
-    /// Nothing gets from one member to the other, or back.
+    /// Blocks traffic between two members in both directions.
     Partition {
-        /// One of them.
+        /// One member.
         member: usize,
-        /// The other.
+        /// The other member.
         other: usize,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// Nothing gets from or to a member.
+    /// Blocks all traffic between a member and its peers.
     Isolate {
-        /// Which one.
+        /// The member.
         member: usize,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// A process stands still.
+    /// Pauses a process.
     Pause {
-        /// Whose.
+        /// The member.
         member: usize,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// Syncs of a member's WAL take long.
+    /// Slows down a member's WAL syncs.
     SlowWal {
-        /// Which one.
+        /// The member.
         member: usize,
-        /// So much longer.
+        /// The latency added to each sync.
         extra_us: u64,
-        /// How long it does so.
+        /// The duration.
         for_us: u64,
     },
-    /// The power of a member goes while its next write is on its way.
+    /// Cuts a member's power while its next WAL write is in flight.
     PowerCutDuringWrite {
-        /// Which one.
+        /// The member.
         member: usize,
     },
-    /// The power of a member goes.
+    /// Cuts a member's power.
     PowerCut {
-        /// Which one.
+        /// The member.
         member: usize,
     },
-    /// A process is killed.
+    /// Kills a process.
     Kill {
-        /// Whose.
+        /// The member.
         member: usize,
     },
 }
 
 impl World {
-    /// Lays an ambush for who leads now, or, failing that, for who does next.
+    /// Starts a targeted fault against the current leader or, if there is none, the next election.
     pub(crate) fn start_targeted(&mut self) {
         let Some(leader) = self.leading_member() else {
             self.trigger = Trigger::Election;
@@ -97,18 +101,20 @@ impl World {
         let long_us = self.random.between(2 * timeout_us, 5 * timeout_us);
         let short_us = self.random.between(timeout_us / 10, timeout_us);
         match self.random.between(0, 5) {
-            // It goes on in the belief that it leads, while others elect and write.
+            // The leader resumes and believes that it still leads, after the others elected and
+            // wrote.
             0 => {
                 let for_us = self.random.between(timeout_us / 2, 4 * timeout_us);
                 self.apply_after(0, Action::Pause { member: leader, for_us });
                 for other in (0..count).filter(|other| *other != leader) {
-                    // What was held back reaches it while it still thinks so, or later.
+                    // Delayed messages reach it either while it still believes so, or later.
                     let more = *self.random.pick(&[timeout_us / 20, timeout_us / 4, timeout_us]);
                     let for_us = for_us + self.random.between(0, more);
                     self.apply_after(0, Action::Partition { member: leader, other, for_us });
                 }
             }
-            // Who lacks the newest entries is the first to notice that the leader is gone.
+            // The member that lacks the newest entries is the first to notice that the leader is
+            // gone.
             1 => {
                 self.apply_after(
                     0,
@@ -121,7 +127,8 @@ impl World {
                 };
                 self.apply_after(short_us * 3 / 4, blow);
             }
-            // What it has not synced yet another one has, who is then away.
+            // The leader loses unsynced entries, and the one follower that has them is then
+            // isolated.
             2 => {
                 let extra_us = self.random.between(5_000, 200_000);
                 self.apply_after(
@@ -133,13 +140,14 @@ impl World {
                 self.apply_after(at_us, Action::PowerCut { member: leader });
                 self.apply_after(at_us, Action::Isolate { member: near, for_us: long_us });
             }
-            // Its own entries meet those of the next leader, who is away when it leads again.
+            // The leader's entries conflict with those of its successor, which is isolated when the
+            // first one leads again.
             3 => {
                 let for_us = self.random.between(3 * timeout_us / 2, 5 * timeout_us / 2);
                 self.apply_after(0, Action::Isolate { member: leader, for_us });
                 self.trigger = Trigger::Return { first: leader, second: None };
             }
-            // An election, with trouble in its middle.
+            // Provoke an election and disturb it.
             _ => {
                 let for_us = self.random.between(timeout_us * 3 / 4, 5 * timeout_us / 2);
                 self.apply_after(0, Action::Isolate { member: leader, for_us });
@@ -148,7 +156,7 @@ impl World {
         }
     }
 
-    /// A member's role changed: whoever walks into an ambush as a candidate or leader.
+    /// Fires the waiting fault if the member in `slot` has just become a candidate or the leader.
     pub(crate) fn on_role_changed(&mut self, slot: usize) {
         if self.phase != Phase::Faults {
             return;
@@ -202,8 +210,9 @@ impl World {
         self.apply_after(soon_us, blow);
     }
 
-    /// Thesis figure 3.7: the first leader leads again, its old entries are on their way to others,
-    /// and it vanishes before an entry of its new term is durable; who helped it is away.
+    /// The scenario of figure 3.7 in the Raft dissertation: the first leader leads again and
+    /// replicates its old entries, then loses power before an entry of its new term is durable. The
+    /// members that voted for it are isolated.
     fn disturb_returning_leader(&mut self, first: usize, second: usize) {
         self.trigger = Trigger::None;
         let extra_us = self.random.between(10_000, 100_000);
@@ -236,7 +245,7 @@ impl World {
         self.queue.push(self.now_us + after_us, Event::Targeted { action: blow });
     }
 
-    /// One blow falls.
+    /// Performs one action.
     pub(crate) fn apply(&mut self, blow: Action) {
         if self.phase != Phase::Faults {
             return;
@@ -274,7 +283,7 @@ impl World {
             self.queue.push(heals_us, Event::Heals { cut });
         }
         if self.random.chance(300) {
-            // What is on its way is lost with its connection, or comes when the cut has healed.
+            // Break the connections, so that bytes in flight are lost instead of delayed.
             for link in self.network.links_between(Host::Member(member), Host::Member(other)) {
                 let at_us = self.now_us + self.random.between(0, for_us);
                 self.queue.push(at_us, Event::Breaks { link });

@@ -1,11 +1,12 @@
-//! A member's own clock: monotonic, with its own zero and its own rate.
+//! The simulated monotonic clock of one member, with its own offset and rate.
 //!
-//! Invariant: it never goes back in a process, whatever the world's time does to it.
+//! Invariants:
+//! - The clock never goes backwards.
 
-/// Rates are in parts of this.
+/// The rate of a clock that runs exactly as fast as simulated time.
 pub const RATE_ONE: u64 = 1_000_000;
 
-/// See the file's head.
+/// A member's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     since_us: u64,
@@ -14,25 +15,26 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `base_us` at `since_us`, and runs at `rate` millionths of the world's.
+    /// A clock that reads `base_us` at simulated time `since_us`, and runs at `rate` millionths of
+    /// simulated time.
     pub fn new(since_us: u64, base_us: u64, rate: u64) -> Clock {
         assert!(RATE_ONE / 2 <= rate && rate <= 2 * RATE_ONE);
         Clock { since_us, base_us, rate }
     }
 
-    /// What it shows.
+    /// The clock's reading at simulated time `now_us`.
     pub fn local_us(&self, now_us: u64) -> u64 {
         assert!(self.since_us <= now_us);
         self.base_us + scale(now_us - self.since_us, self.rate, RATE_ONE)
     }
 
-    /// The first time of the world at which it shows `local_us` or more.
+    /// The first simulated time at which the clock reads at least `local_us`.
     pub fn world_us(&self, local_us: u64) -> u64 {
         let passed_us = local_us.saturating_sub(self.base_us);
         self.since_us + scale(passed_us, RATE_ONE, self.rate) + 1
     }
 
-    /// It jumps ahead.
+    /// Moves the clock forward.
     pub fn jump(&mut self, by_us: u64) {
         self.base_us += by_us;
     }

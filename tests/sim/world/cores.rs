@@ -1,8 +1,10 @@
-//! The cores of a process: when each of them is stepped, and what they say to each other.
+//! Simulates the cores of a process: schedules their steps, routes inputs to them, and carries
+//! messages between them.
 //!
-//! Invariants: a connection belongs to one core, which its number tells; what one core says to
-//! another arrives in the order in which it was said, each after a while of its own; a process that
-//! stands still does so with all its cores, and has stopped when all of them have.
+//! Invariants:
+//! - Each connection belongs to one core, which its ID determines.
+//! - Messages from one core to another arrive in order, each after a random delay.
+//! - Pausing a process pauses all its cores.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,22 +21,22 @@ use crate::sim::coverage::Counter;
 
 /// One core of a running process.
 pub struct Core {
-    /// Its part of the program.
+    /// The core's shard.
     pub shard: Shard<HeapPages>,
-    /// What happened since the last step.
+    /// The inputs for the next step.
     pub inputs: Vec<Input>,
-    /// What the last step asked for.
+    /// The output of the last step.
     pub effects: Effects,
-    /// When it is to be stepped.
+    /// The time of the next step, if one is scheduled.
     pub step_us: Option<u64>,
-    /// It has nothing to do any more.
+    /// The core has completed a clean stop.
     pub is_stopped: bool,
-    /// Steps without time between them.
+    /// The number of consecutive steps that each requested another step at once.
     consecutive_steps: usize,
 }
 
 impl Core {
-    /// A core that was not stepped yet.
+    /// A core that has not been stepped yet.
     pub fn new(shard: Shard<HeapPages>) -> Core {
         Core {
             shard,
@@ -47,7 +49,7 @@ impl Core {
     }
 }
 
-/// What cores said to each other and did not hear yet, by who says it to whom.
+/// The messages in flight between the cores of a process, by sender and receiver.
 #[derive(Debug, Default)]
 pub struct Mesh {
     channels: BTreeMap<(usize, usize), Channel>,
@@ -79,7 +81,8 @@ impl World {
         let inputs = core.inputs.len();
         core.shard.step(local_us, &mut core.inputs, &mut core.effects);
         assert!(core.inputs.is_empty(), "a step takes all inputs");
-        // What was received stands for what was sent: the driver puts those buffers there.
+        // Recycle receive buffers as send buffers. The real driver supplies buffers that it has
+        // sent.
         for mut bytes in core.effects.spent_inputs.drain(..) {
             if core.effects.spare_outputs.len() < EMPTIED_MAX {
                 bytes.clear();
@@ -110,7 +113,7 @@ impl World {
         }
     }
 
-    /// All of a process is to be stepped at that time, or before.
+    /// Schedules a step of every core of a process at `at_us` or earlier.
     pub(crate) fn wake(&mut self, slot: usize, at_us: u64) {
         let cores = self.members[slot].process.as_ref().map_or(0, |process| process.cores.len());
         (0..cores).for_each(|core| self.wake_core(slot, core, at_us));
@@ -126,8 +129,8 @@ impl World {
         }
     }
 
-    /// Something happened to a process: it is the business of the core with the connection, of all
-    /// of them, or of the owner of the group.
+    /// Delivers an input to the right core: the one with the connection, all of them for a
+    /// shutdown, and otherwise the one that owns the Raft group.
     pub(crate) fn deliver(&mut self, slot: usize, input: Input) {
         let Some(process) = &self.members[slot].process else { return };
         let count = process.cores.len();
@@ -146,7 +149,7 @@ impl World {
         }
     }
 
-    /// Something happened to a core.
+    /// Delivers an input to one core, and schedules its step.
     pub(crate) fn deliver_to_core(&mut self, slot: usize, core: usize, input: Input) {
         let Some(process) = &mut self.members[slot].process else { return };
         process.cores[core].inputs.push(input);
@@ -154,8 +157,8 @@ impl World {
         self.wake_core(slot, core, self.now_us + delay_us);
     }
 
-    /// A socket took bytes. As with the shipped driver a core hears of it with whatever happens
-    /// next, and is woken only where it may wait for the room.
+    /// Reports that a socket accepted bytes. As in the real driver, the core normally learns this
+    /// at its next step, and is woken only if it may be waiting to send more.
     pub(crate) fn deliver_transmitted(
         &mut self,
         slot: usize,
@@ -178,7 +181,7 @@ impl World {
         }
     }
 
-    /// The number of a connection that a process accepts or opens: clients' may go to any core.
+    /// Allocates the ID of a new connection. A client connection may be assigned to any core.
     pub(crate) fn next_connection(
         &mut self,
         slot: usize,
@@ -196,7 +199,7 @@ impl World {
         ConnectionId(number * count as u64 + core as u64)
     }
 
-    /// One core says something to another.
+    /// Sends a message from one core to another.
     pub(crate) fn forward(&mut self, slot: usize, from: usize, to: CoreId, message: Box<Message>) {
         self.coverage.add(Counter::CrossCoreMessage);
         let travel_us = match self.random.chance(BUSY_PERMILLE) {
@@ -214,7 +217,7 @@ impl World {
         self.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
     }
 
-    /// What was said first of what is on its way is heard.
+    /// Delivers the oldest message in flight between two cores.
     pub(crate) fn end_forward(&mut self, slot: usize, life: u64, from: usize, to: usize) {
         let Some(process) = self.members[slot].alive(life) else { return };
         let way = process.mesh.channels.get_mut(&(from, to));
@@ -228,14 +231,14 @@ fn core_of(connection: ConnectionId, count: usize) -> usize {
     (connection.0 % count as u64) as usize
 }
 
-/// The core with the group, the peers and the disk.
+/// The core that owns the Raft group, the peer connections and the disk.
 const OWNER: usize = 0;
-/// A step takes this long.
+/// The simulated duration of a step.
 const STEP_US: u64 = 10;
-/// Buffers that a core has for what it sends.
+/// The maximum number of spare send buffers per core.
 const EMPTIED_MAX: usize = 16;
-/// As much may be taken without a step of its own to tell it: the driver's bound.
+/// A socket that accepts at least this many bytes wakes its core, as in the real driver.
 const DEFERRED_BYTES_MAX: usize = 32 << 10;
-/// Of what crosses, so much finds the other core busy, for so long at most.
+/// The share of cross-core messages that find the receiver busy, and the longest such delay.
 const BUSY_PERMILLE: u64 = 50;
 const BUSY_US_MAX: u64 = 3_000;

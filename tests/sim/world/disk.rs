@@ -1,7 +1,8 @@
-//! A simulated disk for WAL segments: what was written, and what of it is durable.
+//! An in-memory WAL directory for scripted tests, which tracks what was written and what is
+//! durable. Seeded runs use the more detailed `storage` module.
 //!
-//! Fault model: a crash of the power keeps every synced sector and any subset of the others; a
-//! crash of the process keeps everything that was written.
+//! A power cut keeps every synced sector and any subset of the others. A process crash keeps
+//! everything that was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use engine::wal::position::{SegmentId, WalPosition};
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, WalWrite};
 
-/// The unit that a disk writes whole.
+/// The unit that a disk writes atomically.
 pub const SECTOR_SIZE_BYTES: usize = 512;
 
 /// Segment files of one WAL.
@@ -22,14 +23,14 @@ pub struct WalDisk {
 }
 
 impl WalDisk {
-    /// Makes a segment file of zeros, durable at once.
+    /// Creates a zero-filled segment that is durable at once.
     pub fn prepare(&mut self, segment: SegmentId, size_bytes: u64) {
         let bytes = vec![0; usize::try_from(size_bytes).expect("segments fit in memory")];
         self.durable.insert(segment, bytes.clone());
         self.files.insert(segment, bytes);
     }
 
-    /// Gives an old file a new name; its bytes stay.
+    /// Renames a segment and keeps its contents.
     pub fn recycle(&mut self, old: SegmentId, segment: SegmentId) {
         for files in [&mut self.files, &mut self.durable] {
             let bytes = files.remove(&old).expect("a recycled segment is there");
@@ -57,7 +58,7 @@ impl WalDisk {
         file[start..start + write.buffer.as_bytes().len()].copy_from_slice(write.buffer.as_bytes());
     }
 
-    /// Inverts a bit of the first segment.
+    /// Flips one bit of the first segment.
     pub fn flip(&mut self, offset_bytes: u64) {
         for files in [&mut self.files, &mut self.durable] {
             if let Some(mut file) = files.first_entry() {
@@ -66,24 +67,24 @@ impl WalDisk {
         }
     }
 
-    /// The bytes of a segment as a start reads them, to alter them.
+    /// The contents of a segment as the next start will read them, for a test to corrupt.
     pub fn file_mut(&mut self, segment: SegmentId) -> &mut Vec<u8> {
         self.files.get_mut(&segment).expect("the segment is there")
     }
 
-    /// Cuts a segment's file short.
+    /// Truncates a segment.
     pub fn truncate(&mut self, segment: SegmentId, size_bytes: usize) {
         for files in [&mut self.files, &mut self.durable] {
             files.get_mut(&segment).expect("the segment is there").truncate(size_bytes);
         }
     }
 
-    /// From now on the block at `position` cannot be read.
+    /// Makes the block at `position` unreadable.
     pub fn break_block(&mut self, position: WalPosition) {
         self.unreadable.insert(position);
     }
 
-    /// The power goes: each sector that was written and not synced survives if `keeps` says so.
+    /// Cuts the power. Each unsynced sector survives if `keeps` returns true.
     pub fn lose_power(&mut self, mut keeps: impl FnMut() -> bool) {
         for (segment, file) in &mut self.files {
             let durable = self.durable.get_mut(segment).expect("both images know a file");

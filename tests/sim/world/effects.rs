@@ -1,7 +1,5 @@
-//! What members ask of the world, and how it comes back to them.
-//!
-//! Invariants: what is written is readable at once and durable when the sync that follows it is
-//! told; a process whose disk fails ends before it is told anything.
+//! Performs the effects that a shard emits in a step, as the real driver would. Disk effects are
+//! passed to `disk_io`.
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
@@ -23,10 +21,10 @@ use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
 
 impl World {
-    /// Does one thing that a process asked for in a step.
+    /// Performs one effect of a step.
     pub(crate) fn submit(&mut self, slot: usize, life: u64, core: usize, effect: Effect) {
         if self.members[slot].alive(life).is_none() {
-            // An earlier effect of the step ended it.
+            // An earlier effect of the step ended the process.
             return;
         }
         match effect {
@@ -123,7 +121,7 @@ impl World {
             }
             Effect::PageSync { interval } => Event::PagesSynced { member, life, interval },
             Effect::MetaWrite { interval, slot: place, bytes } => {
-                // Stores that are made to diverge are compared at the end.
+                // Stores that are made to diverge are compared only at the end.
                 if !self.plan.has(FaultKind::Divergence) {
                     let judged =
                         self.checkpoints.on_meta_page(slot as u64, interval, place, &bytes);
@@ -162,7 +160,7 @@ impl World {
         self.queue.push(self.now_us + sync_us, happening);
     }
 
-    /// Whether a file has to grow for it.
+    /// Whether an effect makes a file grow.
     fn needs_space(&mut self, slot: usize, effect: &Effect) -> bool {
         let disk = &mut self.members[slot].disk;
         match effect {
@@ -178,7 +176,7 @@ impl World {
         }
     }
 
-    /// A completion of the disk.
+    /// Completes a disk operation and reports it to the process.
     pub(crate) fn complete(&mut self, happening: Event) {
         let (slot, life) = match &happening {
             Event::WalSynced { member, life }
@@ -219,7 +217,8 @@ impl World {
                 self.sync_pages(slot);
                 self.coverage.add(Counter::Checkpoint);
                 if self.verified_interval < interval && !self.plan.may_be_corrupt(slot) {
-                    // The others' meta page of this interval has to be the same bytes.
+                    // One member is enough: the others must write the same meta page for this
+                    // interval.
                     self.verified_interval = interval;
                     let judged = self.check_trees(slot);
                     self.report(judged);
@@ -239,7 +238,7 @@ impl World {
         self.deliver(slot, input);
     }
 
-    /// Pages that are replaced in the middle of their file are worth a power cut of their own.
+    /// Sometimes cuts the power during a snapshot install, which overwrites live pages.
     fn maybe_cut_power_during_install(&mut self, slot: usize, life: u64) {
         let may_fall = self.phase == Phase::Faults && self.plan.has(FaultKind::PowerCut);
         if may_fall && self.random.chance(INSTALL_POWER_CUT_PERMILLE) {
@@ -346,7 +345,7 @@ impl World {
         self.report(judged);
     }
 
-    /// A role changed: who leads must hold all that was committed in earlier terms.
+    /// Checks election safety and leader completeness after a member's role changed.
     fn check_roles(&mut self, changed: usize) {
         for slot in 0..self.members.len() {
             let Some(status) = self.members[slot].raft_status() else { continue };
@@ -365,9 +364,9 @@ impl World {
     }
 }
 
-/// What a member says that was removed.
+/// The log line of a member that has learned of its removal.
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// How long unsent bytes hold up a close.
+/// The longest time for which unsent bytes delay a close.
 const CLOSE_US_MAX: u64 = 1_000_000;
-/// Of the states that are put in place, so many meet a power cut where there are any.
+/// The share of snapshot installs that are hit by a power cut, if the plan has power cuts.
 const INSTALL_POWER_CUT_PERMILLE: u64 = 300;

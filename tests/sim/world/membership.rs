@@ -1,12 +1,18 @@
-//! Members that come and go in the world: who is started, whose directory is wiped, who is left.
+//! Mirrors membership changes in the simulator: starts added members, retires removed ones, and
+//! wipes data directories at the operator's request.
 //!
-//! Fault model: a wiped directory is lost for good, with every entry and every vote that was in it.
-//! So that what was acknowledged keeps one copy, one is wiped at a time, never one of two voters,
-//! and only one that every other voter has met, as a disk that was wiped before anybody knew it
-//! cannot be told from a new one; nor one whose command line names no other member. The process
-//! that is started in the empty directory, under its old id, is refused and ends; the machine serves
-//! again as a new member.
-//! Source: replication.md, Membership 2 and 4; issue 5.
+//! A wiped directory loses all its entries and votes. A process is then started in the empty
+//! directory under the old member ID, and the cluster must refuse it. The host may later be reused
+//! for a new member.
+//!
+//! Invariants:
+//! - Only one directory is wiped at a time, and only with at least three voters, so every
+//!   acknowledged write keeps a copy.
+//! - A member is wiped only if every other voter has recorded its data-directory ID. Otherwise it
+//!   would be indistinguishable from a new member.
+//! - A member that was bootstrapped alone is never wiped.
+//!
+//! Source: docs/design/replication.md.
 
 use engine::wal::recovery::recover;
 use raft::{Configuration, Role};
@@ -24,19 +30,19 @@ use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 
 impl World {
-    /// Where a peer URL leads: to the newest member there.
+    /// The slot of the newest member with this peer URL.
     pub(crate) fn slot_at(&self, url: &str) -> Option<usize> {
         let is_there = |member: &Member| member.config.peer_urls.iter().any(|own| own == url);
         self.members.iter().rposition(is_there)
     }
 
-    /// The members of a list are to run: who is new among them gets an empty directory.
+    /// Starts each member of `list` that is new, with an empty data directory.
     pub(crate) fn enroll(&mut self, list: &[api::Member]) {
         for new in list {
             if self.members.iter().any(|member| member.config.member_id == new.id) {
                 continue;
             }
-            // One host runs one member.
+            // A host runs only one member.
             if let Some(before) = self.slot_at(&new.peer_urls[0]) {
                 self.dismiss(before);
                 self.end_process(before, false);
@@ -63,13 +69,13 @@ impl World {
         self.queue.push(at_us, Event::Starts { member: slot });
     }
 
-    /// A member is not started again.
+    /// Marks a member as permanently gone, so that it is not restarted.
     pub(crate) fn dismiss(&mut self, slot: usize) {
         self.members[slot].standing = Standing::Gone;
         self.present.retain(|known| *known != slot);
     }
 
-    /// A member that was removed ended; some are started again by whoever looks after processes.
+    /// Called when a removed member has exited. Sometimes it is restarted, as a supervisor would.
     pub(crate) fn on_removed_ended(&mut self, slot: usize) {
         self.coverage.add(Counter::RemovedEnded);
         let is_over = self.phase != crate::sim::clients::session::Phase::Faults;
@@ -78,7 +84,7 @@ impl World {
         }
     }
 
-    /// A member says that it was removed.
+    /// Called when a member logs that it was removed.
     pub(crate) fn on_removal_logged(&mut self, slot: usize) {
         self.members[slot].is_removed = true;
         if self.members[slot].is_leading {
@@ -86,7 +92,7 @@ impl World {
         }
     }
 
-    /// The directory of a member is wiped, if that is within the fault model.
+    /// Wipes a member's directory, if the invariants in the module header allow it.
     pub(crate) fn maybe_wipe(&mut self, client: usize, id: u64, expected: &[u64]) {
         let Some(slot) = self.wipeable(id, expected) else { return };
         self.coverage.add(Counter::DirectoryWiped);
@@ -119,7 +125,7 @@ impl World {
         let slot = self.members.iter().rposition(|member| member.config.member_id == id)?;
         if matches!(&self.members[slot].config.origin, MemberOrigin::Initial { members } if members.len() < 2)
         {
-            // Told that it is alone, it founds a cluster of its own, as etcd does: nobody is asked.
+            // With no peers in its flags it would bootstrap a cluster of its own, as etcd does.
             return None;
         }
         let configuration = self.configuration()?;
@@ -150,7 +156,7 @@ impl World {
         statuses.max_by_key(|status| status.applied).map(|status| status.configuration)
     }
 
-    /// Faults and changes are over: the members that belong to the cluster are those that count.
+    /// Drops from `present` the members that are not in the final configuration.
     pub(crate) fn settle_members(&mut self) {
         let Some(configuration) = self.configuration() else { return };
         let members = &self.members;
@@ -160,10 +166,10 @@ impl World {
         });
     }
 
-    /// An impostor says something of itself.
+    /// Checks that a process started in a wiped directory is not accepted by the cluster.
     ///
     /// # Errors
-    /// It leads, or serves.
+    /// It leads or serves clients.
     pub(crate) fn check_impostor(&self, slot: usize, is_serving: bool) -> Result<(), Violation> {
         if self.members[slot].standing != Standing::Impostor {
             return Ok(());
@@ -176,7 +182,7 @@ impl World {
         Ok(())
     }
 
-    /// Judges who is there in the end.
+    /// Checks the membership at the end of a run.
     ///
     /// # Errors
     /// See `check::members`.

@@ -1,8 +1,13 @@
-//! A cluster in a simulated world: time, members, network, disks, clients, faults.
+//! The simulated cluster: [`World`] holds the members, network, disks and clients of a run, and its
+//! event loop drives them.
 //!
-//! Invariants: everything that happens is taken from one queue, in its order; nothing else moves
-//! time; what is drawn comes from the plan's seed. So a run is a function of (code, plan).
-//! What a member asks for is in `submit`, what befalls it in `faults`.
+//! The submodules implement the parts as functions on the world. `cores` steps the shards,
+//! `effects` and `disk_io` perform what they request, `links` moves bytes, `lifecycle` starts and
+//! ends processes, and `checks` runs the checkers that observe a run in progress.
+//!
+//! Invariants:
+//! - All events come from one queue, in its order, and nothing else advances time.
+//! - All randomness comes from the plan's seed, so a run is a function of the code and the plan.
 
 pub mod clock;
 pub mod cores;
@@ -37,54 +42,54 @@ use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
 use crate::check::{History, Violation};
 
-/// See the file's head.
+/// The whole state of one simulator run.
 pub struct World {
-    /// What this run is about.
+    /// The settings of this run.
     pub plan: Plan,
-    /// Now, microseconds since the beginning.
+    /// The simulated time, in microseconds since the run began.
     pub now_us: u64,
     pub(super) queue: Queue,
     pub(super) network: Network,
-    /// The members.
+    /// Every member that the run has had. A member's index here is called its slot.
     pub members: Vec<Member>,
-    /// Those that are there to be talked to, by slot; in the end those that belong to the cluster.
+    /// The slots that clients may connect to. At the end, those in the final configuration.
     pub present: Vec<usize>,
-    /// The clients; the first one is the watch of everything.
+    /// The clients.
     pub clients: Vec<ClientSlot>,
-    /// All calls.
+    /// The calls of all clients.
     pub history: History,
     pub(super) seen: Seen,
-    /// What happened.
+    /// The hash and the log lines.
     pub trace: Trace,
     pub(super) phase: Phase,
     pub(super) random: Random,
     pub(super) violation: Option<Violation>,
     pub(super) checkpoints: Checkpoints,
     pub(super) raft_checker: RaftChecker,
-    /// First and last index of each member's log, when its disk was read last.
+    /// The first and last index of each member's log when its disk was last read.
     pub(super) log_ends: BTreeMap<usize, (u64, u64)>,
     pub(super) causes: Vec<Cause>,
-    /// What waits for the next leader.
+    /// The targeted fault that is waiting for a role change.
     pub(super) trigger: Trigger,
-    /// The copy of a disk that a rollback puts back.
+    /// The copy of a disk that the next rollback restores.
     pub(super) copy: Option<storage::DiskImage>,
     pub(super) next_number: u64,
-    /// Reused.
+    /// A buffer, kept to avoid allocations.
     pub(super) requests: Vec<WorldRequest>,
-    /// Reused.
+    /// A buffer, kept to avoid allocations.
     arrivals: Vec<Arrival>,
     is_over: bool,
-    /// What happened so far.
+    /// The coverage counters.
     pub coverage: Coverage,
-    /// The newest interval whose trees were looked at.
+    /// The newest interval whose trees were checked.
     pub(super) verified_interval: u64,
     pub(super) trees: Trees,
-    /// Lives of members that began.
+    /// The number of process starts.
     pub starts: u64,
 }
 
 impl World {
-    /// A world at its beginning.
+    /// Creates the world and schedules its first events.
     pub fn new(plan: Plan, trace: Trace) -> World {
         let mut random = Random::new(plan.seed);
         let members: Vec<Member> =
@@ -158,10 +163,10 @@ impl World {
         world
     }
 
-    /// Lets everything happen, to the end or the first complaint.
+    /// Processes events until the run ends or a check fails.
     ///
     /// # Errors
-    /// What a checker saw on the way.
+    /// The first violation found during the run.
     pub fn run(&mut self) -> Result<(), Violation> {
         while !self.is_over {
             let (at_us, happening) = self.queue.pop().expect("the last phase ends the world");
@@ -175,7 +180,7 @@ impl World {
         self.check_disks()
     }
 
-    /// Where every member stands, for whoever looks at a complaint.
+    /// Describes every member's Raft state, for a failure report.
     pub fn describe(&self) -> String {
         let describe = |(slot, member): (usize, &Member)| {
             let status = member.raft_status();
@@ -198,7 +203,7 @@ impl World {
         described.join("; ")
     }
 
-    /// A member that the most advanced one cannot bring up by entries, in the end.
+    /// A member whose log ends before the most advanced member's log begins, if there is one.
     pub fn left_behind(&self) -> Option<usize> {
         let (first, _) = self.log_ends.values().max_by_key(|(_, last)| *last)?;
         let is_behind = |(slot, (_, last)): &(&usize, &(u64, u64))| {
@@ -207,7 +212,7 @@ impl World {
         self.log_ends.iter().find(is_behind).map(|(slot, _)| *slot)
     }
 
-    /// What checkers that look at single steps have seen.
+    /// The numbers of checkpoints and of committed entries that were compared between members.
     pub fn compared(&self) -> (usize, usize) {
         (self.checkpoints.count(), self.raft_checker.committed_count())
     }
@@ -297,7 +302,7 @@ impl World {
         self.arrivals = arrivals;
     }
 
-    /// A socket took bytes that had waited.
+    /// Called when a member's socket accepts bytes that had been waiting.
     fn on_taken(
         &mut self,
         slot: usize,
@@ -315,8 +320,8 @@ impl World {
         }
     }
 
-    /// Connections that were closed end when the last of their bytes has arrived, which is sooner
-    /// than was thought once nothing makes bytes late any more.
+    /// Reschedules the end of closing connections, whose last bytes arrive sooner once the network
+    /// faults are removed.
     pub(super) fn hurry_closes(&mut self) {
         for link in self.network.links() {
             let Some(ends) = self.network.ends(link) else { continue };
@@ -342,7 +347,7 @@ impl World {
         known.is_some_and(|(known, _)| *known == link)
     }
 
-    /// A connection ends at both its ends.
+    /// Breaks a connection and notifies both ends.
     pub(super) fn break_link(&mut self, link: LinkId) {
         let Some(ends) = self.network.remove(link) else { return };
         self.trace.mix(self.now_us, 3, link.0, &[]);
@@ -366,7 +371,7 @@ impl World {
         }
     }
 
-    /// Makes the member's end of a new connection.
+    /// Creates a member's end of a new connection. A dialed connection has no listener.
     pub(super) fn accept(&mut self, slot: usize, door: Option<ListenerKind>) -> End {
         let connection = self.next_connection(slot, door);
         if let Some(door) = door {
@@ -435,7 +440,7 @@ impl World {
     }
 }
 
-/// Every lease that clients ask for has run out after this and some election timeouts.
+/// After this time plus a few election timeouts, every lease that clients request has expired.
 const LEASES_END_US: u64 = 9_000_000;
-/// Every member answers the last questions within this.
+/// The time that members have to serve the final probes.
 const PROBING_US: u64 = 3_000_000;

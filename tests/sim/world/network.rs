@@ -1,11 +1,13 @@
-//! Connections of a simulated network: TCP as seen by those who use it.
+//! The simulated network: TCP connections with latency, bandwidth limits, partitions and breaks.
 //!
-//! Fault model: within a connection bytes come in order or the connection breaks; between
-//! connections everything is reordered by its own delays. A cut between two hosts, one way or both,
-//! holds what is on its way; it goes on when healed, unless the connection broke meanwhile. A
-//! connection may break anywhere in a frame, and (a broken middle box) bytes may be cut out of it.
-//! Invariant: what an end transmitted is unsent, in flight, or delivered, in this order; bytes in
-//! flight of one direction are bounded as a socket's buffers are.
+//! A partition blocks one direction between two hosts. It delays bytes in flight until it heals,
+//! unless the connection breaks first. A connection may break in the middle of a frame, and bytes
+//! may be dropped from it, as by a faulty middlebox.
+//!
+//! Invariants:
+//! - The bytes of one connection arrive in order. Different connections have independent delays.
+//! - The bytes in flight in each direction are bounded, like a socket buffer. The rest stay unsent
+//!   until there is capacity.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,11 +16,11 @@ use shard::input::ConnectionId;
 use super::queue::{Event, Queue};
 use crate::sim::random::Random;
 
-/// A connection, numbered by the world.
+/// The simulator's ID for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
-/// Who has an end of a connection.
+/// The owner of one end of a connection: a member by slot, or a client by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Host {
@@ -26,7 +28,7 @@ pub enum Host {
     Client(usize),
 }
 
-/// One end: its host, and the number of the connection there.
+/// One end of a connection: its host, and the connection's ID at that host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct End {
@@ -34,7 +36,7 @@ pub struct End {
     pub connection: ConnectionId,
 }
 
-/// Bytes of one direction.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 struct Pipe {
     unsent: VecDeque<Vec<u8>>,
@@ -42,40 +44,40 @@ struct Pipe {
     in_flight: VecDeque<(u64, Vec<u8>)>,
     in_flight_bytes: usize,
     last_us: u64,
-    /// The receiver does not read.
+    /// The receiver is not reading.
     is_paused: bool,
-    /// The sender closes when all is sent.
+    /// The sender closes the connection once all bytes are sent.
     is_closing: bool,
-    /// No bytes are lost in its middle.
+    /// Bytes are never dropped from this pipe.
     is_lossless: bool,
 }
 
 #[derive(Debug)]
 struct Link {
     ends: [End; 2],
-    /// By the sending end.
+    /// Indexed by the sending end.
     pipes: [Pipe; 2],
 }
 
-/// How bytes travel.
+/// The latency, bandwidth and loss of the network.
 #[derive(Clone, Debug)]
 pub struct Conditions {
-    /// Least time of a way, microseconds.
+    /// The minimum one-way latency.
     pub latency_us: u64,
-    /// What is added at most, each time.
+    /// The maximum random latency added to each packet.
     pub jitter_us: u64,
-    /// So many of a thousand pieces are late by up to `spike_us`.
+    /// The share of packets that are delayed by a latency spike.
     pub spike_permille: u64,
-    /// See `spike_permille`.
+    /// The maximum delay of a latency spike.
     pub spike_us: u64,
-    /// Bytes of a direction per millisecond; 0 is without bound.
+    /// The bandwidth of each direction of a connection; 0 means unlimited.
     pub rate_bytes_per_ms: u64,
-    /// So many of a million pieces lose bytes in their middle.
+    /// The number of packets per million that lose some of their bytes.
     pub excise_per_million: u64,
 }
 
 impl Conditions {
-    /// How long a way takes this time.
+    /// Draws a one-way latency.
     fn draw_us(&self, random: &mut Random) -> u64 {
         let jitter_us = random.between(0, self.jitter_us + 1);
         let is_late = random.chance(self.spike_permille);
@@ -84,14 +86,14 @@ impl Conditions {
     }
 }
 
-/// See the file's head.
+/// All connections and partitions of a run.
 #[derive(Debug)]
 pub struct Network {
     links: BTreeMap<LinkId, Link>,
     next_link: u64,
     cuts: BTreeMap<u64, (Host, Host)>,
     next_cut: u64,
-    /// How bytes travel now.
+    /// The current conditions.
     pub conditions: Conditions,
     random: Random,
 }
@@ -99,9 +101,9 @@ pub struct Network {
 /// Bytes that arrived at an end.
 #[derive(Debug)]
 pub struct Arrival {
-    /// Where.
+    /// The receiving end.
     pub end: End,
-    /// What.
+    /// The bytes.
     pub bytes: Vec<u8>,
 }
 
@@ -126,23 +128,23 @@ impl Network {
         link
     }
 
-    /// From now on bytes of a connection arrive whole, or it breaks.
+    /// Exempts a connection from dropped bytes. It may still break.
     pub fn make_lossless(&mut self, link: LinkId) {
         let state = self.links.get_mut(&link).expect("it was just made");
         state.pipes.iter_mut().for_each(|pipe| pipe.is_lossless = true);
     }
 
-    /// How long a way takes now.
+    /// Draws a one-way latency under the current conditions.
     pub fn latency_us(&mut self) -> u64 {
         self.conditions.draw_us(&mut self.random)
     }
 
-    /// Whether nothing gets from one host to another.
+    /// Whether traffic from one host to another is blocked.
     pub fn is_cut(&self, from: Host, to: Host) -> bool {
         self.cuts.values().any(|cut| *cut == (from, to))
     }
 
-    /// From now on nothing gets from one host to the other.
+    /// Blocks traffic from one host to another. Returns an ID for `heal`.
     pub fn cut(&mut self, from: Host, to: Host) -> u64 {
         let cut = self.next_cut;
         self.next_cut += 1;
@@ -150,7 +152,7 @@ impl Network {
         cut
     }
 
-    /// A cut ends: what was held goes on.
+    /// Removes a partition, so that the delayed bytes arrive.
     pub fn heal(&mut self, cut: u64, now_us: u64, queue: &mut Queue) {
         if self.cuts.remove(&cut).is_none() {
             return;
@@ -165,7 +167,7 @@ impl Network {
         }
     }
 
-    /// All cuts end.
+    /// Removes all partitions.
     pub fn heal_all(&mut self, now_us: u64, queue: &mut Queue) {
         let cuts: Vec<u64> = self.cuts.keys().copied().collect();
         for cut in cuts {
@@ -173,9 +175,9 @@ impl Network {
         }
     }
 
-    /// Whatever made bytes late is over: what is on its way arrives within the latency of a way,
-    /// in its order. Without this a backlog of a throttled direction would come long after the
-    /// faults have ended, as no router's queue of some seconds would.
+    /// Makes all bytes in flight arrive, in order, within the minimum latency. Otherwise the
+    /// backlog of a throttled connection would arrive long after the faults ended, later than any
+    /// router's queue would hold it.
     pub fn drain_backlog(&mut self, now_us: u64, queue: &mut Queue) {
         let soon_us = now_us + self.conditions.latency_us;
         for (link, state) in &mut self.links {
@@ -191,7 +193,7 @@ impl Network {
         }
     }
 
-    /// The two ends of a connection that is still there.
+    /// The two ends of a connection, if it still exists.
     pub fn ends(&self, link: LinkId) -> Option<[End; 2]> {
         self.links.get(&link).map(|state| state.ends)
     }
@@ -214,7 +216,7 @@ impl Network {
         self.links.keys().copied().collect()
     }
 
-    /// An end sends bytes. Answers how many the socket took now.
+    /// Queues bytes for sending from one end. Returns how many the socket accepted at once.
     pub fn transmit(
         &mut self,
         link: LinkId,
@@ -230,12 +232,12 @@ impl Network {
         self.pump(link, end, now_us, queue)
     }
 
-    /// Bytes that an end transmitted and the socket did not take.
+    /// The number of bytes queued at an end that its socket has not accepted yet.
     pub fn unsent_bytes(&self, link: LinkId, end: usize) -> usize {
         self.links.get(&link).map_or(0, |state| state.pipes[end].unsent_bytes)
     }
 
-    /// An end reads no more, or again.
+    /// Stops or resumes reading at one end.
     pub fn pause(
         &mut self,
         link: LinkId,
@@ -251,30 +253,30 @@ impl Network {
         }
     }
 
-    /// An end closes once everything is sent. True if that is so already.
+    /// Marks an end as closing once all its bytes are sent. Returns true if they already are.
     pub fn close(&mut self, link: LinkId, end: usize) -> bool {
         let Some(state) = self.links.get_mut(&link) else { return true };
         state.pipes[end].is_closing = true;
         state.pipes[end].unsent_bytes == 0
     }
 
-    /// When the last of what an end's socket took has arrived.
+    /// The arrival time of the last bytes that an end's socket accepted.
     pub fn last_us(&self, link: LinkId, end: usize) -> u64 {
         self.links.get(&link).map_or(0, |state| state.pipes[end].last_us)
     }
 
-    /// Whether an end waits for its unsent bytes to close.
+    /// Whether an end has been marked as closing.
     pub fn is_closing(&self, link: LinkId, end: usize) -> bool {
         self.links.get(&link).is_some_and(|state| state.pipes[end].is_closing)
     }
 
-    /// The connection is gone; what was on its way is lost. Its two ends, if it was there.
+    /// Removes a connection and drops its bytes in flight. Returns its two ends if it existed.
     pub fn remove(&mut self, link: LinkId) -> Option<[End; 2]> {
         self.links.remove(&link).map(|state| state.ends)
     }
 
-    /// Puts what has come out of one direction by now into `arrivals`. Answers how many bytes the
-    /// sender's socket took for the room this made.
+    /// Moves the bytes of one direction that are due into `arrivals`. Returns how many more bytes
+    /// the sender's socket accepted as a result.
     pub fn arrive(
         &mut self,
         link: LinkId,
@@ -299,7 +301,7 @@ impl Network {
         self.pump(link, from_end, now_us, queue)
     }
 
-    /// Fills the socket from what is unsent.
+    /// Moves unsent bytes into flight while the socket has capacity. Returns how many.
     fn pump(&mut self, link: LinkId, end: usize, now_us: u64, queue: &mut Queue) -> usize {
         let Network { links, conditions: travel, random, .. } = self;
         let pipe = &mut links.get_mut(&link).expect("the caller has it").pipes[end];
@@ -335,9 +337,9 @@ impl Network {
     }
 }
 
-/// What a socket takes of bytes that the other side has not read.
+/// The socket buffer: the limit on bytes in flight in one direction.
 const SOCKET_BYTES_MAX: usize = 256 << 10;
-/// Bytes that arrive at once.
+/// The maximum size of a packet, which arrives all at once.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
@@ -362,7 +364,7 @@ mod tests {
         (network, link, Queue::default())
     }
 
-    /// Lets everything happen; the bytes that came out of end 0's direction.
+    /// Processes all events, and returns the bytes that arrived.
     fn drain(network: &mut Network, queue: &mut Queue) -> Vec<u8> {
         let mut bytes = Vec::new();
         while let Some((at_us, happening)) = queue.pop() {

@@ -1,4 +1,5 @@
-//! A member of the world: its disk and clock, and the process that runs on them while it does.
+//! The state of one member in a simulator run: its configuration, disk, clock and pending faults,
+//! and its process while it runs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,77 +20,79 @@ use crate::sim::faults::rot::SyncedWrite;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
-/// Whether a member's process is started again when it ended.
+/// Whether a member's process is restarted when it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It is.
+    /// The process is restarted.
     Present,
-    /// It is, under the id of a member whose directory was wiped: nobody may let it in.
+    /// The process is restarted in a wiped directory under the old member ID. The cluster must
+    /// refuse it.
     Impostor,
-    /// Not any more: it was removed, or its directory is gone.
+    /// The process is not restarted: the member was removed, or its directory is lost.
     Gone,
 }
 
-/// A member.
+/// One simulated member.
 pub struct Member {
-    /// What it is started with, besides the seed.
+    /// The configuration of each process, except for its seed.
     pub config: Config,
-    /// Whether it is started again.
+    /// Whether the process is restarted.
     pub standing: Standing,
-    /// It said that it was removed.
+    /// The member has logged that it was removed.
     pub is_removed: bool,
-    /// It said that it leads, and nothing else since.
+    /// The last role that the member logged was leader.
     pub is_leading: bool,
-    /// What survives its processes.
+    /// The disk, which outlives each process.
     pub disk: DiskImage,
-    /// Its clock.
+    /// The member's clock.
     pub clock: Clock,
     /// The process, if one runs.
     pub process: Option<Process>,
-    /// Processes so far.
+    /// The number of processes started so far. Events carry it, so that those of an earlier process
+    /// are dropped.
     pub life: u64,
-    /// Nobody answers for it, not even to refuse.
+    /// Without power, dials to the member time out instead of being refused.
     pub has_power: bool,
-    /// Syncs take this much longer, until then.
+    /// (extra latency of every sync, time at which that ends).
     pub slow_disk: (u64, u64),
-    /// Syncs of the WAL alone take this much longer, until then: it may have a disk of its own.
+    /// Like `slow_disk`, but only for the WAL, which may be on a disk of its own.
     pub slow_wal: (u64, u64),
-    /// WAL writes that are durable, oldest first; the last ones only.
+    /// The most recent synced WAL writes, oldest first.
     pub wal_written: VecDeque<SyncedWrite>,
-    /// The disk has no room until then.
+    /// The disk is full until this time.
     pub full_until_us: u64,
     /// The next write or sync fails.
     pub is_disk_failing: bool,
-    /// Which of the next writes of pages goes astray.
+    /// Which upcoming page write will be lost or misdirected.
     pub misdirect_next: MisdirectNext,
-    /// Writes of pages that are not synced yet, and will not be where they should.
+    /// Unsynced page writes that will be lost or misdirected at the next sync.
     pub misdirected: Vec<MisdirectedWrite>,
-    /// The power goes while the next WAL write is on its way.
+    /// The power is cut while the next WAL write is in flight.
     pub loses_power_in_next_write: bool,
-    /// The same, for the first write behind the next head of a segment.
+    /// The power is cut during the write that follows the next segment head.
     pub loses_power_after_segment_head: bool,
 }
 
 /// A running process.
 pub struct Process {
-    /// Its cores: the first one owns the group, the others serve connections.
+    /// The cores. The first owns the Raft group, and the others only serve connections.
     pub cores: Vec<Core>,
-    /// What one core said to another, on its way.
+    /// The messages in flight between the cores.
     pub mesh: Mesh,
-    /// Connections: the link, and which end of it is ours.
+    /// For each connection, its link and which end of the link this process has.
     pub links: BTreeMap<ConnectionId, (LinkId, usize)>,
     /// The next connection's number.
     pub next_connection: u64,
-    /// WAL writes under way.
+    /// The WAL writes in flight.
     pub wal_in_flight: VecDeque<WalWrite>,
-    /// Page writes of the meta page under way.
+    /// The process accepts client connections.
     pub is_serving: bool,
-    /// It stands still until then.
+    /// The process is paused until this time.
     pub paused_until_us: u64,
 }
 
 impl Member {
-    /// Founder number `slot` of a plan, not started yet.
+    /// The initial member in `slot`, not started yet.
     pub fn new(plan: &Plan, slot: usize, random: &mut Random) -> Member {
         let members = (0..plan.members).map(initial_member).collect();
         Member::with_empty_disk(
@@ -167,12 +170,12 @@ impl Member {
         Ok(())
     }
 
-    /// What the replica of a running process knows.
+    /// The Raft status of the running process.
     pub fn raft_status(&self) -> Option<raft::Status> {
         self.process.as_ref()?.cores[0].shard.raft_status()
     }
 
-    /// The process, if it is still the one of that life.
+    /// The running process, if it is the one numbered `life`.
     pub fn alive(&mut self, life: u64) -> Option<&mut Process> {
         if self.life != life {
             return None;
@@ -181,7 +184,7 @@ impl Member {
     }
 }
 
-/// Name and addresses of a member.
+/// The ID, name and peer URL of the initial member in `slot`.
 pub fn initial_member(slot: usize) -> InitialMember {
     InitialMember {
         id: 0x100 + slot as u64,
@@ -195,13 +198,14 @@ pub fn peer_url(host: usize) -> String {
     format!("http://m{host}:2380")
 }
 
-/// The host that a URL as `peer_url` makes them names.
+/// The inverse of `peer_url`.
 pub fn host_of(url: &str) -> Option<usize> {
     let host = url.strip_prefix("http://m")?;
     host.split(':').next()?.parse().ok()
 }
 
-/// Members differ in what is theirs alone: apply must not look at it.
+/// Builds a member's configuration. Local settings vary between members, to check that applying an
+/// entry does not depend on them.
 fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Random) -> Config {
     let name = &own.name;
     let birth_id = random.bits();

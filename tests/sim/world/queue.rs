@@ -1,7 +1,8 @@
-//! What is to happen, by time: the only order of the world.
+//! The simulator's event queue, ordered by simulated time.
 //!
-//! Invariants: two events of one time happen in the order in which they were pushed; of the steps
-//! of one core only the one that was pushed last is there.
+//! Invariants:
+//! - Events with the same time are popped in the order in which they were pushed.
+//! - Each core has at most one step in the queue. Pushing another replaces it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,7 +13,7 @@ use shard::input::DialId;
 use super::network::LinkId;
 use crate::sim::faults::targeted::Action;
 
-/// One thing to happen. What names a life is forgotten if the process has ended since.
+/// A scheduled event. One that carries a `life` is ignored if that process has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Event {
@@ -21,7 +22,7 @@ pub enum Event {
         life: u64,
         core: usize,
     },
-    /// The next of what one core said to another is heard.
+    /// The oldest message from one core to another arrives.
     Forwarded {
         member: usize,
         life: u64,
@@ -74,11 +75,11 @@ pub enum Event {
         link: LinkId,
         from_end: usize,
     },
-    /// A link breaks, whatever is on it.
+    /// A link breaks and loses its bytes in flight.
     Breaks {
         link: LinkId,
     },
-    /// A closing end waits no longer for its unsent bytes.
+    /// A closing end stops waiting for its unsent bytes.
     CloseEnds {
         link: LinkId,
         end: usize,
@@ -104,31 +105,31 @@ pub enum Event {
     Heals {
         cut: u64,
     },
-    /// A part of an ambush.
+    /// One action of a targeted fault is due.
     Targeted {
         action: Action,
     },
     Phase,
 }
 
-/// When something happens: time, then the order of pushing.
+/// An event's position in the order: its time, then its sequence number.
 type Position = (u64, u64);
 
-/// See the file's head.
+/// The events that are scheduled.
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// Places, and slots of `happenings`; the heap's greatest is the first.
+    /// A min-heap of positions, each with its index in `events`.
     heap: BinaryHeap<Reverse<(Position, u32)>>,
     events: Vec<Option<Event>>,
-    /// Slots that hold nothing.
+    /// The unused indexes of `events`.
     free: Vec<u32>,
-    /// Every other thing that happens is a step, and most of them are put off or hurried before
-    /// they happen: there are few cores, so they stand beside the heap.
+    /// The steps, kept outside the heap: they are half of all events, most are rescheduled before
+    /// they run, and there are few cores.
     steps: Vec<(Position, CoreOf)>,
     pushed: u64,
 }
 
-/// A core of a life.
+/// One core of one process.
 #[derive(Clone, Copy, Debug)]
 struct CoreOf {
     member: usize,
@@ -137,7 +138,7 @@ struct CoreOf {
 }
 
 impl Queue {
-    /// Something is to happen at a time. A step takes the place of another one of its core.
+    /// Schedules an event. A step replaces the pending step of the same core.
     pub fn push(&mut self, at_us: u64, happening: Event) {
         self.pushed += 1;
         let place = (at_us, self.pushed);
@@ -163,7 +164,7 @@ impl Queue {
         }
     }
 
-    /// The next thing.
+    /// Removes and returns the next event with its time.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         let first = self.heap.peek().map(|Reverse((place, _))| *place);
         let step = self.steps.iter().enumerate().min_by_key(|(_, (place, _))| *place);

@@ -1,60 +1,60 @@
-//! A file on a simulated disk: what was written, what of it is durable, what of it is broken.
+//! A file on a simulated disk, which tracks for each sector whether it is durable and readable.
 //!
-//! Fault model: a crash of the process keeps all that was written, durable or not. A crash of the
-//! power keeps every synced sector and any subset of the others, each whole in its old or its new
-//! version. A sector may become unreadable, or change by itself; a write may be lost or land
-//! elsewhere although the disk said otherwise.
-//! Invariants: `before` holds the durable version of each sector that was written and not synced;
-//! each slot of `sectors` but the first is named by one block, by one version that is kept for a
-//! power cut, or by the list of free ones. So neither a write nor a sync allocates in the long run.
-//! Source: storage.md, The simulator's part; issue 5.
+//! A process crash keeps everything that was written. A power cut keeps every synced sector, and
+//! leaves each unsynced one entirely old or entirely new. Faults can also flip a bit, make a sector
+//! unreadable, or drop a write that is then reported as synced.
+//!
+//! Invariants:
+//! - `before` holds the durable version of every sector that was written and not synced.
+//! - Each slot of `sectors` except the first is referenced exactly once: by a block, by `before` or
+//!   by the free list. So writes and syncs do not allocate in the steady state.
 
 use std::collections::BTreeSet;
 
 use crate::sim::random::Random;
 
-/// The unit that a disk writes whole.
+/// The unit that a disk writes atomically.
 pub const SECTOR_SIZE_BYTES: usize = 512;
-/// Unit of the table that finds sectors: that of a file system and of a page.
+/// The unit of the table that locates sectors: the size of a file-system block and of a page.
 const BLOCK_SIZE_BYTES: usize = 4096;
 const SECTORS_PER_BLOCK: usize = BLOCK_SIZE_BYTES / SECTOR_SIZE_BYTES;
 
 type Sector = [u8; SECTOR_SIZE_BYTES];
 const ZERO_SECTOR: Sector = [0; SECTOR_SIZE_BYTES];
-/// Slot of every sector of zeros: frames are padded with them, and most of a new file is.
+/// The slot shared by all zero-filled sectors, which make up frame padding and most of a new file.
 const ZEROS: u32 = 0;
 
-/// A sector that cannot be read.
+/// The error for a read of a bad sector, or past the end of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unreadable;
 
-/// Which of the sectors that were not synced survive a power cut.
+/// Which unsynced sectors survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survival {
-    /// None: the disk's cache was lost.
+    /// No sector survives: the disk's cache was lost.
     Nothing,
-    /// All: it had just been written.
+    /// Every sector survives: the cache had just been flushed.
     Everything,
-    /// Each with this chance.
+    /// Each sector survives independently.
     Each {
-        /// In a thousand.
+        /// The chance of survival, in thousandths.
         permille: u64,
     },
-    /// Those in front of one of them.
+    /// The sectors before a random one survive.
     Prefix,
-    /// Those behind one of them.
+    /// The sectors from a random one on survive.
     Suffix,
 }
 
-/// Where the sectors of a block are.
+/// The slots that hold the sectors of one block.
 #[derive(Clone, Copy, Debug)]
 struct Block {
     slots: [u32; SECTORS_PER_BLOCK],
-    /// Place of its `Before`, and one; 0 if everything of it is durable.
+    /// One more than the block's index in `before`; 0 if the whole block is durable.
     before: u32,
 }
 
-/// The sectors of a block that were written and not synced, as they were when they were durable.
+/// The durable versions of the unsynced sectors of one block.
 #[derive(Clone, Copy, Debug)]
 struct Before {
     number: u64,
@@ -62,17 +62,17 @@ struct Before {
     written: [bool; SECTORS_PER_BLOCK],
 }
 
-/// See the file's head.
+/// A simulated file.
 #[derive(Clone, Debug)]
 pub struct SectorFile {
     size_bytes: u64,
-    /// Those up to the last one that was ever written.
+    /// The blocks, up to the last one ever written.
     blocks: Vec<Block>,
-    /// The first one is of zeros.
+    /// The contents of all sectors, by slot. Slot 0 is all zeros.
     sectors: Vec<Sector>,
-    /// Slots of `sectors` that nobody names.
+    /// The unused slots of `sectors`.
     free: Vec<u32>,
-    /// In the order of writing.
+    /// The blocks with unsynced sectors, in the order in which they were first written.
     before: Vec<Before>,
     unreadable: BTreeSet<u64>,
 }
@@ -91,12 +91,12 @@ impl Default for SectorFile {
 }
 
 impl SectorFile {
-    /// Zeros, durable.
+    /// A durable, zero-filled file.
     pub fn zeros(size_bytes: u64) -> SectorFile {
         SectorFile { size_bytes, ..SectorFile::default() }
     }
 
-    /// Zeros, durable, in the memory of a file that is gone.
+    /// Like `zeros`, but reuses the memory of a deleted file.
     pub fn renewed(mut self, size_bytes: u64) -> SectorFile {
         self.size_bytes = size_bytes;
         self.blocks.clear();
@@ -108,12 +108,12 @@ impl SectorFile {
         self
     }
 
-    /// Its length.
+    /// The file's length.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Writes whole sectors; the file grows as needed. They are not durable.
+    /// Writes whole sectors without syncing them. The file grows as needed.
     pub fn write(&mut self, offset_bytes: u64, bytes: &[u8]) {
         assert!(offset_bytes.is_multiple_of(SECTOR_SIZE_BYTES as u64));
         assert!(bytes.len().is_multiple_of(SECTOR_SIZE_BYTES));
@@ -155,7 +155,7 @@ impl SectorFile {
         }
     }
 
-    /// Where a block is, which is in the table from now on.
+    /// The index of a block in `blocks`, which grows to include it.
     fn block_of(&mut self, number: u64) -> usize {
         let place = number as usize;
         if self.blocks.len() <= place {
@@ -165,7 +165,7 @@ impl SectorFile {
         place
     }
 
-    /// A slot with these bytes.
+    /// Stores one sector and returns its slot.
     fn keep(&mut self, bytes: &[u8]) -> u32 {
         if *bytes == ZERO_SECTOR {
             return ZEROS;
@@ -187,7 +187,7 @@ impl SectorFile {
         }
     }
 
-    /// Everything written is durable.
+    /// Makes everything written durable.
     pub fn sync(&mut self) {
         while let Some(before) = self.before.pop() {
             self.blocks[before.number as usize].before = 0;
@@ -195,13 +195,13 @@ impl SectorFile {
         }
     }
 
-    /// How many sectors a power cut would put in question.
+    /// The number of unsynced sectors.
     pub fn unsynced(&self) -> usize {
         let written = self.before.iter().flat_map(|before| before.written);
         written.filter(|is_written| *is_written).count()
     }
 
-    /// The power goes. What it leaves is durable.
+    /// Cuts the power. Whatever survives is durable afterwards.
     pub fn lose_power(&mut self, survival: Survival, random: &mut Random) {
         let edge = random.slot(self.unsynced().max(1));
         let mut slot = 0;
@@ -229,10 +229,10 @@ impl SectorFile {
         }
     }
 
-    /// Reads a piece.
+    /// Reads a range of bytes.
     ///
     /// # Errors
-    /// It lies outside, or a sector of it is unreadable.
+    /// The range is past the end of the file, or includes an unreadable sector.
     pub fn read(&self, offset_bytes: u64, bytes: &mut [u8]) -> Result<(), Unreadable> {
         let end = offset_bytes.checked_add(bytes.len() as u64).ok_or(Unreadable)?;
         if self.size_bytes < end {
@@ -264,12 +264,12 @@ impl SectorFile {
         &self.sectors[slot as usize]
     }
 
-    /// Whether a block is that, with zeros for unreadable sectors.
+    /// Whether a block equals `bytes`. Unreadable sectors count as zeros.
     pub fn is_block(&self, number: u64, bytes: &[u8; BLOCK_SIZE_BYTES]) -> bool {
         bytes.as_chunks().0.iter().zip(self.sectors_of(number)).all(|(one, other)| one == other)
     }
 
-    /// Puts a block into `bytes`, with zeros for unreadable sectors.
+    /// Copies a block into `bytes`, with zeros for unreadable sectors.
     pub fn copy_block(&self, number: u64, bytes: &mut [u8; BLOCK_SIZE_BYTES]) {
         for (to, from) in bytes.as_chunks_mut().0.iter_mut().zip(self.sectors_of(number)) {
             *to = *from;
@@ -295,14 +295,13 @@ impl SectorFile {
         self.unreadable.insert(number);
     }
 
-    /// A latent error that takes a whole block of a file system: what goes through the page cache
-    /// is read and lost in such blocks.
+    /// A latent error in a whole file-system block, the unit in which the page cache reads.
     pub fn break_block(&mut self, number: u64) {
         let first = number * SECTORS_PER_BLOCK as u64;
         (first..first + SECTORS_PER_BLOCK as u64).for_each(|sector| self.break_sector(sector));
     }
 
-    /// Blocks of which something cannot be read, ascending.
+    /// The blocks that have an unreadable sector, in ascending order.
     pub fn unreadable_blocks(&self) -> Vec<u64> {
         let mut blocks: Vec<u64> =
             self.unreadable.iter().map(|sector| sector / SECTORS_PER_BLOCK as u64).collect();
@@ -310,7 +309,7 @@ impl SectorFile {
         blocks
     }
 
-    /// A bit changes by itself, durably.
+    /// Flips one bit, durably.
     pub fn flip_bit(&mut self, offset_bytes: u64, bit: u32) {
         assert!(offset_bytes < self.size_bytes);
         let place = self.block_of(offset_bytes / BLOCK_SIZE_BYTES as u64);
@@ -322,7 +321,7 @@ impl SectorFile {
         self.release(old);
     }
 
-    /// What was written there last and not synced never reached the disk, whatever it says.
+    /// Reverts the unsynced sectors in a range, as if the disk had dropped the write.
     pub fn lose_write(&mut self, offset_bytes: u64, size_bytes: usize) {
         let first = offset_bytes as usize / SECTOR_SIZE_BYTES;
         for number in first..first + size_bytes / SECTOR_SIZE_BYTES {
@@ -402,7 +401,7 @@ mod tests {
             file.sync();
         }
         assert_eq!((at(&file, 8192), at(&file, 8192 + 512), at(&file, 12_288)), (100, 200, 0));
-        // Eight that are there, eight that a power cut might have brought back, and the zeros.
+        // Eight current sectors, eight old versions kept for a power cut, and the zero sector.
         assert_eq!(file.sectors.len(), 17);
         file.write(8192, &[0; 4096]);
         file.sync();

@@ -1,8 +1,8 @@
-//! The disk of one member: WAL segments, page file, side file.
+//! The simulated data directory of one member: its WAL segments, page file and staging file.
 //!
-//! Fault model: that of `sectors` for contents. Names: a new segment appears when it is whole; a
-//! rename or deletion may be undone by a power cut until the directory is synced, which the next
-//! segment that is ready says.
+//! `sectors` models the contents of the files, and this module their names. A new segment appears
+//! only once it is complete. A power cut may undo a rename or a deletion until the directory is
+//! synced, which happens whenever a segment becomes ready.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use engine::wal::writer::SegmentFile;
 use super::sectors::{SectorFile, Survival, Unreadable};
 use crate::sim::random::Random;
 
-/// What survives the end of a process.
+/// A member's files, which outlive its processes.
 #[derive(Clone, Debug, Default)]
 pub struct DiskImage {
     segments: BTreeMap<SegmentId, SectorFile>,
@@ -25,14 +25,14 @@ pub struct DiskImage {
     deleted: BTreeMap<SegmentId, SectorFile>,
     /// (old name, new name) of renames that are not durable.
     renamed: Vec<(SegmentId, SegmentId)>,
-    /// Files that are gone: new ones take their memory.
+    /// Deleted files, kept so that new ones can reuse their memory.
     gone: Vec<SectorFile>,
     pages: SectorFile,
     staging: Option<SectorFile>,
 }
 
 impl DiskImage {
-    /// A new segment is whole, synced, and its name durable.
+    /// Creates a zero-filled segment, durable in both contents and name.
     pub fn prepare(&mut self, segment: SegmentId, size_bytes: u64) {
         let file = match self.gone.pop() {
             Some(gone) => gone.renewed(size_bytes),
@@ -43,7 +43,7 @@ impl DiskImage {
         self.sync_names();
     }
 
-    /// A released segment gets a new name; its bytes stay.
+    /// Renames a released segment and keeps its contents. The new name is not durable yet.
     pub fn rename(&mut self, old: SegmentId, segment: SegmentId) {
         let file = self.segments.remove(&old).expect("a recycled segment is there");
         let known = self.segments.insert(segment, file);
@@ -51,7 +51,7 @@ impl DiskImage {
         self.renamed.push((old, segment));
     }
 
-    /// The directory is synced.
+    /// Syncs the directory.
     pub fn sync_names(&mut self) {
         self.renamed.clear();
         self.gone.extend(std::mem::take(&mut self.deleted).into_values());
@@ -94,10 +94,10 @@ impl DiskImage {
         pages
     }
 
-    /// Makes `pages` those of the page file, whatever they were; says whether they were others.
-    /// Unreadable sectors are zeros.
+    /// Overwrites `pages` with the page file, and returns whether that changed them. Unreadable
+    /// sectors become zeros.
     pub fn map_pages_to(&self, pages: &mut HeapPages) -> bool {
-        // A write that broke off may have left part of a page at the end.
+        // A short write may have left part of a page at the end.
         let count = self.pages.size_bytes() as usize / PAGE_SIZE_BYTES;
         let mut has_changed = pages.bytes().len() != count * PAGE_SIZE_BYTES;
         pages.set_length(count);
@@ -119,25 +119,25 @@ impl DiskImage {
         })
     }
 
-    /// The side file, made when it is first written.
+    /// The staging file, created on first use.
     pub fn staging_mut(&mut self) -> &mut SectorFile {
         self.staging.get_or_insert_with(SectorFile::default)
     }
 
-    /// Deletes the side file.
+    /// Deletes the staging file.
     pub fn discard_staging(&mut self) {
         self.staging = None;
     }
 
-    /// The side file, if there is one.
+    /// The staging file, if there is one.
     pub fn maybe_staging_mut(&mut self) -> Option<&mut SectorFile> {
         self.staging.as_mut()
     }
 
-    /// Copies pages from the side file to their places, to be synced there.
+    /// Copies runs of pages from the staging file into the page file, without syncing.
     ///
     /// # Errors
-    /// A piece of the side file cannot be read: what lies before it was copied.
+    /// A run is unreadable. The runs before it were copied.
     pub fn install(&mut self, runs: &[(u64, u64)]) -> Result<Vec<PageWrite>, Unreadable> {
         let side = self.staging.as_ref().expect("what is installed was received");
         let mut writes = Vec::new();
@@ -150,8 +150,8 @@ impl DiskImage {
         Ok(writes)
     }
 
-    /// What a start does first: an install that a crash interrupted is done from its beginning, the
-    /// side file of anything else goes.
+    /// Does what the server does first at start-up: repeats a snapshot install that a crash
+    /// interrupted, and deletes any other staging file.
     pub fn finish_install(&mut self) {
         let Some(side) = &self.staging else { return };
         let Ok(Some(install)) = shard::pending_install(self, shard::DEFAULT_GROUP) else {
@@ -161,7 +161,7 @@ impl DiskImage {
             |first: u64, bytes: &mut [u8]| side.read(first * PAGE_SIZE_BYTES as u64, bytes).is_ok();
         let Some(directory) = Manifest::decode(install, &mut read) else { return };
         if self.install(&directory.runs).is_err() {
-            // The start hears that the state is lost.
+            // The shard will find at start-up that the snapshot is lost.
             return;
         }
         let offset = directory.meta().slot() * PAGE_SIZE_BYTES as u64;
@@ -170,7 +170,7 @@ impl DiskImage {
         self.discard_staging();
     }
 
-    /// A process starts: before it reads anything all of it is made durable (WAL rule 4).
+    /// Syncs all files, as a starting process does before it reads any of them.
     pub fn sync_all(&mut self) {
         self.sync_names();
         self.segments.values_mut().for_each(SectorFile::sync);
@@ -180,8 +180,8 @@ impl DiskImage {
         }
     }
 
-    /// The power goes: each file is left with what `survival` says, names with what they were or
-    /// are.
+    /// Cuts the power. `survival` decides which unsynced sectors remain, and each unsynced rename
+    /// or deletion is undone at random.
     pub fn lose_power(&mut self, survival: Survival, random: &mut Random) {
         for (old, new) in std::mem::take(&mut self.renamed).into_iter().rev() {
             if random.chance(500)
@@ -225,7 +225,7 @@ impl SegmentSource for DiskImage {
     }
 }
 
-/// Files whose memory is kept for new ones.
+/// The maximum number of deleted files whose memory is kept for reuse.
 const GONE_FILES_MAX: usize = 4;
 
 #[cfg(test)]

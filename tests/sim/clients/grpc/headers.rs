@@ -1,7 +1,10 @@
-//! Header blocks of calls, as clients write them: with a table, as grpc-go does, or without.
+//! Encodes the HPACK header blocks of a simulated gRPC client's requests, either with the dynamic
+//! table, as grpc-go does, or without it.
 //!
-//! Invariant: `table` is what the member's decoder holds after all blocks so far, newest first.
-//! Source: RFC 7541 sections 2.3 and 6; gRPC over HTTP/2, "Requests".
+//! Invariants:
+//! - `table` mirrors the dynamic table of the member's decoder, newest entry first.
+//!
+//! Source: RFC 7541 sections 2.3 and 6; "gRPC over HTTP2", section "Requests".
 
 use std::collections::VecDeque;
 
@@ -11,7 +14,7 @@ use net::http2::limits::HEADER_TABLE_SIZE_BYTES_MAX;
 
 type Field = (&'static str, String);
 
-/// Writes the blocks of one connection.
+/// The header encoder of one connection.
 #[derive(Debug)]
 pub struct CallHeaders {
     uses_table: bool,
@@ -19,7 +22,7 @@ pub struct CallHeaders {
     table_bytes: usize,
 }
 
-/// `:method: POST`, `:scheme: http` and the name `:path` in the static table.
+/// The indexes of `:method: POST`, `:scheme: http` and the name `:path` in the static table.
 const INDEX_METHOD_POST: usize = 3;
 const INDEX_SCHEME_HTTP: usize = 6;
 const INDEX_PATH: usize = 4;
@@ -27,12 +30,12 @@ const INDEX_PATH: usize = 4;
 const DYNAMIC_NEWEST: usize = 62;
 
 impl CallHeaders {
-    /// The blocks of a client that keeps fields in the member's table, or does not.
+    /// An encoder that uses the dynamic table if `uses_table` is set.
     pub fn new(uses_table: bool) -> CallHeaders {
         CallHeaders { uses_table, table: VecDeque::new(), table_bytes: 0 }
     }
 
-    /// Appends the block of a call.
+    /// Appends the header block of a call to `block`.
     pub fn write(&mut self, path: &str, metadata: &[Field], block: &mut Vec<u8>) {
         encode::indexed(INDEX_METHOD_POST, block);
         encode::indexed(INDEX_SCHEME_HTTP, block);

@@ -1,8 +1,12 @@
-//! The client's side of an HTTP/2 connection, bytes in and bytes out.
+//! The client side of an HTTP/2 connection, without I/O, for simulated gRPC clients. It panics if
+//! the member violates the protocol.
 //!
-//! Invariants: no DATA leaves beyond the member's windows, and none is taken beyond ours; a frame
-//! is written whole; a member that breaks the protocol ends the run here.
-//! Source: RFC 9113 sections 3.4, 5.1, 5.2, 6.
+//! Invariants:
+//! - The client never sends DATA beyond the member's flow-control windows, and asserts that the
+//!   member respects the client's.
+//! - Frames are appended to the output whole.
+//!
+//! Source: RFC 9113 sections 3.4, 5.1, 5.2 and 6.
 
 use std::collections::BTreeMap;
 
@@ -15,63 +19,64 @@ use net::http2::limits::{
 
 use super::headers::CallHeaders;
 
-/// How a client uses the protocol.
+/// How a client uses HTTP/2.
 #[derive(Clone, Debug)]
 pub struct Http2Options {
-    /// It keeps header fields in the member's table.
+    /// The client stores header fields in the member's dynamic table.
     pub uses_table: bool,
-    /// It lets the member keep some in its own.
+    /// The client lets the member store header fields in the client's dynamic table.
     pub allows_table: bool,
-    /// The window of a stream; a small one makes the member wait.
+    /// The receive window of each stream. A small one makes the member wait.
     pub window_bytes: u32,
-    /// The window of the connection.
+    /// The receive window of the connection.
     pub connection_window_bytes: i64,
-    /// It makes room again only now and then; see [`Http2::tick`].
+    /// The client sends window updates only in [`Http2::tick`].
     pub is_slow: bool,
 }
 
-/// Something that happened on a stream, or to all of them.
+/// An event on a stream or on the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Bytes of an answer.
+    /// Bytes of a response.
     Data(u32, Vec<u8>),
     /// A header block, and whether it is the stream's last.
     Fields(u32, Vec<(String, String)>, bool),
-    /// The member gave the stream up, with this code.
+    /// The member reset the stream with this error code.
     Reset(u32, u32),
-    /// The member takes no more streams.
+    /// The member accepts no more streams.
     GoAway,
 }
 
 #[derive(Debug)]
 struct Stream {
-    /// What the member takes of it yet.
+    /// The remaining send window.
     window_bytes: i64,
-    /// What waits for a window.
+    /// Bytes waiting for the send window.
     unsent: Vec<u8>,
-    /// Nothing comes after that.
+    /// The stream ends after `unsent`.
     is_last: bool,
-    /// The last DATA has gone.
+    /// The last DATA frame has been sent.
     is_closed: bool,
-    /// What the member may send yet, and what was taken and is not given back.
+    /// The remaining receive window. The next field counts bytes received and not yet returned by a
+    /// window update.
     credit_bytes: i64,
     consumed_bytes: i64,
 }
 
-/// See the file's head.
+/// The client side of one HTTP/2 connection.
 pub struct Http2 {
     options: Http2Options,
     headers: CallHeaders,
     decoder: Decoder,
     output: Vec<u8>,
     inbound: Vec<u8>,
-    /// A header block whose end has not come: its stream, its flags.
+    /// An unfinished header block: its stream, its flags and its bytes so far.
     block: Option<(u32, u8, Vec<u8>)>,
     streams: BTreeMap<u32, Stream>,
     next_stream: u32,
-    /// What a new stream may send at first, by the member's settings.
+    /// The initial send window of a new stream, from the member's settings.
     window_bytes_initial: i64,
-    /// What all streams may send together.
+    /// The remaining send window of the connection.
     window_bytes: i64,
     frame_size_bytes_max: usize,
     credit_bytes: i64,
@@ -80,7 +85,7 @@ pub struct Http2 {
 }
 
 impl Http2 {
-    /// A connection at its beginning: preface and settings are in the output.
+    /// A new connection, with the preface and the settings already in its output.
     pub fn new(manners: Http2Options) -> Http2 {
         let table = if manners.allows_table { HEADER_TABLE_SIZE_BYTES_MAX } else { 0 };
         let mut output = frame::PREFACE.to_vec();
@@ -112,7 +117,7 @@ impl Http2 {
         }
     }
 
-    /// Whether the member's settings came.
+    /// Whether the member's settings have arrived.
     pub fn is_established(&self) -> bool {
         self.is_established
     }
@@ -136,7 +141,7 @@ impl Http2 {
         id
     }
 
-    /// Sends bytes on a stream, as windows let them through.
+    /// Sends bytes on a stream, as far as the windows allow, and queues the rest.
     pub fn send(&mut self, id: u32, bytes: &[u8], is_last: bool) {
         let stream = self.streams.get_mut(&id).expect("streams in use are there");
         assert!(!stream.is_last, "nothing comes after the last");
@@ -145,21 +150,21 @@ impl Http2 {
         self.pump(id);
     }
 
-    /// Gives a stream up.
+    /// Cancels a stream.
     pub fn reset(&mut self, id: u32) {
         if self.streams.remove(&id).is_some() {
-            // CANCEL, which a server never sends.
+            // The error code CANCEL. `ErrorCode` lacks it because the server never sends it.
             let code = 8_u32.to_be_bytes();
             frame::write(kind::RST_STREAM, 0, StreamId(id), &code, &mut self.output);
         }
     }
 
-    /// Time has passed.
+    /// Sends the window updates that are due.
     pub fn tick(&mut self) {
         self.send_window_updates();
     }
 
-    /// Bytes to send.
+    /// Takes the bytes to send.
     pub fn take_output(&mut self) -> Vec<u8> {
         if !self.options.is_slow {
             self.send_window_updates();
@@ -167,8 +172,8 @@ impl Http2 {
         std::mem::take(&mut self.output)
     }
 
-    /// Gives back what was taken, in portions. Not as soon as a frame came: a member that sends
-    /// more than it may would be given the right to while it is read.
+    /// Sends a window update for each window that is at least half consumed. Doing this after every
+    /// frame would hide a member that overruns its window.
     fn send_window_updates(&mut self) {
         let output = &mut self.output;
         let mut portion = |id: u32, taken_bytes: &mut i64, window_bytes: i64| {
@@ -186,7 +191,7 @@ impl Http2 {
         }
     }
 
-    /// Takes bytes of the member.
+    /// Processes bytes received from the member.
     pub fn feed(&mut self, bytes: &[u8], on_event: &mut dyn FnMut(Event)) {
         let mut inbound = std::mem::take(&mut self.inbound);
         inbound.extend_from_slice(bytes);
@@ -248,7 +253,7 @@ impl Http2 {
         self.credit_bytes -= size_bytes;
         assert!(0 <= self.credit_bytes, "more than the connection's window");
         self.consumed_bytes += size_bytes;
-        // Streams that were given up are still sent to for a while.
+        // DATA may still arrive for a while on a stream that was canceled.
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.credit_bytes -= size_bytes;
         assert!(0 <= stream.credit_bytes, "more than the window of stream {id}");
@@ -256,7 +261,8 @@ impl Http2 {
         on_event(Event::Data(id, payload.to_vec()));
     }
 
-    /// A piece of a header block; `flags` are those of its first frame, `now` those of this one.
+    /// Processes a fragment of a header block. `flags` are those of the block's first frame, and
+    /// `now` those of this frame.
     fn on_block(
         &mut self,
         id: u32,
@@ -279,7 +285,7 @@ impl Http2 {
         decoded.expect("a member's header blocks decode");
         let is_last = flags & flag::END_STREAM != 0;
         let known = match is_last {
-            // What was not sent yet nobody reads any more.
+            // The member will not read the rest of the request, so reset the stream.
             true => self.streams.remove(&id).is_some_and(|stream| {
                 if !stream.is_closed {
                     let code = (ErrorCode::NoError as u32).to_be_bytes();
@@ -339,7 +345,7 @@ impl Http2 {
         }
     }
 
-    /// Sends what the windows let through.
+    /// Sends as much of a stream's queued data as the windows allow.
     fn pump(&mut self, id: u32) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         while !stream.is_closed {

@@ -1,10 +1,12 @@
-//! Clients that speak gRPC to the simulated members: their side of HTTP/2, calls and watches over
-//! it, in the model's words.
+//! A gRPC client for the simulator, without I/O.
 //!
-//! `http2` knows frames, windows and header blocks; `session` knows calls; `request` and `answer`
-//! turn the model's words into etcd's messages and back. What a member sends against the protocol
-//! ends the run with the place: bytes of these connections are never lost or changed underway.
-//! Source: RFC 9113, RFC 7541, gRPC over HTTP/2; fact sheet of the etcd v3 API.
+//! `http2` handles frames, flow control and header blocks. `session` handles calls and watches.
+//! `request` and `response` convert between the model's types and etcd's protobuf messages.
+//!
+//! The simulated network never drops or alters bytes on these connections, so any protocol
+//! violation is the member's and causes a panic.
+//!
+//! Source: RFC 9113; RFC 7541; "gRPC over HTTP2".
 
 mod headers;
 pub mod http2;

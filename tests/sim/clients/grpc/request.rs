@@ -1,7 +1,7 @@
-//! What a client asks, as etcd's messages.
+//! Encodes the model's requests as etcd's protobuf messages.
 //!
-//! The generated messages encode here, so that the members' own readers meet another writer.
-//! Source: fact sheet of the etcd v3 API, section 2.
+//! The generated prost types do the encoding, so the server's hand-written decoders are tested
+//! against an independent encoder.
 
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
@@ -14,7 +14,7 @@ use prost::Message;
 use crate::model::watch::WatchSpec;
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 
-/// The method that a request calls, and its message.
+/// The gRPC method and the encoded message for a request.
 pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
     match request {
         Request::Range(one) => (Method::Range, range(one).encode_to_vec()),
@@ -43,7 +43,7 @@ pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
     }
 }
 
-/// A watch under a number.
+/// Encodes a request to create a watch with the given ID.
 pub fn watch(interest: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8> {
     let mut filters = Vec::new();
     if interest.is_without_puts {
@@ -66,7 +66,7 @@ pub fn watch(interest: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8
     pb::WatchRequest { request_union }.encode_to_vec()
 }
 
-/// The question how far the watches of a stream are.
+/// Encodes a progress request for all watches of a stream.
 pub fn progress() -> Vec<u8> {
     let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     pb::WatchRequest { request_union }.encode_to_vec()

@@ -1,8 +1,7 @@
-//! etcd's messages, as what a client is answered.
+//! Decodes etcd's protobuf responses into the model's response types.
 //!
-//! Invariant: a message that does not decode, lacks its header or answers something else ends the
-//! run: a member wrote it.
-//! Source: fact sheet of the etcd v3 API, section 2.
+//! A message that does not decode, lacks its header or has the wrong type is a server bug, so it
+//! panics.
 
 use api::{Event, EventType, KeyValue, KvList};
 use net::etcd::method::Method;
@@ -12,7 +11,7 @@ use prost::Message;
 
 use crate::model::{OpResponse, RangeResponse, Response};
 
-/// Revision and answer in the message of a call.
+/// Decodes the response to `method` into its header revision and its body.
 pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
     match method {
         Method::Range => {
@@ -73,19 +72,19 @@ fn lease_response(method: Method, message: &[u8]) -> (i64, Response) {
     }
 }
 
-/// A message of a watch stream.
+/// Decodes a message of a watch stream.
 pub fn watch(message: &[u8]) -> pb::WatchResponse {
     decode(message)
 }
 
-/// The revision that a watch's message stands at.
+/// The revision in a response header.
 pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     let header = header.as_ref().expect("every answer has a header");
     assert_ne!((header.cluster_id, header.member_id), (0, 0), "somebody answers");
     header.revision
 }
 
-/// An event of a watch.
+/// Converts a watch event.
 pub fn event(event: &mvccpb::Event) -> Event<'_> {
     let event_type = match event.r#type() {
         mvccpb::event::EventType::Put => EventType::Put,
@@ -118,7 +117,7 @@ fn range(told: pb::RangeResponse) -> RangeResponse {
     RangeResponse { kvs: kvs(&told.kvs), is_more: told.more, count: told.count }
 }
 
-/// Headers of single operations name a revision and nobody.
+/// The header of an operation within a transaction has a revision but no cluster or member ID.
 fn op_revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("every answer has a header").revision
 }

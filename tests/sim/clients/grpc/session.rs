@@ -1,8 +1,11 @@
-//! Calls and one watch over a connection, in the model's words.
+//! A simulated client's gRPC connection: carries unary calls, lease renewals and one watch, using
+//! the model's request and response types.
 //!
-//! Invariants: a call is told once what came of it, or never; renewals on one stream are answered
-//! in their order.
-//! Source: gRPC over HTTP/2, "Responses"; fact sheet of the etcd v3 API, sections 2 and 3.
+//! Invariants:
+//! - Each call gets at most one result.
+//! - Renewals on one stream complete in the order in which they were sent.
+//!
+//! Source: "gRPC over HTTP2", section "Responses".
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -19,20 +22,20 @@ use crate::model::{Failure, Request};
 use crate::sim::clients::protocol::Incoming;
 use crate::sim::random::Random;
 
-/// How a client calls.
+/// How a client uses gRPC.
 #[derive(Clone, Debug)]
 pub struct GrpcOptions {
-    /// How it uses the protocol below.
+    /// How the client uses HTTP/2.
     pub http2: Http2Options,
-    /// Its calls need a leader.
+    /// Calls carry the `hasleader` metadata.
     pub requires_leader: bool,
     /// Each renewal has a stream of its own.
     pub has_stream_per_renewal: bool,
 }
 
 impl GrpcOptions {
-    /// Those of some client. One that takes in much at a time (`is_vast`) has windows to match:
-    /// through small ones a read of everything takes a round trip for each.
+    /// Draws random options. A client that receives much data (`is_vast`) gets large windows,
+    /// because a read of all keys takes one round trip per window.
     pub fn draw(random: &mut Random, is_vast: bool) -> GrpcOptions {
         let windows: &[(u32, i64)] = match is_vast {
             true => &[(1 << 20, 4 << 20), (4 << 20, 200_000)],
@@ -53,14 +56,14 @@ impl GrpcOptions {
     }
 }
 
-/// What runs on a stream.
+/// What a stream is used for.
 #[derive(Debug)]
 enum Purpose {
     Call {
         id: u64,
         method: Method,
     },
-    /// Calls whose answers come in this order.
+    /// The IDs of the outstanding renewals, oldest first.
     Renewals(VecDeque<u64>),
     Watch,
 }
@@ -68,12 +71,12 @@ enum Purpose {
 #[derive(Debug)]
 struct Stream {
     purpose: Purpose,
-    /// What came of a message that is not whole.
+    /// The bytes of an incomplete message.
     partial: Vec<u8>,
     responses: usize,
 }
 
-/// See the file's head.
+/// The client side of one gRPC connection.
 pub struct Session {
     options: GrpcOptions,
     http2: Http2,
@@ -92,11 +95,11 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The number of the only watch, by the client's choice.
+/// The ID that the client chooses for its only watch.
 const WATCH_ID: i64 = 7;
 
 impl Session {
-    /// A connection at its beginning.
+    /// A new connection.
     pub fn new(habits: GrpcOptions) -> Session {
         Session {
             http2: Http2::new(habits.http2.clone()),
@@ -109,32 +112,32 @@ impl Session {
         }
     }
 
-    /// Whether requests may be made.
+    /// Whether the handshake is complete, so that requests may be sent.
     pub fn is_established(&self) -> bool {
         self.http2.is_established()
     }
 
-    /// How it calls.
+    /// The options of this connection.
     pub fn options(&self) -> &GrpcOptions {
         &self.options
     }
 
-    /// Whether the member takes more calls.
+    /// Whether the member accepts more calls.
     pub fn accepts_calls(&self) -> bool {
         !self.is_over
     }
 
-    /// Time has passed.
+    /// Sends the window updates that are due.
     pub fn tick(&mut self) {
         self.http2.tick();
     }
 
-    /// Bytes to send.
+    /// Takes the bytes to send.
     pub fn take_output(&mut self) -> Vec<u8> {
         self.http2.take_output()
     }
 
-    /// Makes a call, with so many milliseconds of time if there is a limit.
+    /// Starts a call, optionally with a deadline, and returns its ID.
     pub fn call(&mut self, request: &Request, timeout_ms: Option<u64>) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
@@ -161,7 +164,8 @@ impl Session {
         id
     }
 
-    /// Gives a call up, and nothing is told of it any more; not if it shares its stream.
+    /// Cancels a call, which then gets no result. Returns false if the call is a renewal or has
+    /// ended.
     pub fn abandon(&mut self, id: u64) -> bool {
         let is_it =
             |purpose: &Purpose| matches!(purpose, Purpose::Call { id: of, .. } if *of == id);
@@ -180,7 +184,7 @@ impl Session {
         self.send(stream, &request::watch(interest, start_revision, WATCH_ID), false);
     }
 
-    /// Asks the watch how far it is.
+    /// Requests a progress notification for the watch.
     pub fn request_progress(&mut self) {
         if let Some(stream) = self.watch {
             self.send(stream, &request::progress(), false);
@@ -206,7 +210,7 @@ impl Session {
         self.http2.send(stream, &bytes, is_last);
     }
 
-    /// Takes bytes of the member.
+    /// Processes bytes received from the member.
     pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) {
         let mut events = Vec::new();
         self.http2.feed(bytes, &mut |event| events.push(event));
@@ -221,7 +225,7 @@ impl Session {
                 Event::GoAway => self.is_over = true,
             }
         }
-        // What is under way is answered before the member closes.
+        // After GOAWAY the member still completes the calls in flight.
         if self.is_over && self.streams.is_empty() {
             on_said(Incoming::Finished);
         }
@@ -261,7 +265,7 @@ impl Session {
         let revision = response::revision(&told.header);
         let is_for_all = told.watch_id == -1 && !told.created && !told.canceled;
         if told.watch_id == -1 && told.created && told.canceled {
-            // There is no watch, so nothing to judge.
+            // The watch was refused, so there is nothing to check.
             return on_said(Incoming::Finished);
         }
         assert!(told.watch_id == WATCH_ID || is_for_all, "told of another watch: {told:?}");
@@ -305,14 +309,14 @@ impl Session {
         self.end(id, failure, on_said);
     }
 
-    /// A stream is over.
+    /// Handles the end of a stream.
     fn end(&mut self, id: u32, failure: Option<Failure>, on_said: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.remove(&id) else { return };
         assert!(failure.is_some() || stream.partial.is_empty(), "an answer was cut off");
         match stream.purpose {
             Purpose::Call { id, .. } => match failure {
                 None => assert_eq!(stream.responses, 1, "no answer, and all is well"),
-                // A status behind an answer takes it back, which no member does.
+                // A member never sends an error status after a response.
                 Some(failure) => {
                     assert_eq!(stream.responses, 0, "answered, then {failure:?}");
                     on_said(Incoming::Failed { id, failure });
@@ -353,7 +357,7 @@ fn decode_percents(text: &str) -> String {
     String::from_utf8(bytes).expect("a status message is text")
 }
 
-/// What a client says itself when it does not know.
+/// The gRPC status code that the client reports when a stream is reset.
 const UNAVAILABLE: u32 = 14;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The client's side against the shipped one: one member, no world.
+//! Tests the simulated gRPC client against the real server code in a single `SimMember`.
 
 use api::{EventType, KvList};
 use shard::input::{ConnectionId, ListenerKind};
@@ -27,7 +27,7 @@ impl Fixture {
         talk
     }
 
-    /// Bytes flow both ways, by small pieces, until there are none.
+    /// Moves bytes both ways, in small pieces, until neither side has any to send.
     fn exchange(&mut self) {
         loop {
             self.session.tick();
