@@ -51,12 +51,12 @@ impl Compactions {
 ///
 /// # Errors
 /// The first call that contradicts the compactions.
-pub fn check(history: &History, marks: &Compactions) -> Result<(), Violation> {
+pub fn check(history: &History, compactions: &Compactions) -> Result<(), Violation> {
     for call in &history.calls {
         match &call.request {
-            Request::Compact { revision, .. } => check_compaction(call, *revision, marks)?,
+            Request::Compact { revision, .. } => check_compaction(call, *revision, compactions)?,
             Request::Range(range) if 0 < range.revision => {
-                check_read(call, &[range.revision], marks)?;
+                check_read(call, &[range.revision], compactions)?;
             }
             Request::Txn(txn) => {
                 let named = |op: &Op| match op {
@@ -66,7 +66,7 @@ pub fn check(history: &History, marks: &Compactions) -> Result<(), Violation> {
                 let ops = txn.success.iter().chain(&txn.failure);
                 let revisions: Vec<i64> = ops.filter_map(named).collect();
                 if !revisions.is_empty() {
-                    check_read(call, &revisions, marks)?;
+                    check_read(call, &revisions, compactions)?;
                 }
             }
             _ => {}
@@ -75,11 +75,15 @@ pub fn check(history: &History, marks: &Compactions) -> Result<(), Violation> {
     Ok(())
 }
 
-fn check_compaction(call: &Call, revision: i64, marks: &Compactions) -> Result<(), Violation> {
+fn check_compaction(
+    call: &Call,
+    revision: i64,
+    compactions: &Compactions,
+) -> Result<(), Violation> {
     let is_wrong = match &call.outcome {
-        Outcome::Done { .. } => revision <= marks.lower_bound(call.invoked_us),
+        Outcome::Done { .. } => revision <= compactions.lower_bound(call.invoked_us),
         Outcome::Refused(failure) if failure.is(COMPACTED) => {
-            marks.upper_bound(call.returned_us) < revision
+            compactions.upper_bound(call.returned_us) < revision
         }
         _ => false,
     };
@@ -89,15 +93,15 @@ fn check_compaction(call: &Call, revision: i64, marks: &Compactions) -> Result<(
     Ok(())
 }
 
-fn check_read(call: &Call, revisions: &[i64], marks: &Compactions) -> Result<(), Violation> {
+fn check_read(call: &Call, revisions: &[i64], compactions: &Compactions) -> Result<(), Violation> {
     let oldest = *revisions.iter().min().expect("the caller names some");
     let is_wrong = match &call.outcome {
         // A transaction may have taken its other branch.
         Outcome::Done { .. } if matches!(call.request, Request::Txn(_)) => false,
         Outcome::Done { .. } if call.request.is_serializable() => false,
-        Outcome::Done { .. } => oldest < marks.lower_bound(call.invoked_us),
+        Outcome::Done { .. } => oldest < compactions.lower_bound(call.invoked_us),
         Outcome::Refused(failure) if failure.is(COMPACTED) => {
-            marks.upper_bound(call.returned_us) <= oldest
+            compactions.upper_bound(call.returned_us) <= oldest
         }
         _ => false,
     };
@@ -130,9 +134,9 @@ mod tests {
     }
 
     fn read(revision: i64, times: (u64, u64), is_done: bool) -> Call {
-        let answer = Response::Range(RangeResponse::default());
+        let response = Response::Range(RangeResponse::default());
         let outcome = match is_done {
-            true => Outcome::Done { revision: 9, response: answer },
+            true => Outcome::Done { revision: 9, response },
             false => Outcome::Refused(COMPACTED.into()),
         };
         call(Request::Range(Range { revision, ..Range::key(b"a") }), times, outcome)

@@ -41,13 +41,13 @@ pub struct Replay {
 ///
 /// # Errors
 /// The first revision that contradicts a call or has no author.
-pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, Violation> {
-    let mut told: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
+pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Replay, Violation> {
+    let mut acknowledged: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for (slot, call) in history.calls.iter().enumerate() {
         match &call.outcome {
             Outcome::Done { revision, .. } if call.is_effective() => {
-                told.entry(*revision).or_default().push(slot);
+                acknowledged.entry(*revision).or_default().push(slot);
             }
             Outcome::Unknown if is_write(&call.request) => unknown.push(slot),
             _ => {}
@@ -55,19 +55,19 @@ pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, 
     }
     let known = known_times(history);
     let mut claims = Matching::default();
-    let mut truth = Replay { store: Store::default(), authors: BTreeMap::new() };
-    for events in heard.chunk_by(|one, other| one.mod_revision == other.mod_revision) {
-        let next = truth.store.revision() + 1;
+    let mut replayed = Replay { store: Store::default(), authors: BTreeMap::new() };
+    for events in observed.chunk_by(|one, other| one.mod_revision == other.mod_revision) {
+        let next = replayed.store.revision() + 1;
         let revision = events[0].mod_revision;
         if revision != next {
             let what = format!("revision {next} was never heard of, but {revision} was");
             return Err(Violation::new(CHECK, what));
         }
-        let slots = told.remove(&revision).unwrap_or_default();
-        match known_author(history, &truth.store, &slots, events)? {
-            Some((maker, made)) => {
-                truth.authors.insert(next, maker);
-                truth.store.commit(made);
+        let slots = acknowledged.remove(&revision).unwrap_or_default();
+        match known_author(history, &replayed.store, &slots, events)? {
+            Some((author, made)) => {
+                replayed.authors.insert(next, author);
+                replayed.store.commit(made);
                 continue;
             }
             None => {
@@ -75,39 +75,39 @@ pub fn replay(history: &History, heard: &[ObservedEvent<'_>]) -> Result<Replay, 
                 let known_us = known.range(next..).next().map_or(NEVER_US, |(_, us)| *us);
                 let makes = |slot: &usize| {
                     let call = &history.calls[*slot];
-                    let evaluated = truth.store.evaluate(&call.request, next - 1);
+                    let evaluated = replayed.store.evaluate(&call.request, next - 1);
                     call.invoked_us <= known_us
                         && evaluated.is_ok_and(|evaluated| is_same(&evaluated.events, events))
                 };
-                let able = unknown.iter().copied().filter(makes).collect();
-                if !claims.add(next, able) {
+                let candidates = unknown.iter().copied().filter(makes).collect();
+                if !claims.add(next, candidates) {
                     let what = format!("nobody asked for revision {next}: {events:?}");
                     return Err(Violation::new(CHECK, what));
                 }
             }
         }
-        let store = &truth.store;
+        let store = &replayed.store;
         let previous = |key: &[u8]| store.key_at(key, next - 1).cloned();
-        let as_event = |heard: &ObservedEvent<'_>| Event {
-            key: heard.key.to_vec(),
-            kv: heard.kv.as_ref().map(|kv| Arc::new(Kv::of(kv))),
-            previous: previous(heard.key),
+        let as_event = |observed: &ObservedEvent<'_>| Event {
+            key: observed.key.to_vec(),
+            kv: observed.kv.as_ref().map(|kv| Arc::new(Kv::of(kv))),
+            previous: previous(observed.key),
         };
         let events = events.iter().map(as_event).collect();
-        truth.store.commit(events);
+        replayed.store.commit(events);
     }
     let claimed = claims.assigned.iter().map(|(slot, revision)| (*revision, Author::Call(*slot)));
-    truth.authors.extend(claimed);
-    if let Some((revision, slots)) = told.first_key_value() {
+    replayed.authors.extend(claimed);
+    if let Some((revision, slots)) = acknowledged.first_key_value() {
         let what = format!(
             "revision {revision} was acknowledged and is gone: {:?}; the last one is {}",
             history.calls[slots[0]],
-            truth.store.revision()
+            replayed.store.revision()
         );
         return Err(Violation::new(CHECK, what));
     }
-    assert!(FIRST_REVISION <= truth.store.revision());
-    Ok(truth)
+    assert!(FIRST_REVISION <= replayed.store.revision());
+    Ok(replayed)
 }
 
 /// For each revision in a response, the earliest time at which a client saw it or a later one.
@@ -145,20 +145,20 @@ struct Matching {
 
 impl Matching {
     /// Assigns an author to one more revision. Returns false if no assignment exists.
-    fn add(&mut self, revision: i64, able: Vec<usize>) -> bool {
-        self.candidates.insert(revision, able);
+    fn add(&mut self, revision: i64, candidates: Vec<usize>) -> bool {
+        self.candidates.insert(revision, candidates);
         self.augment(revision, &mut BTreeSet::new())
     }
 
-    fn augment(&mut self, revision: i64, asked: &mut BTreeSet<usize>) -> bool {
-        let able = self.candidates[&revision].clone();
-        if let Some(free) = able.iter().find(|slot| !self.assigned.contains_key(slot)) {
+    fn augment(&mut self, revision: i64, visited: &mut BTreeSet<usize>) -> bool {
+        let candidates = self.candidates[&revision].clone();
+        if let Some(free) = candidates.iter().find(|slot| !self.assigned.contains_key(slot)) {
             self.assigned.insert(*free, revision);
             return true;
         }
-        for slot in able {
+        for slot in candidates {
             let other = self.assigned[&slot];
-            if asked.insert(slot) && self.augment(other, asked) {
+            if visited.insert(slot) && self.augment(other, visited) {
                 self.assigned.insert(slot, revision);
                 return true;
             }
@@ -172,11 +172,11 @@ impl Matching {
 fn known_author(
     history: &History,
     store: &Store,
-    told: &[usize],
+    acknowledged: &[usize],
     events: &[ObservedEvent<'_>],
 ) -> Result<Option<(Author, Vec<Event>)>, Violation> {
     let at = store.revision();
-    match told {
+    match acknowledged {
         [] => {}
         [slot] => {
             let call = &history.calls[*slot];
@@ -214,25 +214,25 @@ fn verify_response(
         let what = format!("{call:?} should change {:?}, changed {events:?}", evaluated.events);
         return Err(Violation::new(CHECK, what));
     }
-    let Outcome::Done { revision, response: answer } = &call.outcome else { return Ok(()) };
-    if (evaluated.revision, &evaluated.response) != (*revision, answer) {
+    let Outcome::Done { revision, response } = &call.outcome else { return Ok(()) };
+    if (evaluated.revision, &evaluated.response) != (*revision, response) {
         let what = format!("{call:?} should be answered {evaluated:?}");
         return Err(Violation::new(CHECK, what));
     }
     Ok(())
 }
 
-fn is_same(events: &[Event], heard: &[ObservedEvent<'_>]) -> bool {
-    let is_one = |(event, heard): (&Event, &ObservedEvent<'_>)| {
-        event.key == heard.key && event.kv.as_ref().map(|kv| kv.as_key_value()) == heard.kv
+fn is_same(events: &[Event], observed: &[ObservedEvent<'_>]) -> bool {
+    let is_one = |(event, observed): (&Event, &ObservedEvent<'_>)| {
+        event.key == observed.key && event.kv.as_ref().map(|kv| kv.as_key_value()) == observed.kv
     };
-    events.len() == heard.len() && events.iter().zip(heard).all(is_one)
+    events.len() == observed.len() && events.iter().zip(observed).all(is_one)
 }
 
 /// Whether this is the response to a key-value request, which the model store can evaluate.
-pub(super) fn is_key_value(answer: &Response) -> bool {
+pub(super) fn is_key_value(response: &Response) -> bool {
     matches!(
-        answer,
+        response,
         Response::Range(_) | Response::Put { .. } | Response::Delete { .. } | Response::Txn { .. }
     )
 }
@@ -281,10 +281,10 @@ pub(super) mod tests {
             put("a", "2", (2, 0), None),
             put("a", "never", (3, 0), None),
         ];
-        let heard = vec![observed("a", "1", 2, 2, 1), observed("a", "2", 2, 3, 2)];
-        let truth = replay(&History { calls }, &heard).expect("nothing is wrong");
-        assert_eq!(truth.authors[&2], Author::Call(0));
-        assert_eq!(truth.authors[&3], Author::Call(1));
+        let observed = vec![observed("a", "1", 2, 2, 1), observed("a", "2", 2, 3, 2)];
+        let replayed = replay(&History { calls }, &observed).expect("nothing is wrong");
+        assert_eq!(replayed.authors[&2], Author::Call(0));
+        assert_eq!(replayed.authors[&3], Author::Call(1));
     }
 
     #[test]
@@ -310,44 +310,51 @@ pub(super) mod tests {
         let mut calls = vec![put("a", "1", (0, 1), Some(2)), put("b", "1", (0, 9), Some(4))];
         // The first call may have deleted either key, the second only `a`.
         calls.extend([unknown("c"), unknown("")]);
-        let heard = vec![
+        let observed = vec![
             observed("a", "1", 2, 2, 1),
             gone("a", 3),
             observed("b", "1", 4, 4, 1),
             gone("b", 5),
         ];
-        let truth = replay(&History { calls: calls.clone() }, &heard).expect("there is a way");
-        assert_eq!((truth.authors[&3], truth.authors[&5]), (Author::Call(3), Author::Call(2)));
+        let replayed =
+            replay(&History { calls: calls.clone() }, &observed).expect("there is a way");
+        assert_eq!(
+            (replayed.authors[&3], replayed.authors[&5]),
+            (Author::Call(3), Author::Call(2))
+        );
         calls.pop();
-        let complaint = replay(&History { calls }, &heard).expect_err("one is left over");
-        assert!(complaint.what.contains("nobody asked for revision 5"), "{complaint}");
+        let violation = replay(&History { calls }, &observed).expect_err("one is left over");
+        assert!(violation.what.contains("nobody asked for revision 5"), "{violation}");
     }
 
     #[test]
     fn invalid_histories_are_violations() {
         let one = || vec![put("a", "1", (0, 1), Some(2))];
-        let told = |calls: Vec<Call>, heard: Vec<ObservedEvent<'_>>| {
-            replay(&History { calls }, &heard).expect_err("a violation").what
+        let violation = |calls: Vec<Call>, observed: Vec<ObservedEvent<'_>>| {
+            replay(&History { calls }, &observed).expect_err("a violation").what
         };
-        assert!(told(one(), Vec::new()).contains("is gone"));
+        assert!(violation(one(), Vec::new()).contains("is gone"));
         let other = vec![observed("a", "2", 2, 2, 1)];
-        assert!(told(one(), other).contains("should change"));
-        let nobodys = vec![observed("a", "1", 2, 2, 1), observed("b", "1", 3, 3, 1)];
-        assert!(told(one(), nobodys).contains("nobody asked"));
+        assert!(violation(one(), other).contains("should change"));
+        let unexplained = vec![observed("a", "1", 2, 2, 1), observed("b", "1", 3, 3, 1)];
+        assert!(violation(one(), unexplained).contains("nobody asked"));
         let gap = vec![observed("a", "1", 2, 2, 1), observed("a", "1", 2, 4, 2)];
-        assert!(told(one(), gap).contains("never heard of"));
+        assert!(violation(one(), gap).contains("never heard of"));
         let mut twice = one();
         twice.push(put("b", "1", (0, 1), Some(2)));
         let right = vec![observed("a", "1", 2, 2, 1)];
-        assert!(told(twice, right.clone()).contains("given to two"));
+        assert!(violation(twice, right.clone()).contains("given to two"));
         let mut repeated = right;
         repeated.push(observed("a", "1", 2, 3, 2));
-        assert!(told(one(), repeated).contains("nobody asked"), "an acknowledged write runs once");
+        assert!(
+            violation(one(), repeated).contains("nobody asked"),
+            "an acknowledged write runs once"
+        );
         let mut wrong = one();
         let previous = [KeyValue::default()].into_iter().collect();
         wrong[0].outcome = Outcome::Done { revision: 2, response: Response::Put { previous } };
         let right = vec![observed("a", "1", 2, 2, 1)];
-        assert!(told(wrong, right).contains("should be answered"));
+        assert!(violation(wrong, right).contains("should be answered"));
     }
 
     #[test]
@@ -356,11 +363,11 @@ pub(super) mod tests {
             let mut call = put(key, "1", (0, 1), Some(revision));
             let Request::Put(put) = &mut call.request else { panic!() };
             put.lease = 7;
-            let mut heard = observed(key, "1", revision, revision, 1);
-            heard.kv.as_mut().expect("a put").lease = 7;
-            (call, heard)
+            let mut observed = observed(key, "1", revision, revision, 1);
+            observed.kv.as_mut().expect("a put").lease = 7;
+            (call, observed)
         };
-        let ((a, heard_a), (b, heard_b)) = (attached("a", 2), attached("b", 3));
+        let ((a, observed_a), (b, observed_b)) = (attached("a", 2), attached("b", 3));
         let gone = |key: &'static str| ObservedEvent {
             mod_revision: 4,
             key: key.as_bytes(),
@@ -368,15 +375,15 @@ pub(super) mod tests {
             previous: None,
         };
         let history = History { calls: vec![a, b] };
-        let mut heard = vec![heard_a, heard_b, gone("a"), gone("b")];
-        let truth = replay(&history, &heard).expect("nothing is wrong");
-        assert_eq!(truth.authors[&4], Author::Lease(7));
-        heard.pop();
-        assert!(replay(&history, &heard).is_err(), "half a lease");
+        let mut observed = vec![observed_a, observed_b, gone("a"), gone("b")];
+        let replayed = replay(&history, &observed).expect("nothing is wrong");
+        assert_eq!(replayed.authors[&4], Author::Lease(7));
+        observed.pop();
+        assert!(replay(&history, &observed).is_err(), "half a lease");
         let delete = Request::Delete(Delete { key: b"a".to_vec(), ..Delete::default() });
         let open = Call { request: delete, outcome: Outcome::Unknown, ..put("", "", (1, 0), None) };
         let history = History { calls: [history.calls, vec![open]].concat() };
-        let truth = replay(&history, &heard).expect("the deletion may have happened");
-        assert_eq!(truth.authors[&4], Author::Call(2));
+        let replayed = replay(&history, &observed).expect("the deletion may have happened");
+        assert_eq!(replayed.authors[&4], Author::Call(2));
     }
 }

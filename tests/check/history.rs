@@ -78,23 +78,23 @@ impl Call {
 
     /// Whether the response says that the call changed a key.
     pub fn is_effective(&self) -> bool {
-        let Outcome::Done { response: answer, .. } = &self.outcome else { return false };
-        match answer {
+        let Outcome::Done { response, .. } = &self.outcome else { return false };
+        match response {
             Response::Put { .. } => true,
             Response::Delete { deleted, .. } => 0 < *deleted,
-            Response::Txn { responses: answers, .. } => answers.iter().any(has_changed),
+            Response::Txn { responses, .. } => responses.iter().any(has_changed),
             _ => false,
         }
     }
 }
 
-fn has_changed(answer: &crate::model::OpResponse) -> bool {
+fn has_changed(response: &crate::model::OpResponse) -> bool {
     use crate::model::OpResponse;
-    match answer {
+    match response {
         OpResponse::Range { .. } => false,
         OpResponse::Put { .. } => true,
         OpResponse::Delete { deleted, .. } => 0 < *deleted,
-        OpResponse::Txn { responses: answers, .. } => answers.iter().any(has_changed),
+        OpResponse::Txn { responses, .. } => responses.iter().any(has_changed),
     }
 }
 

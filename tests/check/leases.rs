@@ -127,13 +127,13 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
         (Request::LeaseRevoke { id }, Outcome::Refused(failure)) if failure.is(LEASE_NOT_FOUND) => {
             vec![(*id, LeaseOp::Missing)]
         }
-        (Request::LeaseKeepAlive { .. }, Outcome::Done { response: answer, .. }) => match answer {
+        (Request::LeaseKeepAlive { .. }, Outcome::Done { response, .. }) => match response {
             Response::LeaseKeepAlive { id, ttl_s: 0 } => vec![(*id, LeaseOp::Expired)],
             Response::LeaseKeepAlive { id, .. } => vec![(*id, LeaseOp::Renewed)],
             _ => Vec::new(),
         },
         (Request::LeaseKeepAlive { id }, Outcome::Unknown) => vec![(*id, LeaseOp::MaybeRenewed)],
-        (Request::LeaseTimeToLive { .. }, Outcome::Done { response: answer, .. }) => match answer {
+        (Request::LeaseTimeToLive { .. }, Outcome::Done { response, .. }) => match response {
             Response::LeaseTimeToLive { id, ttl_s: -1, .. } => vec![(*id, LeaseOp::Missing)],
             Response::LeaseTimeToLive { id, .. } => vec![(*id, LeaseOp::Seen)],
             _ => Vec::new(),
@@ -144,8 +144,8 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
         (Request::Put(put), Outcome::Refused(failure)) if failure.is(LEASE_NOT_FOUND) => {
             vec![(put.lease, LeaseOp::Missing)]
         }
-        (Request::Txn(txn), Outcome::Done { response: answer, .. }) => {
-            let Response::Txn { is_success, .. } = answer else { return Vec::new() };
+        (Request::Txn(txn), Outcome::Done { response, .. }) => {
+            let Response::Txn { is_success, .. } = response else { return Vec::new() };
             attached(txn, *is_success).map(|lease| (lease, LeaseOp::Seen)).collect()
         }
         _ => Vec::new(),
@@ -175,18 +175,18 @@ mod tests {
         Call { connection: 1, invoked_us, returned_us, request, outcome }
     }
 
-    fn done(answer: Response) -> Outcome {
-        Outcome::Done { revision: 2, response: answer }
+    fn done(response: Response) -> Outcome {
+        Outcome::Done { revision: 2, response }
     }
 
     fn grant(times: (u64, u64)) -> Call {
-        let answer = Response::LeaseGrant { id: 7, ttl_s: 10 };
-        call(Request::LeaseGrant { id: 7, ttl_s: 10 }, times, done(answer))
+        let response = Response::LeaseGrant { id: 7, ttl_s: 10 };
+        call(Request::LeaseGrant { id: 7, ttl_s: 10 }, times, done(response))
     }
 
     fn renew(times: (u64, u64), ttl_s: i64) -> Call {
-        let answer = Response::LeaseKeepAlive { id: 7, ttl_s };
-        call(Request::LeaseKeepAlive { id: 7 }, times, done(answer))
+        let response = Response::LeaseKeepAlive { id: 7, ttl_s };
+        call(Request::LeaseKeepAlive { id: 7 }, times, done(response))
     }
 
     fn put(times: (u64, u64), is_done: bool) -> Call {

@@ -30,30 +30,30 @@ type Position = i64;
 ///
 /// # Errors
 /// The first call that no order explains.
-pub fn check(history: &History, truth: &Replay) -> Result<(), Violation> {
-    let mut places = Vec::with_capacity(history.calls.len());
-    let made: BTreeMap<usize, i64> = truth
+pub fn check(history: &History, replayed: &Replay) -> Result<(), Violation> {
+    let mut positions = Vec::with_capacity(history.calls.len());
+    let made: BTreeMap<usize, i64> = replayed
         .authors
         .iter()
-        .filter_map(|(revision, maker)| match maker {
+        .filter_map(|(revision, author)| match author {
             Author::Call(slot) => Some((*slot, *revision)),
             Author::Lease(_) => None,
         })
         .collect();
     for (slot, call) in history.calls.iter().enumerate() {
-        let place = match made.get(&slot) {
+        let position = match made.get(&slot) {
             Some(revision) => Some(2 * revision),
-            None => read_position(call, truth)?,
+            None => read_position(call, replayed)?,
         };
-        places.push(place);
+        positions.push(position);
     }
-    let floors = floors(history, &places);
+    let floors = floors(history, &positions);
     for (slot, call) in history.calls.iter().enumerate() {
         let floor = floors[slot];
-        match (&call.outcome, places[slot]) {
-            (_, Some(place)) => verify_order(call, place, floor, history, truth)?,
+        match (&call.outcome, positions[slot]) {
+            (_, Some(position)) => verify_order(call, position, floor, history, replayed)?,
             (Outcome::Refused(failure), None) => {
-                verify_refusal(call, failure, floor, history, truth)?;
+                verify_refusal(call, failure, floor, history, replayed)?;
             }
             _ => {}
         }
@@ -63,28 +63,28 @@ pub fn check(history: &History, truth: &Replay) -> Result<(), Violation> {
 
 /// Returns the position of a successful call that changed nothing, after checking its response
 /// against the model at that position.
-fn read_position(call: &Call, truth: &Replay) -> Result<Option<Position>, Violation> {
-    let Outcome::Done { revision, response: answer } = &call.outcome else { return Ok(None) };
+fn read_position(call: &Call, replayed: &Replay) -> Result<Option<Position>, Violation> {
+    let Outcome::Done { revision, response } = &call.outcome else { return Ok(None) };
     if !is_ordered(&call.request) {
         return Ok(None);
     }
-    if truth.store.revision() < *revision || *revision < FIRST_REVISION {
+    if replayed.store.revision() < *revision || *revision < FIRST_REVISION {
         let what = format!("{call:?} was told a revision that never was");
         return Err(Violation::new(CHECK, what));
     }
-    if let (Request::Range(range), Response::Range(told)) = (&call.request, answer)
-        && truth.store.is_response(range, *revision, told)
+    if let (Request::Range(range), Response::Range(seen)) = (&call.request, response)
+        && replayed.store.is_response(range, *revision, seen)
     {
         return Ok(Some(2 * revision + 1));
     }
-    if is_key_value(answer) {
-        let evaluated = truth.store.evaluate(&call.request, *revision);
-        let is_right = evaluated.as_ref().is_ok_and(|evaluated| {
+    if is_key_value(response) {
+        let evaluated = replayed.store.evaluate(&call.request, *revision);
+        let is_valid = evaluated.as_ref().is_ok_and(|evaluated| {
             evaluated.events.is_empty()
-                && evaluated.response == *answer
+                && evaluated.response == *response
                 && evaluated.revision == *revision
         });
-        if !is_right {
+        if !is_valid {
             let what = format!("{call:?} should be answered {evaluated:?}");
             return Err(Violation::new(CHECK, what));
         }
@@ -93,12 +93,12 @@ fn read_position(call: &Call, truth: &Replay) -> Result<Option<Position>, Violat
 }
 
 /// For each call, the highest position among the calls that returned before it was invoked.
-fn floors(history: &History, places: &[Option<Position>]) -> Vec<Position> {
+fn floors(history: &History, positions: &[Option<Position>]) -> Vec<Position> {
     let calls = &history.calls;
     let mut by_invocation: Vec<usize> = (0..calls.len()).collect();
     by_invocation.sort_by_key(|slot| calls[*slot].invoked_us);
     let mut by_return: Vec<usize> =
-        (0..calls.len()).filter(|slot| places[*slot].is_some()).collect();
+        (0..calls.len()).filter(|slot| positions[*slot].is_some()).collect();
     by_return.retain(|slot| calls[*slot].returned_us != NEVER_US);
     by_return.sort_by_key(|slot| calls[*slot].returned_us);
     let mut returned = by_return.into_iter().peekable();
@@ -108,7 +108,7 @@ fn floors(history: &History, places: &[Option<Position>]) -> Vec<Position> {
         while let Some(earlier) =
             returned.next_if(|earlier| calls[*earlier].returned_us < calls[slot].invoked_us)
         {
-            latest = latest.max(places[earlier].expect("kept above"));
+            latest = latest.max(positions[earlier].expect("kept above"));
         }
         floors[slot] = latest;
     }
@@ -117,23 +117,23 @@ fn floors(history: &History, places: &[Option<Position>]) -> Vec<Position> {
 
 fn verify_order(
     call: &Call,
-    place: Position,
+    position: Position,
     floor: Position,
     history: &History,
-    truth: &Replay,
+    replayed: &Replay,
 ) -> Result<(), Violation> {
-    if place < floor && !call.request.is_serializable() {
+    if position < floor && !call.request.is_serializable() {
         let what = format!(
             "{call:?} stands at revision {}, behind one answered before it was made at {}",
-            place / 2,
+            position / 2,
             floor / 2
         );
         return Err(Violation::new(CHECK, what));
     }
-    if let Some(Author::Call(slot)) = truth.authors.get(&(place / 2)) {
-        let maker = &history.calls[*slot];
-        if call.returned_us < maker.invoked_us {
-            let what = format!("{call:?} knew of {maker:?} before it was made");
+    if let Some(Author::Call(slot)) = replayed.authors.get(&(position / 2)) {
+        let author = &history.calls[*slot];
+        if call.returned_us < author.invoked_us {
+            let what = format!("{call:?} knew of {author:?} before it was made");
             return Err(Violation::new(CHECK, what));
         }
     }
@@ -147,20 +147,20 @@ fn verify_refusal(
     failure: &Failure,
     floor: Position,
     history: &History,
-    truth: &Replay,
+    replayed: &Replay,
 ) -> Result<(), Violation> {
     let others = [COMPACTED, LEASE_NOT_FOUND, LEASE_EXISTS, LEARNER, TOO_MANY_REQUESTS];
     if others.iter().any(|known| failure.is(*known)) || !is_store_request(&call.request) {
         return Ok(());
     }
     let oldest = if call.request.is_serializable() { FIRST_REVISION } else { floor / 2 };
-    for revision in oldest..=truth.store.revision() {
-        if let Some(Author::Call(slot)) = truth.authors.get(&revision)
+    for revision in oldest..=replayed.store.revision() {
+        if let Some(Author::Call(slot)) = replayed.authors.get(&revision)
             && call.returned_us < history.calls[*slot].invoked_us
         {
             break;
         }
-        if truth.store.evaluate(&call.request, revision).as_ref() == Err(failure) {
+        if replayed.store.evaluate(&call.request, revision).as_ref() == Err(failure) {
             return Ok(());
         }
     }
@@ -190,16 +190,16 @@ fn verify_connections(history: &History) -> Result<(), Violation> {
     let mut by_invocation = by_return.clone();
     by_invocation.sort_by_key(|call| call.invoked_us);
     for call in &by_return {
-        let told = (call.returned_us, call.revision().expect("kept above"));
-        waiting.entry(call.connection).or_default().push(told);
+        let seen = (call.returned_us, call.revision().expect("kept above"));
+        waiting.entry(call.connection).or_default().push(seen);
     }
-    for told in waiting.values_mut() {
-        told.reverse();
+    for seen in waiting.values_mut() {
+        seen.reverse();
     }
     for call in by_invocation {
-        let told = waiting.get_mut(&call.connection).expect("of this connection");
+        let seen = waiting.get_mut(&call.connection).expect("of this connection");
         while let Some((returned_us, revision)) =
-            told.pop_if(|(returned_us, _)| *returned_us < call.invoked_us)
+            seen.pop_if(|(returned_us, _)| *returned_us < call.invoked_us)
         {
             let entry = newest.entry(call.connection).or_insert((returned_us, revision));
             entry.1 = entry.1.max(revision);
@@ -253,8 +253,8 @@ mod tests {
         let mut calls = vec![put("a", "1", (0, 10), Some(2)), put("a", "2", (20, 30), Some(3))];
         calls.extend(more);
         let history = History { calls };
-        let heard = [observed("a", "1", 2, 2, 1), observed("a", "2", 2, 3, 2)];
-        check(&history, &replay(&history, &heard)?)
+        let observed = [observed("a", "1", 2, 2, 1), observed("a", "2", 2, 3, 2)];
+        check(&history, &replay(&history, &observed)?)
     }
 
     #[test]
@@ -266,17 +266,17 @@ mod tests {
 
     #[test]
     fn invalid_reads_are_violations() {
-        let told = |call: Call| check_calls(vec![call]).expect_err("a violation").what;
-        assert!(told(read((11, 15), 1, 0)).contains("behind one answered"), "a stale read");
-        assert!(told(read((12, 15), 3, 2)).contains("before it was made"), "the future");
-        assert!(told(read((11, 15), 2, 0)).contains("should be answered"), "another value");
-        assert!(told(read((11, 15), 4, 2)).contains("never was"));
+        let violation = |call: Call| check_calls(vec![call]).expect_err("a violation").what;
+        assert!(violation(read((11, 15), 1, 0)).contains("behind one answered"), "a stale read");
+        assert!(violation(read((12, 15), 3, 2)).contains("before it was made"), "the future");
+        assert!(violation(read((11, 15), 2, 0)).contains("should be answered"), "another value");
+        assert!(violation(read((11, 15), 4, 2)).contains("never was"));
     }
 
     #[test]
     fn a_stale_read_after_another_read_is_a_violation() {
-        let complaint = check_calls(vec![read((21, 23), 3, 2), read((24, 26), 2, 1)]);
-        assert!(complaint.expect_err("a violation").what.contains("behind one answered"));
+        let violation = check_calls(vec![read((21, 23), 3, 2), read((24, 26), 2, 1)]);
+        assert!(violation.expect_err("a violation").what.contains("behind one answered"));
     }
 
     #[test]

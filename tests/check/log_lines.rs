@@ -68,9 +68,9 @@ pub fn check(
     level: LogLevel,
     message: &str,
     fields: &[(&'static str, serde_json::Value)],
-    excuses: &[Cause],
+    causes: &[Cause],
 ) -> Result<(), Violation> {
-    check_with(EXPECTED, member, level, (message, fields), excuses)
+    check_with(EXPECTED, member, level, (message, fields), causes)
 }
 
 fn check_with(
@@ -78,17 +78,17 @@ fn check_with(
     member: u64,
     level: LogLevel,
     (message, fields): (&str, &[(&'static str, serde_json::Value)]),
-    excuses: &[Cause],
+    causes: &[Cause],
 ) -> Result<(), Violation> {
     if level < LogLevel::Warn {
         return Ok(());
     }
-    let is_excused = |(excuse, beginning): &(Cause, &str)| {
-        excuses.contains(excuse) && message.starts_with(beginning)
+    let is_expected = |(cause, beginning): &(Cause, &str)| {
+        causes.contains(cause) && message.starts_with(beginning)
     };
     let is_turned_away = HANDSHAKE_REFUSALS.iter().any(|beginning| message.starts_with(beginning))
-        && REASONS.iter().any(|(excuse, reason)| {
-            excuses.contains(excuse)
+        && REASONS.iter().any(|(cause, reason)| {
+            causes.contains(cause)
                 && fields
                     .iter()
                     .any(|(_, value)| value.as_str().is_some_and(|text| text.starts_with(reason)))
@@ -96,12 +96,12 @@ fn check_with(
     // A line that names member 0 means that there was no majority, and the alarm stops all writes.
     // That is not expected.
     let is_outvoted = message == "found data inconsistency with peers"
-        && excuses.contains(&Cause::Divergence)
+        && causes.contains(&Cause::Divergence)
         && fields.iter().all(|(_, value)| *value != serde_json::json!(["0"]));
     if is_outvoted {
         return Ok(());
     }
-    if level == LogLevel::Warn && (is_turned_away || expected.iter().any(is_excused)) {
+    if level == LogLevel::Warn && (is_turned_away || expected.iter().any(is_expected)) {
         return Ok(());
     }
     Err(Violation::new(CHECK, format!("member {member}: {level:?} {message} {fields:?}")))
@@ -114,13 +114,13 @@ mod tests {
     #[test]
     fn unexpected_lines_are_violations() {
         let expected = [(Cause::LostBytes, "peer ")];
-        let judge = |level, message: &str, excuses: &[Cause]| {
-            check_with(&expected, 1, level, (message, &[]), excuses)
+        let check_line = |level, message: &str, causes: &[Cause]| {
+            check_with(&expected, 1, level, (message, &[]), causes)
         };
-        judge(LogLevel::Info, "anything", &[]).expect("no complaint");
-        judge(LogLevel::Warn, "anything", &[Cause::LostBytes]).expect_err("unexpected");
-        judge(LogLevel::Warn, "peer 2 is gone", &[Cause::LostBytes]).expect("excused");
-        judge(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("nothing excuses it");
+        check_line(LogLevel::Info, "anything", &[]).expect("no complaint");
+        check_line(LogLevel::Warn, "anything", &[Cause::LostBytes]).expect_err("unexpected");
+        check_line(LogLevel::Warn, "peer 2 is gone", &[Cause::LostBytes]).expect("excused");
+        check_line(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("nothing excuses it");
         let turned_away = |reason: &str| {
             let fields = [("reason", reason.into())];
             let line = ("refused a peer's connection", &fields[..]);
@@ -128,6 +128,6 @@ mod tests {
         };
         turned_away("Removed").expect("excused");
         turned_away("Cluster { cluster_id: 3 }").expect_err("no reason");
-        judge(LogLevel::Error, "peer 2 is gone", &[Cause::LostBytes]).expect_err("an error");
+        check_line(LogLevel::Error, "peer 2 is gone", &[Cause::LostBytes]).expect_err("an error");
     }
 }

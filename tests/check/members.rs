@@ -37,8 +37,8 @@ pub struct View {
 
 impl Ledger {
     /// A ledger for a cluster with these initial members.
-    pub fn new(founders: &[u64]) -> Ledger {
-        Ledger { added: founders.iter().copied().collect(), ..Ledger::default() }
+    pub fn new(initial_ids: &[u64]) -> Ledger {
+        Ledger { added: initial_ids.iter().copied().collect(), ..Ledger::default() }
     }
 
     /// Records a confirmed addition.
@@ -89,36 +89,36 @@ impl Ledger {
     /// # Errors
     /// The views disagree with each other or with the confirmed changes.
     pub fn check(&self, views: &[View], others: &[View]) -> Result<(), Violation> {
-        let complain = |what: String| Err(Violation::new(CHECK, what));
-        let Some(first) = views.first() else { return complain("nobody is there".to_string()) };
+        let violation = |what: String| Err(Violation::new(CHECK, what));
+        let Some(first) = views.first() else { return violation("nobody is there".to_string()) };
         for view in views {
             if (&view.voters, &view.learners) != (&first.voters, &first.learners) {
-                return complain(format!("{view:x?} knows other members than {first:x?}"));
+                return violation(format!("{view:x?} knows other members than {first:x?}"));
             }
         }
         let present: BTreeSet<u64> = first.voters.iter().chain(&first.learners).copied().collect();
         let running: BTreeSet<u64> = views.iter().map(|view| view.id).collect();
         if present != running {
-            return complain(format!("{present:x?} are members, {running:x?} run as such"));
+            return violation(format!("{present:x?} are members, {running:x?} run as such"));
         }
         if let Some(id) = present.intersection(&self.removed).next() {
-            return complain(format!("member {id:x} was removed and is still there"));
+            return violation(format!("member {id:x} was removed and is still there"));
         }
         let is_lost = |id: &&u64| {
             !present.contains(id) && !self.removed.contains(id) && !self.maybe_removed.contains(id)
         };
         if let Some(id) = self.added.iter().find(is_lost) {
-            return complain(format!("nobody removed member {id:x}, and it is not there"));
+            return violation(format!("nobody removed member {id:x}, and it is not there"));
         }
         let strangers = present.difference(&self.added).count();
         if self.unknown_additions < strangers {
-            return complain(format!("of {present:x?} {strangers} were never added"));
+            return violation(format!("of {present:x?} {strangers} were never added"));
         }
         for other in others {
             // A removed member can only learn of its removal if it knows a current member.
             let knows = other.voters.iter().chain(&other.learners);
             if let Some(id) = knows.clone().find(|id| present.contains(id)) {
-                return complain(format!("member {:x} was removed, knows {id:x}, runs", other.id));
+                return violation(format!("member {:x} was removed, knows {id:x}, runs", other.id));
             }
         }
         Ok(())
@@ -147,15 +147,15 @@ mod tests {
         ledger().check(&with(&[1, 2, 4]), &[]).expect("the removal of 2 was not made");
         ledger().check(&with(&[1, 4]), &[]).expect("it was made");
         ledger().check(&with(&[1, 4]), &[view(3, &[2, 3])]).expect("3 knows nobody");
-        let told = |views: &[View], others: &[View]| {
+        let violation = |views: &[View], others: &[View]| {
             ledger().check(views, others).expect_err("it is wrong").what
         };
-        assert!(told(&with(&[1, 3, 4]), &[]).contains("still there"));
-        assert!(told(&with(&[1]), &[]).contains("nobody removed"));
-        assert!(told(&with(&[1, 4, 5]), &[]).contains("never added"));
-        assert!(told(&with(&[1, 4]), &[view(3, &[1, 3])]).contains("runs"));
-        assert!(told(&[view(1, &[1, 4]), view(4, &[1, 2, 4])], &[]).contains("knows other"));
-        assert!(told(&[view(1, &[1, 4])], &[]).contains("run as such"));
+        assert!(violation(&with(&[1, 3, 4]), &[]).contains("still there"));
+        assert!(violation(&with(&[1]), &[]).contains("nobody removed"));
+        assert!(violation(&with(&[1, 4, 5]), &[]).contains("never added"));
+        assert!(violation(&with(&[1, 4]), &[view(3, &[1, 3])]).contains("runs"));
+        assert!(violation(&[view(1, &[1, 4]), view(4, &[1, 2, 4])], &[]).contains("knows other"));
+        assert!(violation(&[view(1, &[1, 4])], &[]).contains("run as such"));
         let mut open = ledger();
         open.on_addition_unknown();
         open.check(&with(&[1, 4, 5]), &[]).expect("an addition whose outcome was not told");

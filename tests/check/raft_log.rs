@@ -181,40 +181,40 @@ mod tests {
 
     #[test]
     fn consistent_logs_pass() {
-        let mut book = RaftChecker::default();
-        book.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
-        book.on_disk(2, &log(3, 2, 1, &[1, 1, 3])).expect("another uncommitted tail");
-        book.on_disk(1, &log(3, 2, 3, &[1, 1, 3])).expect("the tail was replaced");
-        assert_eq!(book.committed_count(), 3);
-        book.on_leader(1, 2).expect("the first");
-        book.on_leader(1, 2).expect("the same");
-        book.on_leader(2, 3).expect("another term");
+        let mut checker = RaftChecker::default();
+        checker.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
+        checker.on_disk(2, &log(3, 2, 1, &[1, 1, 3])).expect("another uncommitted tail");
+        checker.on_disk(1, &log(3, 2, 3, &[1, 1, 3])).expect("the tail was replaced");
+        assert_eq!(checker.committed_count(), 3);
+        checker.on_leader(1, 2).expect("the first");
+        checker.on_leader(1, 2).expect("the same");
+        checker.on_leader(2, 3).expect("another term");
     }
 
     #[test]
     fn inconsistent_logs_are_violations() {
         let seen = || {
-            let mut book = RaftChecker::default();
-            book.on_leader(1, 2).expect("the first");
-            book.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
-            book
+            let mut checker = RaftChecker::default();
+            checker.on_leader(1, 2).expect("the first");
+            checker.on_disk(1, &log(2, 1, 2, &[1, 1, 2])).expect("the first");
+            checker
         };
-        let told = |result: Result<(), Violation>| result.expect_err("a violation").what;
-        assert!(told(seen().on_leader(2, 2)).contains("two leaders"));
-        let mut book = seen();
-        book.on_status(1, 2, 3, None).expect("no leader");
-        book.on_status(2, 3, 1, Some(3)).expect("it has all three");
-        assert!(told(book.on_status(1, 4, 1, Some(2))).contains("committed before"));
-        assert!(told(seen().on_disk(1, &log(2, 2, 2, &[1, 1, 2]))).contains("vote"));
-        assert!(told(seen().on_disk(1, &log(1, 1, 2, &[1, 1]))).contains("had term 2"));
-        assert!(told(seen().on_disk(2, &log(3, 1, 2, &[1, 3]))).contains("was committed"));
+        let violation = |result: Result<(), Violation>| result.expect_err("a violation").what;
+        assert!(violation(seen().on_leader(2, 2)).contains("two leaders"));
+        let mut checker = seen();
+        checker.on_status(1, 2, 3, None).expect("no leader");
+        checker.on_status(2, 3, 1, Some(3)).expect("it has all three");
+        assert!(violation(checker.on_status(1, 4, 1, Some(2))).contains("committed before"));
+        assert!(violation(seen().on_disk(1, &log(2, 2, 2, &[1, 1, 2]))).contains("vote"));
+        assert!(violation(seen().on_disk(1, &log(1, 1, 2, &[1, 1]))).contains("had term 2"));
+        assert!(violation(seen().on_disk(2, &log(3, 1, 2, &[1, 3]))).contains("was committed"));
         let mut other = log(2, 1, 0, &[1, 1, 2]);
         other.entries[2].data.push(0);
-        assert!(told(seen().on_disk(2, &other)).contains("another entry"));
-        assert!(told(seen().on_disk(2, &log(3, 1, 0, &[1, 2, 2]))).contains("another entry"));
-        assert!(told(seen().on_disk(2, &log(3, 1, 0, &[2, 1]))).contains("follows"));
+        assert!(violation(seen().on_disk(2, &other)).contains("another entry"));
+        assert!(violation(seen().on_disk(2, &log(3, 1, 0, &[1, 2, 2]))).contains("another entry"));
+        assert!(violation(seen().on_disk(2, &log(3, 1, 0, &[2, 1]))).contains("follows"));
         let mut gap = log(2, 1, 0, &[1, 1, 2]);
         gap.entries.remove(1);
-        assert!(told(seen().on_disk(2, &gap)).contains("follows"));
+        assert!(violation(seen().on_disk(2, &gap)).contains("follows"));
     }
 }

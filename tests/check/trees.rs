@@ -48,21 +48,21 @@ impl Trees {
 /// # Errors
 /// The checkpoint does not open, or a page does not match its parent's checksum.
 pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
-    let complain = |what: String| Violation::new(CHECK, format!("member {member}: {what}"));
+    let violation = |what: String| Violation::new(CHECK, format!("member {member}: {what}"));
     let [zero, one] = pages.meta_slots();
     let meta = match choose_meta(&zero, &one) {
         Ok(Some(meta)) => meta,
         Ok(None) => return Ok(false),
         // A power cut tore the very first meta page. The WAL still holds everything.
-        Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => return Ok(false),
-        Err(broken) => return Err(complain(format!("no meta page is whole: {broken:?}"))),
+        Err(corrupt) if corrupt.slots.contains(&SlotState::NeverWritten) => return Ok(false),
+        Err(corrupt) => return Err(violation(format!("no meta page is whole: {corrupt:?}"))),
     };
     let interval = meta.interval;
     let engine = Engine::open(pages, &meta)
-        .map_err(|failure| complain(format!("interval {interval} does not open: {failure:?}")))?;
+        .map_err(|failure| violation(format!("interval {interval} does not open: {failure:?}")))?;
     engine
         .verify()
-        .map_err(|corruption| complain(format!("interval {interval}: {corruption:?}")))?;
+        .map_err(|corruption| violation(format!("interval {interval}: {corruption:?}")))?;
     Ok(true)
 }
 
@@ -95,13 +95,13 @@ mod tests {
         let pages = written();
         assert_eq!(check(1, &pages), Ok(true));
         let count = pages.bytes().len() / PAGE_SIZE_BYTES;
-        let broken = (2..count).filter(|page| {
+        let corrupt = (2..count).filter(|page| {
             let mut pages = pages.clone();
             pages.bytes_mut()[page * PAGE_SIZE_BYTES + 100] ^= 1;
             check(1, &pages).is_err()
         });
         // The other pages are free.
-        assert!(10 < broken.count());
+        assert!(10 < corrupt.count());
     }
 
     #[test]
@@ -117,13 +117,13 @@ mod tests {
         assert!(trees.is_valid);
         trees.on_pages(2, copy).expect("the same bytes");
         let count = pages.bytes().len() / PAGE_SIZE_BYTES;
-        let is_broken = |page: usize| {
+        let is_detected = |page: usize| {
             let breaks = |image: &mut HeapPages| {
                 image.bytes_mut()[page * PAGE_SIZE_BYTES + 100] ^= 1;
                 true
             };
             trees.clone().on_pages(2, breaks).is_err()
         };
-        assert!(10 < (2..count).filter(|page| is_broken(*page)).count());
+        assert!(10 < (2..count).filter(|page| is_detected(*page)).count());
     }
 }

@@ -45,34 +45,35 @@ pub struct WatchHistory {
 ///
 /// # Errors
 /// The first message that violates a guarantee.
-pub fn check(watched: &WatchHistory, store: &Store, marks: &Compactions) -> Result<(), Violation> {
-    let mut judge = Checker {
-        history: watched,
-        store,
-        compactions: marks,
-        next: watched.start_revision,
-        progress: 0,
-    };
+pub fn check(
+    history: &WatchHistory,
+    store: &Store,
+    compactions: &Compactions,
+) -> Result<(), Violation> {
+    let mut checker =
+        Checker { history, store, compactions, next: history.start_revision, progress: 0 };
     let mut is_over = false;
-    for (slot, (at_us, told)) in watched.messages.iter().enumerate() {
+    for (slot, (at_us, received)) in history.messages.iter().enumerate() {
         if is_over {
-            return judge.violation(format!("{told:?} came after its end"));
+            return checker.violation(format!("{received:?} came after its end"));
         }
-        if (slot == 0) != matches!(told, WatchMessage::Created(_)) {
-            return judge.violation(format!("{told:?} is message {slot}"));
+        if (slot == 0) != matches!(received, WatchMessage::Created(_)) {
+            return checker.violation(format!("{received:?} is message {slot}"));
         }
-        match told {
-            WatchMessage::Created(revision) => judge.on_created(*revision)?,
-            WatchMessage::Events(revision, events) => judge.on_events(*at_us, *revision, events)?,
-            WatchMessage::Progress(revision) => judge.on_progress(*revision)?,
+        match received {
+            WatchMessage::Created(revision) => checker.on_created(*revision)?,
+            WatchMessage::Events(revision, events) => {
+                checker.on_events(*at_us, *revision, events)?
+            }
+            WatchMessage::Progress(revision) => checker.on_progress(*revision)?,
             WatchMessage::Canceled(revision) => {
                 is_over = true;
-                judge.on_canceled(*at_us, *revision)?;
+                checker.on_canceled(*at_us, *revision)?;
             }
         }
     }
-    if watched.is_complete && !is_over {
-        judge.verify_nothing_missed(store.revision(), "at the end")?;
+    if history.is_complete && !is_over {
+        checker.verify_nothing_missed(store.revision(), "at the end")?;
     }
     Ok(())
 }
@@ -89,9 +90,9 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     fn violation(&self, what: String) -> Result<(), Violation> {
-        let WatchHistory { spec: interest, start_revision, .. } = self.history;
+        let WatchHistory { spec, start_revision, .. } = self.history;
         let next = self.next;
-        let what = format!("watch of {interest:?} from {start_revision}, now at {next}: {what}");
+        let what = format!("watch of {spec:?} from {start_revision}, now at {next}: {what}");
         Err(Violation::new(CHECK, what))
     }
 
@@ -105,8 +106,13 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn on_events(&mut self, at_us: u64, header: i64, told: &EventList) -> Result<(), Violation> {
-        let events: Vec<ObservedEvent<'_>> = told.iter().map(ObservedEvent::of).collect();
+    fn on_events(
+        &mut self,
+        at_us: u64,
+        header: i64,
+        received: &EventList,
+    ) -> Result<(), Violation> {
+        let events: Vec<ObservedEvent<'_>> = received.iter().map(ObservedEvent::of).collect();
         let Some(last) = events.last() else {
             return self.violation("a message without events".to_string());
         };
@@ -125,14 +131,14 @@ impl Checker<'_> {
             if rest.len() < expected.len() {
                 return self.violation(format!("revision {revision} was torn: {events:?}"));
             }
-            let (told, later) = rest.split_at(expected.len());
+            let (received, later) = rest.split_at(expected.len());
             let is_same = !expected.is_empty()
-                && told.iter().zip(&expected).all(|(told, expected)| {
-                    told.mod_revision == revision && self.matches(at_us, told, expected)
+                && received.iter().zip(&expected).all(|(received, expected)| {
+                    received.mod_revision == revision && self.matches(at_us, received, expected)
                 });
             if !is_same {
                 let expected = self.expected_events(revision);
-                return self.violation(format!("told {told:?}, which is {expected:?}"));
+                return self.violation(format!("told {received:?}, which is {expected:?}"));
             }
             self.next = revision + 1;
             rest = later;
@@ -140,19 +146,20 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn matches(&self, at_us: u64, told: &ObservedEvent<'_>, expected: &Event) -> bool {
-        let expected = self.history.spec.observe(expected, told.mod_revision);
-        let may_be_gone = || told.mod_revision <= self.compactions.upper_bound(at_us);
-        told.key == expected.key
-            && told.kv == expected.kv
-            && (told.previous == expected.previous || told.previous.is_none() && may_be_gone())
+    fn matches(&self, at_us: u64, received: &ObservedEvent<'_>, expected: &Event) -> bool {
+        let expected = self.history.spec.observe(expected, received.mod_revision);
+        let may_be_gone = || received.mod_revision <= self.compactions.upper_bound(at_us);
+        received.key == expected.key
+            && received.kv == expected.kv
+            && (received.previous == expected.previous
+                || received.previous.is_none() && may_be_gone())
     }
 
     /// The events of a revision that this watch should receive.
     fn expected_events(&self, revision: i64) -> Vec<ObservedEvent<'_>> {
-        let interest = &self.history.spec;
-        let events = interest.events(self.store, revision);
-        events.map(|event| interest.observe(event, revision)).collect()
+        let spec = &self.history.spec;
+        let events = spec.events(self.store, revision);
+        events.map(|event| spec.observe(event, revision)).collect()
     }
 
     fn on_progress(&mut self, revision: i64) -> Result<(), Violation> {
@@ -224,23 +231,27 @@ mod tests {
 
     /// The events of a revision as the test's watch receives them.
     fn at(revision: i64) -> EventList {
-        let (interest, store) = (spec(), store());
-        let heard = interest
-            .events(&store, revision)
-            .map(|event| interest.observe(event, revision).as_api_event());
-        heard.collect()
+        let (spec, store) = (spec(), store());
+        let observed =
+            spec.events(&store, revision).map(|event| spec.observe(event, revision).as_api_event());
+        observed.collect()
     }
 
     fn joined(lists: &[EventList]) -> EventList {
         lists.iter().flat_map(|list| list.iter()).collect()
     }
 
-    fn check_messages(told: Vec<WatchMessage>, marks: &Compactions) -> Result<(), Violation> {
-        let told =
-            std::iter::once(WatchMessage::Created(1)).chain(told).map(|told| (9, told)).collect();
-        let watched =
-            WatchHistory { spec: spec(), start_revision: 2, messages: told, is_complete: true };
-        check(&watched, &store(), marks)
+    fn check_messages(
+        received: Vec<WatchMessage>,
+        compactions: &Compactions,
+    ) -> Result<(), Violation> {
+        let received = std::iter::once(WatchMessage::Created(1))
+            .chain(received)
+            .map(|received| (9, received))
+            .collect();
+        let history =
+            WatchHistory { spec: spec(), start_revision: 2, messages: received, is_complete: true };
+        check(&history, &store(), compactions)
     }
 
     #[test]
@@ -251,34 +262,35 @@ mod tests {
         };
         check_messages(all(vec![at(2), at(3), at(5)]), &none).expect("one by one");
         check_messages(all(vec![joined(&[at(2), at(3)]), at(5)]), &none).expect("several at once");
-        let mut told = all(vec![at(2), at(3)]);
-        told.extend([WatchMessage::Progress(4), WatchMessage::Events(5, at(5))]);
-        check_messages(told, &none).expect("with progress");
+        let mut received = all(vec![at(2), at(3)]);
+        received.extend([WatchMessage::Progress(4), WatchMessage::Events(5, at(5))]);
+        check_messages(received, &none).expect("with progress");
     }
 
     #[test]
     fn invalid_watches_are_violations() {
         let none = Compactions::default();
         let events = |events| WatchMessage::Events(5, events);
-        let told =
-            |told: Vec<WatchMessage>| check_messages(told, &none).expect_err("a violation").what;
-        assert!(told(vec![events(at(2)), events(at(3))]).contains("missed"), "reliable");
-        assert!(told(vec![events(at(3)), events(at(5))]).contains("missed"), "ordered");
+        let violation = |received: Vec<WatchMessage>| {
+            check_messages(received, &none).expect_err("a violation").what
+        };
+        assert!(violation(vec![events(at(2)), events(at(3))]).contains("missed"), "reliable");
+        assert!(violation(vec![events(at(3)), events(at(5))]).contains("missed"), "ordered");
         let twice = vec![events(at(2)), events(at(2)), events(at(3)), events(at(5))];
-        assert!(told(twice).contains("came twice"), "unique");
+        assert!(violation(twice).contains("came twice"), "unique");
         let half = |slot: usize| events(at(3).iter().skip(slot).take(1).collect());
         let torn = vec![events(at(2)), half(0), half(1)];
-        assert!(told(torn).contains("torn"), "atomic");
+        assert!(violation(torn).contains("torn"), "atomic");
         let early = vec![events(at(2)), WatchMessage::Progress(3)];
-        assert!(told(early).contains("before progress"), "bookmarkable");
+        assert!(violation(early).contains("before progress"), "bookmarkable");
         let back = vec![events(at(2)), events(at(3)), WatchMessage::Progress(2)];
-        assert!(told(back).contains("went back"));
+        assert!(violation(back).contains("went back"));
         let without = at(3);
         let without = without.iter().map(|event| api::Event { prev_kv: None, ..event }).collect();
-        assert!(told(vec![events(at(2)), events(without)]).contains("which is"), "prev_kv");
+        assert!(violation(vec![events(at(2)), events(without)]).contains("which is"), "prev_kv");
         let over = vec![events(at(2)), WatchMessage::Canceled(0), events(at(3))];
-        assert!(told(over).contains("after its end"));
-        assert!(told(vec![WatchMessage::Canceled(9)]).contains("canceled by compaction"));
-        assert!(told(vec![WatchMessage::Events(1, at(2))]).contains("header"));
+        assert!(violation(over).contains("after its end"));
+        assert!(violation(vec![WatchMessage::Canceled(9)]).contains("canceled by compaction"));
+        assert!(violation(vec![WatchMessage::Events(1, at(2))]).contains("header"));
     }
 }

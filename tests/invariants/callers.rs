@@ -23,15 +23,15 @@ fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String 
 /// Sends a request and returns the response, which must arrive without time passing.
 fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
     let connection = send(group, slot, token, call, body);
-    let answer = received(group, slot, connection);
-    assert!(!answer.is_empty(), "{call} {body} is not answered");
-    answer
+    let response = received(group, slot, connection);
+    assert!(!response.is_empty(), "{call} {body} is not answered");
+    response
 }
 
 fn login(group: &mut Group, slot: usize, name: &str) -> String {
     let body = format!(r#"{{"name":"{name}","password":"pw"}}"#);
-    let answer = call_now(group, slot, "", "auth/authenticate", &body);
-    let (_, token) = answer.split_once(r#""token":""#).unwrap_or_else(|| panic!("{answer}"));
+    let response = call_now(group, slot, "", "auth/authenticate", &body);
+    let (_, token) = response.split_once(r#""token":""#).unwrap_or_else(|| panic!("{response}"));
     token.split_once('"').expect("the text ends").0.to_string()
 }
 
@@ -53,8 +53,8 @@ fn group() -> Group {
         ("auth/role/grant", r#"{"name":"r","perm":{"permType":"READWRITE","key":"YQ=="}}"#),
         ("auth/user/grant", r#"{"user":"ann","role":"r"}"#),
     ] {
-        let answer = call_now(&mut group, leader, "", call, body);
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{call}: {answer}");
+        let response = call_now(&mut group, leader, "", call, body);
+        assert!(response.starts_with("HTTP/1.1 200 "), "{call}: {response}");
     }
     group
 }
@@ -73,8 +73,8 @@ fn make_lag(group: &mut Group, leader: usize, follower: usize) {
 
 fn enable(group: &mut Group) {
     let leader = group.leader().expect("it serves");
-    let answer = call_now(group, leader, "", "auth/enable", "{}");
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let response = call_now(group, leader, "", "auth/enable", "{}");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
 #[test]
@@ -115,12 +115,12 @@ fn a_lagging_member_refuses_anonymous_calls_once_auth_is_enabled() {
         ("auth/user/add", r#"{"name":"eve","password":"pw"}"#),
         ("auth/disable", "{}"),
     ];
-    let asked = calls.map(|(call, body)| (call, send(&mut group, follower, "", call, body)));
+    let connections = calls.map(|(call, body)| (call, send(&mut group, follower, "", call, body)));
     group.hold_inbound(follower, false);
     group.pump();
-    for (call, connection) in asked {
-        let said = received(&mut group, follower, connection);
-        assert!(said.contains(NO_USER), "{call}: {said}");
+    for (call, connection) in connections {
+        let response = received(&mut group, follower, connection);
+        assert!(response.contains(NO_USER), "{call}: {response}");
     }
 }
 
@@ -134,13 +134,13 @@ fn a_revoked_permission_is_refused_at_a_lagging_member() {
     let revoke = r#"{"name":"ann","role":"r"}"#;
     let revoked = call_now(&mut group, leader, &root, "auth/user/revoke", revoke);
     assert!(revoked.starts_with("HTTP/1.1 200 "), "{revoked}");
-    let asked = [("kv/put", PUT), ("kv/range", GET)]
+    let connections = [("kv/put", PUT), ("kv/range", GET)]
         .map(|(call, body)| (call, send(&mut group, follower, &ann, call, body)));
     group.hold_inbound(follower, false);
     group.pump();
-    for (call, connection) in asked {
-        let said = received(&mut group, follower, connection);
-        assert!(said.contains("permission denied"), "{call}: {said}");
+    for (call, connection) in connections {
+        let response = received(&mut group, follower, connection);
+        assert!(response.contains("permission denied"), "{call}: {response}");
     }
     // Changing the password invalidates the tokens issued for the old one.
     let change = r#"{"name":"ann","password":"another"}"#;
@@ -163,8 +163,8 @@ fn only_root_may_call_downgrade() {
     ];
     for (body, what_comes) in bodies {
         for (token, want) in [("", NO_USER), (&ann, "permission denied"), (&root, what_comes)] {
-            let said = call_now(&mut group, leader, token, "maintenance/downgrade", body);
-            assert!(said.contains(want), "{body}: {said}");
+            let response = call_now(&mut group, leader, token, "maintenance/downgrade", body);
+            assert!(response.contains(want), "{body}: {response}");
         }
     }
 }
@@ -177,16 +177,17 @@ fn an_oversized_user_name_is_refused_before_it_is_proposed() {
         let name = "n".repeat(size_bytes);
         for password in [r#""password":"pw""#, r#""options":{"no_password":true}"#] {
             let user = format!(r#"{{"name":"{name}",{password}}}"#);
-            let said = call_now(&mut group, leader, "", "auth/user/add", &user);
-            let is_taken = said.starts_with("HTTP/1.1 200 ") || said.contains("already exists");
-            assert_eq!(is_taken, size_bytes == 1_047_500, "{size_bytes}: {}", &said[..200]);
+            let response = call_now(&mut group, leader, "", "auth/user/add", &user);
+            let is_taken =
+                response.starts_with("HTTP/1.1 200 ") || response.contains("already exists");
+            assert_eq!(is_taken, size_bytes == 1_047_500, "{size_bytes}: {}", &response[..200]);
         }
     }
     enable(&mut group);
     // Every member has applied the entries that were accepted.
     for slot in 0..3 {
-        let said = call_now(&mut group, slot, "", "kv/put", PUT);
-        assert!(said.contains(NO_USER), "{said}");
+        let response = call_now(&mut group, slot, "", "kv/put", PUT);
+        assert!(response.contains(NO_USER), "{response}");
     }
 }
 
@@ -197,19 +198,22 @@ fn bearer_tokens_are_accepted_and_stream_errors_use_the_stream_format() {
     let leader = group.leader().expect("it serves");
     let ann = login(&mut group, leader, "ann");
     for token in [ann.clone(), format!("Bearer {ann}")] {
-        let said = call_now(&mut group, leader, &token, "kv/put", PUT);
-        assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
+        let response = call_now(&mut group, leader, &token, "kv/put", PUT);
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     }
     for (token, code, status) in [("", 3, "400"), ("wrong", 16, "401")] {
         for call in ["lease/keepalive", "maintenance/snapshot"] {
-            let said = call_now(&mut group, leader, token, call, r#"{}"#);
-            assert!(said.starts_with(&format!("HTTP/1.1 {status} ")), "{call}: {said}");
-            assert!(said.contains(&format!(r#"{{"error":{{"code":{code},"#)), "{call}: {said}");
+            let response = call_now(&mut group, leader, token, call, r#"{}"#);
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{call}: {response}");
+            assert!(
+                response.contains(&format!(r#"{{"error":{{"code":{code},"#)),
+                "{call}: {response}"
+            );
         }
     }
     // A request that cannot be parsed gets a plain error, not a stream error.
-    let said = call_now(&mut group, leader, "", "maintenance/snapshot", "{bad");
-    assert!(said.contains("\r\n\r\n{\"code\":3,"), "{said}");
+    let response = call_now(&mut group, leader, "", "maintenance/snapshot", "{bad");
+    assert!(response.contains("\r\n\r\n{\"code\":3,"), "{response}");
 }
 
 #[test]
@@ -221,13 +225,13 @@ fn a_body_may_be_as_large_as_the_largest_request() {
         let value = "QUFB".repeat(groups);
         let spaces = " ".repeat(1_000);
         let body = format!(r#"{{"key":"YQ==",{spaces}"value":"{value}"}}"#);
-        let said = call_now(&mut group, 0, "", "kv/put", &body);
+        let response = call_now(&mut group, 0, "", "kv/put", &body);
         if is_taken {
-            assert!(said.starts_with("HTTP/1.1 200 "), "{groups}: {said}");
+            assert!(response.starts_with("HTTP/1.1 200 "), "{groups}: {response}");
         } else {
-            assert!(said.starts_with("HTTP/1.1 400 "), "{groups}: {said}");
+            assert!(response.starts_with("HTTP/1.1 400 "), "{groups}: {response}");
             let json = r#"{"code":3,"message":"etcdserver: request is too large"}"#;
-            assert!(said.ends_with(json), "{groups}: {said}");
+            assert!(response.ends_with(json), "{groups}: {response}");
         }
     }
 }

@@ -32,7 +32,7 @@ fn fixture(values: usize) -> Fixture {
         let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
         client.call(&mut member, &Request::Put(put)).expect("it is written");
     }
-    let manners = Http2Options {
+    let options = Http2Options {
         uses_table: true,
         allows_table: true,
         window_bytes: 1 << 20,
@@ -41,9 +41,10 @@ fn fixture(values: usize) -> Fixture {
         is_slow: true,
     };
     let connection = member.connect(ListenerKind::Client);
-    let mut talk = Fixture { member, connection, http2: Http2::new(manners), events: Vec::new() };
-    talk.exchange();
-    talk
+    let mut fixture =
+        Fixture { member, connection, http2: Http2::new(options), events: Vec::new() };
+    fixture.exchange();
+    fixture
 }
 
 impl Fixture {
@@ -54,9 +55,9 @@ impl Fixture {
             let is_quiet = asked.is_empty();
             self.member.receive(self.connection, asked);
             self.member.settle();
-            let told = self.member.take_sent(self.connection);
-            self.http2.feed(&told, &mut |event| self.events.push(event));
-            if is_quiet && told.is_empty() {
+            let received = self.member.take_sent(self.connection);
+            self.http2.feed(&received, &mut |event| self.events.push(event));
+            if is_quiet && received.is_empty() {
                 return;
             }
         }
@@ -130,61 +131,62 @@ fn everything() -> pb::RangeRequest {
 
 #[test]
 fn five_thousand_watch_streams_do_not_block_calls() {
-    let mut talk = fixture(0);
-    let streams: Vec<u32> = (0..5_000).map(|_| talk.open(Method::Watch)).collect();
+    let mut fixture = fixture(0);
+    let streams: Vec<u32> = (0..5_000).map(|_| fixture.open(Method::Watch)).collect();
     for &stream in &streams {
-        talk.send(stream, &create(), false);
+        fixture.send(stream, &create(), false);
     }
-    talk.exchange();
-    let put = talk.put();
-    assert_eq!(talk.status(put), Some("0"));
-    let told: Vec<pb::WatchResponse> = talk.messages(streams[4_999]);
-    assert!(told[0].created && told[1].events.len() == 1, "{told:?}");
+    fixture.exchange();
+    let put = fixture.put();
+    assert_eq!(fixture.status(put), Some("0"));
+    let received: Vec<pb::WatchResponse> = fixture.messages(streams[4_999]);
+    assert!(received[0].created && received[1].events.len() == 1, "{received:?}");
 }
 
 #[test]
 fn a_half_closed_watch_stream_ends_with_its_last_watch() {
-    let mut talk = fixture(0);
-    let [done, alive, empty] = [0; 3].map(|_| talk.open(Method::Watch));
-    talk.send(done, &create(), false);
-    talk.send(alive, &create(), false);
-    talk.send(alive, &create(), false);
-    talk.exchange();
+    let mut fixture = fixture(0);
+    let [done, alive, empty] = [0; 3].map(|_| fixture.open(Method::Watch));
+    fixture.send(done, &create(), false);
+    fixture.send(alive, &create(), false);
+    fixture.send(alive, &create(), false);
+    fixture.exchange();
     // This is how jetcd closes a watcher.
-    talk.send(done, &cancel(0), true);
-    talk.send(alive, &cancel(0), true);
-    talk.http2.send(empty, &[], true);
-    talk.exchange();
+    fixture.send(done, &cancel(0), true);
+    fixture.send(alive, &cancel(0), true);
+    fixture.http2.send(empty, &[], true);
+    fixture.exchange();
     assert_eq!(
-        [done, alive, empty].map(|stream| talk.status(stream)),
+        [done, alive, empty].map(|stream| fixture.status(stream)),
         [Some("0"), None, Some("0")]
     );
-    let told: Vec<pb::WatchResponse> = talk.messages(done);
-    assert!(told.last().is_some_and(|last| last.canceled), "{told:?}");
+    let received: Vec<pb::WatchResponse> = fixture.messages(done);
+    assert!(received.last().is_some_and(|last| last.canceled), "{received:?}");
     // As in etcd, a watch continues after its client has half-closed the stream.
-    talk.put();
-    let told: Vec<pb::WatchResponse> = talk.messages(alive);
-    assert!(told.last().is_some_and(|last| last.events.len() == 1), "{told:?}");
+    fixture.put();
+    let received: Vec<pb::WatchResponse> = fixture.messages(alive);
+    assert!(received.last().is_some_and(|last| last.events.len() == 1), "{received:?}");
 }
 
 #[test]
 fn a_connection_closes_only_after_its_last_response_byte() {
-    let mut talk = fixture(50);
-    talk.http2.tick();
-    let list = talk.open(Method::Range);
-    talk.send(list, &everything(), true);
-    talk.exchange();
+    let mut fixture = fixture(50);
+    fixture.http2.tick();
+    let list = fixture.open(Method::Range);
+    fixture.send(list, &everything(), true);
+    fixture.exchange();
     // The client sends GOAWAY, and opens its window for all remaining bytes at once.
     let mut bytes = Vec::new();
     frame::write(kind::GOAWAY, 0, StreamId(0), &[0; 8], &mut bytes);
     frame::write_window_update(StreamId(list), 1 << 24, &mut bytes);
-    talk.member.receive(talk.connection, bytes);
-    talk.member.settle();
-    let told = talk.member.take_sent(talk.connection);
-    assert!(!talk.member.is_connected(talk.connection));
-    let size_bytes: usize = frames(&told).filter(|(of, _)| *of == kind::DATA).map(|it| it.1).sum();
+    fixture.member.receive(fixture.connection, bytes);
+    fixture.member.settle();
+    let received = fixture.member.take_sent(fixture.connection);
+    assert!(!fixture.member.is_connected(fixture.connection));
+    let size_bytes: usize =
+        frames(&received).filter(|(of, _)| *of == kind::DATA).map(|it| it.1).sum();
     assert!(50 * 100_000 - (1 << 20) < size_bytes, "{size_bytes} came of the last four megabytes");
-    assert!(frames(&told).any(|(of, _)| of == kind::HEADERS), "no trailers");
+    assert!(frames(&received).any(|(of, _)| of == kind::HEADERS), "no trailers");
 }
 
 /// Type and size of each frame.
@@ -199,19 +201,20 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (u8, usize)> {
 
 #[test]
 fn an_unread_range_stream_blocks_no_other_call() {
-    let mut talk = fixture(120);
-    let list = talk.open(Method::RangeStream);
-    talk.send(list, &everything(), true);
-    talk.exchange();
-    assert_eq!(talk.status(list), None, "twelve megabytes do not fit into its window");
-    let put = talk.put();
-    assert_eq!(talk.status(put), Some("0"));
-    while talk.status(list).is_none() {
-        talk.http2.tick();
-        talk.exchange();
+    let mut fixture = fixture(120);
+    let list = fixture.open(Method::RangeStream);
+    fixture.send(list, &everything(), true);
+    fixture.exchange();
+    assert_eq!(fixture.status(list), None, "twelve megabytes do not fit into its window");
+    let put = fixture.put();
+    assert_eq!(fixture.status(put), Some("0"));
+    while fixture.status(list).is_none() {
+        fixture.http2.tick();
+        fixture.exchange();
     }
-    let told: Vec<pb::RangeStreamResponse> = talk.messages(list);
-    let parts: Vec<_> = told.into_iter().map(|message| message.range_response.unwrap()).collect();
+    let received: Vec<pb::RangeStreamResponse> = fixture.messages(list);
+    let parts: Vec<_> =
+        received.into_iter().map(|message| message.range_response.unwrap()).collect();
     assert_eq!(parts.iter().map(|part| part.kvs.len()).sum::<usize>(), 120);
     let headers = parts.iter().map(|part| (part.header.is_some(), part.count));
     let last = parts.len() - 1;
@@ -234,6 +237,9 @@ fn a_watch_can_be_canceled_while_its_member_stops() {
     member.shut_down();
     client.cancel(watch);
     client.exchange(&mut member);
-    let said: Vec<_> = client.watch_updates.iter().map(|(_, said)| said).collect();
-    assert!(matches!(said[..], [WatchUpdate::Created(_), WatchUpdate::Canceled(..)]), "{said:?}");
+    let updates: Vec<_> = client.watch_updates.iter().map(|(_, update)| update).collect();
+    assert!(
+        matches!(updates[..], [WatchUpdate::Created(_), WatchUpdate::Canceled(..)]),
+        "{updates:?}"
+    );
 }

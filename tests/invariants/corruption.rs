@@ -136,8 +136,8 @@ impl Single {
         assert!(signs == [signs[0]; 5], "{signs:?}");
         if signs[0] {
             assert!(0 < self.member.metric(Scalar::PagesCorrupt));
-            let complaints = &self.member.warnings;
-            assert!(complaints.iter().any(|line| names_remedy(line)), "{complaints:?}");
+            let warnings = &self.member.warnings;
+            assert!(warnings.iter().any(|line| names_remedy(line)), "{warnings:?}");
         }
         signs[0]
     }
@@ -201,8 +201,8 @@ fn a_read_error_is_reported_as_such_and_other_writes_continue() {
     pages.iter().for_each(|page| storage.pages.make_unreadable(PageNumber(*page)));
     let mut single = Single::start(storage).unwrap();
     assert!(single.is_alarmed(), "the scrub finds it before any client does");
-    let complaints = single.member.warnings.join("\n");
-    assert!(complaints.contains("read error") && !complaints.contains("checksum"), "{complaints}");
+    let warnings = single.member.warnings.join("\n");
+    assert!(warnings.contains("read error") && !warnings.contains("checksum"), "{warnings}");
     single.put(b"other", b"value").unwrap();
 }
 
@@ -236,11 +236,11 @@ fn no_corrupt_page_aborts_a_start_or_goes_unreported() {
     let single = Single::filled();
     let freelist_kinds = [PageKind::Bitmap, PageKind::Index, PageKind::Pending].map(|it| it as u8);
     let freelist = single.pages(|page| freelist_kinds.contains(&header(page).kind));
-    let whole = single.member.kill();
+    let intact = single.member.kill();
     assert!(3 <= freelist.len());
     let (mut alarmed, mut harmless) = (0, 0);
-    for page in 0..(whole.pages.bytes().len() / PAGE_SIZE_BYTES) as u64 {
-        let mut storage = whole.clone();
+    for page in 0..(intact.pages.bytes().len() / PAGE_SIZE_BYTES) as u64 {
+        let mut storage = intact.clone();
         storage.pages.page_mut(PageNumber(page))[2_000] ^= 1;
         if page < 2 || freelist.contains(&page) {
             assert_intact(storage, &format!("meta or freelist page {page}"));
@@ -263,20 +263,20 @@ fn no_corrupt_page_aborts_a_start_or_goes_unreported() {
 
 #[test]
 fn wal_corruption_that_the_checkpoint_covers_does_not_prevent_a_start() {
-    let whole = Single::filled().member.kill();
-    let recovered = recover(&whole.wal).unwrap();
-    let (end, applied) = (recovered.end, newest_meta(&whole).applied_index);
+    let intact = Single::filled().member.kill();
+    let recovered = recover(&intact.wal).unwrap();
+    let (end, applied) = (recovered.end, newest_meta(&intact).applied_index);
     let group = &recovered.groups[&GroupId(1)];
     assert!(group.state.checkpoint.index < applied && applied < group.state.last.index);
     let first_needed =
         format!("value-{:04}-", applied - (group.state.last.index - KEYS as u64) - 10);
-    let file = whole.clone().wal.file_mut(end.segment()).clone();
+    let file = intact.clone().wal.file_mut(end.segment()).clone();
     let covered = file.chunks(BLOCK_SIZE_BYTES).position(|block| holds(block, &first_needed));
     let covered_bytes = (covered.unwrap() as u64 - 4) * BLOCK_BYTES;
     let mut refusals = 0;
     // The first block is the head of the only segment.
     for offset in (0..end.offset_bytes()).step_by(BLOCK_SIZE_BYTES) {
-        let mut storage = whole.clone();
+        let mut storage = intact.clone();
         let is_read_error = (offset / BLOCK_BYTES).is_multiple_of(2);
         match is_read_error {
             true => storage.wal.break_block(WalPosition::new(end.segment(), offset)),
@@ -325,12 +325,12 @@ fn a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
     };
     let mut member = SimMember::start(config, Single::filled().member.kill(), 1_000_000).unwrap();
     (0..2_000).for_each(|_| member.advance(2_000));
-    let whole = member.kill();
-    let current = recover(&whole.wal).unwrap().end.segment();
+    let intact = member.kill();
+    let current = recover(&intact.wal).unwrap().end.segment();
     assert!(SegmentId(1) < current);
-    for file in whole.wal.segments() {
+    for file in intact.wal.segments() {
         for size_bytes in [0, 5_000, 40_960] {
-            let mut storage = whole.clone();
+            let mut storage = intact.clone();
             storage.wal.truncate(file.id, size_bytes);
             let what = format!("segment {} cut to {size_bytes}", file.id.0);
             if file.id < current || (current < file.id && size_bytes == 40_960) {

@@ -124,16 +124,16 @@ fn breaks_reads(engine: &Engine<HeapPages>) -> bool {
 /// Reads all keys from a member and compares them with the model.
 fn assert_reads(group: &mut Group, slot: usize, model: &Model) {
     let mut client = group.connect(slot);
-    let (_, answer) = group.call(slot, &mut client, &Request::Range(all())).expect("it is read");
-    let Answer::Range(range) = answer else { panic!("{answer:?}") };
+    let (_, response) = group.call(slot, &mut client, &Request::Range(all())).expect("it is read");
+    let Answer::Range(range) = response else { panic!("{response:?}") };
     let read: Model = range.kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())).collect();
     assert_eq!(range.count as usize, model.len());
     assert!(read == *model, "member {slot} reads something else");
 }
 
 fn repairs(group: &mut Group, slot: usize) -> usize {
-    let complaints = &group.member(slot).warnings;
-    complaints.iter().filter(|line| line.contains("a broken page was repaired")).count()
+    let warnings = &group.member(slot).warnings;
+    warnings.iter().filter(|line| line.contains("a broken page was repaired")).count()
 }
 
 /// Asserts that all members have the same meta pages, and that every page that reads need is
@@ -150,16 +150,16 @@ fn assert_equal_pages(group: &mut Group) {
 fn a_read_waits_until_its_page_is_repaired_from_a_peer() {
     let (mut group, model) = written(3);
     for slot in 0..3 {
-        let whole = pages(&mut group, slot);
-        let concerned = pages_that(&whole, breaks_reads);
+        let intact = pages(&mut group, slot);
+        let concerned = pages_that(&intact, breaks_reads);
         assert!(20 < concerned.len(), "only {} pages", concerned.len());
         // These include leaves, branches and overflow pages.
-        let broken: Vec<u64> = concerned.iter().step_by(9).copied().collect();
-        broken.iter().for_each(|page| group.member(slot).alter_page(*page));
+        let corrupt: Vec<u64> = concerned.iter().step_by(9).copied().collect();
+        corrupt.iter().for_each(|page| group.member(slot).alter_page(*page));
         assert_reads(&mut group, slot, &model);
-        assert!(pages(&mut group, slot).bytes() == whole.bytes(), "repaired on the disk");
+        assert!(pages(&mut group, slot).bytes() == intact.bytes(), "repaired on the disk");
         let repaired = repairs(&mut group, slot);
-        assert!(0 < repaired && repaired <= broken.len());
+        assert!(0 < repaired && repaired <= corrupt.len());
         assert_eq!(group.member(slot).warnings.len(), repaired, "one line a page");
         let written = group.member(slot).storage().staging.bytes().len();
         assert_eq!(written, 0, "nothing is left in the side file");
@@ -179,8 +179,8 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
         let hundred: Vec<_> = (0..100).map(|_| put(&last, b"again")).collect();
         write(&mut group, leader, &mut client, &hundred);
         model.insert(last.clone(), b"again".to_vec());
-        let whole = pages(&mut group, slot);
-        let concerned = pages_that(&whole, breaks_reads);
+        let intact = pages(&mut group, slot);
+        let concerned = pages_that(&intact, breaks_reads);
         concerned.iter().step_by(3).for_each(|page| group.member(slot).alter_page(*page));
         // Too few writes to advance the other members by two checkpoint intervals.
         let some: Vec<_> =
@@ -207,25 +207,25 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
 fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
     let (mut group, model) = written(3);
     let leader = group.leader().unwrap();
-    let whole = pages(&mut group, leader);
-    let concerned = pages_that(&whole, breaks_reads);
-    let broken = concerned[concerned.len() / 2];
+    let intact = pages(&mut group, leader);
+    let concerned = pages_that(&intact, breaks_reads);
+    let corrupt = concerned[concerned.len() / 2];
     // The same page is corrupt on all members.
-    (0..3).for_each(|slot| group.member(slot).alter_page(broken));
+    (0..3).for_each(|slot| group.member(slot).alter_page(corrupt));
     let mut client = group.connect(leader);
     let failure = group.call(leader, &mut client, &Request::Range(all())).unwrap_err();
     assert!(failure.message.contains("corrupt cluster"), "{failure:?}");
-    let complaints = &group.member(leader).warnings;
-    assert!(complaints.iter().any(|line| line.contains("on no other member")), "{complaints:?}");
+    let warnings = &group.member(leader).warnings;
+    assert!(warnings.iter().any(|line| line.contains("on no other member")), "{warnings:?}");
     assert!(group.http_get(leader, ListenerKind::Client, "/health").contains("ALARM CORRUPT"));
     let one = RangeRequest { key: b"key-0000", ..RangeRequest::default() };
     group.call(leader, &mut client, &Request::Range(one)).expect("that is on another page");
     // One member's copy becomes valid again. The others fetch it when they retry.
-    group.member(0).alter_page(broken);
+    group.member(0).alter_page(corrupt);
     group.advance(11_000_000);
     for slot in 0..3 {
         assert_reads(&mut group, slot, &model);
-        assert!(pages(&mut group, slot).bytes() == whole.bytes());
+        assert!(pages(&mut group, slot).bytes() == intact.bytes());
     }
     group.run_until("the alarm clears", |group| {
         group.http_get(leader, ListenerKind::Client, "/health").contains("\"health\":\"true\"")
@@ -236,11 +236,11 @@ fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
 fn a_page_that_an_unreachable_member_may_have_is_not_reported_lost() {
     let (mut group, model) = written(3);
     let follower = group.follower();
-    let whole = pages(&mut group, follower);
-    let concerned = pages_that(&whole, breaks_reads);
-    let broken = concerned[concerned.len() / 2];
+    let intact = pages(&mut group, follower);
+    let concerned = pages_that(&intact, breaks_reads);
+    let corrupt = concerned[concerned.len() / 2];
     group.isolate(follower, true);
-    group.member(follower).alter_page(broken);
+    group.member(follower).alter_page(corrupt);
     let mut client = group.connect(follower);
     let read = Request::Range(RangeRequest { serializable: true, ..all() });
     // The first read is refused after waiting, and the second at once.
@@ -251,16 +251,16 @@ fn a_page_that_an_unreachable_member_may_have_is_not_reported_lost() {
     group.isolate(follower, false);
     group.advance(11_000_000);
     assert_reads(&mut group, follower, &model);
-    assert!(pages(&mut group, follower).bytes() == whole.bytes());
+    assert!(pages(&mut group, follower).bytes() == intact.bytes());
 }
 
 #[test]
 fn a_start_that_needs_a_corrupt_page_joins_raft_only_after_the_repair() {
     let (mut group, model) = written(3);
-    let whole = pages(&mut group, 0);
-    let count = whole.bytes().len() / PAGE_SIZE_BYTES;
+    let intact = pages(&mut group, 0);
+    let count = intact.bytes().len() / PAGE_SIZE_BYTES;
     let is_needed = |page: &u64| {
-        let mut altered = whole.clone();
+        let mut altered = intact.clone();
         altered.bytes_mut()[*page as usize * PAGE_SIZE_BYTES + 2_000] ^= 1;
         opened(altered).is_none()
     };
@@ -286,16 +286,16 @@ fn a_start_that_needs_a_corrupt_page_joins_raft_only_after_the_repair() {
 fn the_start_up_scrub_repairs_pages_that_no_request_reads() {
     let (mut group, _) = written(3);
     let follower = group.follower();
-    let whole = pages(&mut group, follower);
-    let concerned = pages_that(&whole, |engine| engine.verify().is_err());
-    let broken: Vec<u64> = concerned.iter().step_by(11).copied().collect();
-    kill_and_alter(&mut group, follower, &broken);
+    let intact = pages(&mut group, follower);
+    let concerned = pages_that(&intact, |engine| engine.verify().is_err());
+    let corrupt: Vec<u64> = concerned.iter().step_by(11).copied().collect();
+    kill_and_alter(&mut group, follower, &corrupt);
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
     // No client reads or writes.
     group.advance(10_000_000);
     let repaired = repairs(&mut group, follower);
-    assert!(10 < repaired && repaired <= broken.len(), "{repaired} of {}", broken.len());
+    assert!(10 < repaired && repaired <= corrupt.len(), "{repaired} of {}", corrupt.len());
     let engine = opened(pages(&mut group, follower)).expect("the checkpoint opens");
     engine.verify().expect("no page is broken");
 }
@@ -304,14 +304,14 @@ fn the_start_up_scrub_repairs_pages_that_no_request_reads() {
 fn a_write_that_needs_a_corrupt_page_is_refused_before_it_is_proposed() {
     let (mut group, mut model) = written(1);
     let concerned = pages_that(&pages(&mut group, 0), breaks_reads);
-    let broken = concerned[concerned.len() / 2];
-    kill_and_alter(&mut group, 0, &[broken]);
+    let corrupt = concerned[concerned.len() / 2];
+    kill_and_alter(&mut group, 0, &[corrupt]);
     group.start(0);
     group.run_until("it serves", |group| group.member(0).is_serving);
     group.advance(5_000_000);
-    let complaints = group.member(0).warnings.clone();
-    let said = complaints.iter().filter(|line| line.contains("could not be repaired"));
-    assert_eq!(said.count(), 1, "{complaints:?}");
+    let warnings = group.member(0).warnings.clone();
+    let matching = warnings.iter().filter(|line| line.contains("could not be repaired"));
+    assert_eq!(matching.count(), 1, "{warnings:?}");
     // A write that needs the page is refused before it is proposed. Once in the log, it would halt
     // the member.
     let mut client = group.connect(0);
@@ -328,7 +328,7 @@ fn a_write_that_needs_a_corrupt_page_is_refused_before_it_is_proposed() {
     }
     assert!(0 < refused && refused < KEYS / 4, "{refused} refused");
     // The page is intact at the next start, so the scrub finds nothing.
-    kill_and_alter(&mut group, 0, &[broken]);
+    kill_and_alter(&mut group, 0, &[corrupt]);
     group.start(0);
     group.run_until("it serves", |group| group.member(0).is_serving);
     group.advance(5_000_000);
@@ -342,10 +342,10 @@ fn lost_peer_records_are_reported_and_written_again() {
     let follower = group.follower();
     group.advance(100_000);
     group.kill(follower);
-    let whole = group.stored(follower).clone();
+    let intact = group.stored(follower).clone();
     // Find a bit that corrupts the payload of a frame and leaves its header intact.
     let loses_notes = |offset: &usize| {
-        let mut altered = whole.clone();
+        let mut altered = intact.clone();
         altered.wal.flip(*offset as u64);
         recover(&altered.wal).is_ok_and(|recovered| {
             let is_damaged = recovered.groups.values().any(|group| group.state.is_corrupt);
@@ -353,13 +353,13 @@ fn lost_peer_records_are_reported_and_written_again() {
         })
     };
     let offset = (0..1 << 20).step_by(128).find(loses_notes).expect("notes are in some frame");
-    let mut altered = whole.clone();
+    let mut altered = intact.clone();
     altered.wal.flip(offset as u64);
     group.restore(follower, altered);
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
-    let complaints = group.member(follower).warnings.clone();
-    assert!(complaints.iter().any(|line| line.contains("births")), "{complaints:?}");
+    let warnings = group.member(follower).warnings.clone();
+    assert!(warnings.iter().any(|line| line.contains("births")), "{warnings:?}");
     group.advance(100_000);
     let noted = recover(&group.member(follower).storage().wal).unwrap().metadata;
     assert_eq!(noted.len(), 2, "each of the others is noted again");
@@ -379,8 +379,8 @@ fn left_without_pages(
     let few: Vec<_> = (0..20).map(|_| put(&last, b"again")).collect();
     write(&mut group, leader, &mut client, &few);
     model.insert(last.clone(), b"again".to_vec());
-    let whole = pages(&mut group, follower);
-    let concerned = pages_that(&whole, breaks_reads);
+    let intact = pages(&mut group, follower);
+    let concerned = pages_that(&intact, breaks_reads);
     concerned.iter().step_by(2).for_each(|page| group.member(follower).alter_page(*page));
     let others = [leader, 3 - leader - follower];
     others.iter().for_each(|other| group.hold(follower, *other, true));
@@ -388,8 +388,8 @@ fn left_without_pages(
     others.iter().for_each(|other| group.hold(follower, *other, false));
     group.advance(4_000_000);
     group.run_until("it is where the others are", |group| caught_up(group, [leader, follower]));
-    let complaints = &group.member(follower).warnings;
-    assert!(complaints.iter().any(|line| line.contains("no entry is applied")), "{complaints:?}");
+    let warnings = &group.member(follower).warnings;
+    assert!(warnings.iter().any(|line| line.contains("no entry is applied")), "{warnings:?}");
     assert_reads(&mut group, follower, &model);
     (group, model, [leader, follower])
 }
@@ -504,9 +504,9 @@ fn a_compaction_over_corrupt_pages_does_not_end_a_single_member() {
     assert_eq!(message, "etcdserver: request timed out");
     group.advance(20_000_000);
     assert_reads(&mut group, 0, &model);
-    let complaints = &group.member(0).warnings;
-    let said = complaints.iter().filter(|line| line.contains("is not removed")).count();
-    assert!((2..=4).contains(&said), "{complaints:?}");
+    let warnings = &group.member(0).warnings;
+    let matching = warnings.iter().filter(|line| line.contains("is not removed")).count();
+    assert!((2..=4).contains(&matching), "{warnings:?}");
     // The member also survives its next start.
     group.kill(0);
     group.start(0);
@@ -530,29 +530,29 @@ fn a_watch_over_corrupt_history_is_served_after_the_repair() {
             ..WatchCreateRequest::default()
         };
         let id = group.send(slot, &mut client, &Request::WatchCreate(watch));
-        let mut told = Vec::new();
+        let mut revisions = Vec::new();
         for _ in 0..3_000 {
             client.credit(id, 1 << 20);
             client.flush(group.member(slot));
             group.advance(10_000);
             client.fetch(group.member(slot));
-            for (_, said) in client.watch_updates.drain(..) {
-                if let WatchUpdate::Events(events) = said {
-                    told.extend(events.into_iter().map(|(_, _, revision)| revision));
+            for (_, update) in client.watch_updates.drain(..) {
+                if let WatchUpdate::Events(events) = update {
+                    revisions.extend(events.into_iter().map(|(_, _, revision)| revision));
                 }
             }
-            if 3 * KEYS as usize <= told.len() {
+            if 3 * KEYS as usize <= revisions.len() {
                 break;
             }
         }
         if count == 1 {
             // No other member has the pages, so the member logs a warning and keeps running.
-            let complaints = &group.member(slot).warnings;
-            assert!(complaints.iter().any(|line| line.contains("not served")), "{complaints:?}");
+            let warnings = &group.member(slot).warnings;
+            assert!(warnings.iter().any(|line| line.contains("not served")), "{warnings:?}");
             continue;
         }
         assert!(0 < repairs(&mut group, slot));
-        assert_eq!(told.len(), 3 * KEYS as usize, "every put of the three rounds");
-        assert!(told.windows(2).all(|pair| pair[0] < pair[1]), "in order, each once");
+        assert_eq!(revisions.len(), 3 * KEYS as usize, "every put of the three rounds");
+        assert!(revisions.windows(2).all(|pair| pair[0] < pair[1]), "in order, each once");
     }
 }

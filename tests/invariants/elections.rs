@@ -154,19 +154,19 @@ fn a_member_with_a_stuck_disk_does_not_campaign() {
     let mut other = Scripted::join(&mut member, 3);
     member.hold_disk(true);
     leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
-    let asks = |member: &mut SimMember, other: &mut Scripted| {
+    let campaigns = |member: &mut SimMember, other: &mut Scripted| {
         (0..300).any(|_| {
             member.advance(10_000);
-            let heard = other.received(member);
-            heard.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }))
+            let received = other.received(member);
+            received.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }))
         })
     };
-    assert!(!asks(&mut member, &mut other));
+    assert!(!campaigns(&mut member, &mut other));
     // It does not campaign on TimeoutNow either.
     leader.send_raft(&mut member, 1, Body::TimeoutNow);
     assert_eq!(member.raft_status().role, Role::Follower);
     member.hold_disk(false);
-    assert!(asks(&mut member, &mut other));
+    assert!(campaigns(&mut member, &mut other));
 }
 
 #[test]
@@ -174,13 +174,13 @@ fn bytes_for_a_peer_that_does_not_read_are_bounded() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut reader = Scripted::join(&mut member, 3);
     reader.elect(&mut member);
-    let mut deaf = Scripted::join(&mut member, 2);
+    let mut stalled = Scripted::join(&mut member, 2);
     for _ in 0..20 {
         member.advance(20_000);
         reader.follow(&mut member);
-        deaf.follow(&mut member);
+        stalled.follow(&mut member);
     }
-    member.stall(deaf.connection);
+    member.stall(stalled.connection);
     let value = vec![7; 1 << 20];
     for counter in 1..=32 {
         let mut bytes = Vec::new();
@@ -194,7 +194,7 @@ fn bytes_for_a_peer_that_does_not_read_are_bounded() {
     }
     reader.follow(&mut member);
     assert!(32 < member.raft_status().commit.0, "the other one is a quorum with it");
-    let unread = member.take_sent(deaf.connection).len();
+    let unread = member.take_sent(stalled.connection).len();
     assert!(unread <= 4 * UNSENT_BYTES_MAX, "{unread} bytes were handed to the driver");
     assert!(UNSENT_BYTES_MAX <= unread, "it was sent as much as it may be");
 }
@@ -205,7 +205,7 @@ fn bytes_for_a_peer_that_does_not_read_are_bounded() {
 fn a_watch_that_requires_a_leader_is_not_refused_during_an_election() {
     let mut group = Group::serving(3);
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
-    let manners = Http2Options {
+    let options = Http2Options {
         uses_table: false,
         allows_table: false,
         window_bytes: 65_535,
@@ -213,16 +213,16 @@ fn a_watch_that_requires_a_leader_is_not_refused_during_an_election() {
         is_slow: false,
     };
     let watch = |group: &mut Group| {
-        let mut http2 = Http2::new(manners.clone());
+        let mut http2 = Http2::new(options.clone());
         let id = http2.open("/etcdserverpb.Watch/Watch", &[("hasleader", "true".to_string())]);
-        let interest = WatchSpec {
+        let spec = WatchSpec {
             key: b"a".to_vec(),
             range_end: Vec::new(),
             wants_previous: false,
             is_without_puts: false,
             is_without_deletes: false,
         };
-        let message = request::watch(&interest, 0, 0);
+        let message = request::watch(&spec, 0, 0);
         let size = u32::try_from(message.len()).expect("a short message");
         http2.send(id, &[&[0][..], &size.to_be_bytes(), &message].concat(), false);
         let connection = group.member(follower).connect(ListenerKind::Client);
@@ -253,14 +253,14 @@ fn a_stopping_leader_retries_a_declined_transfer() {
     let mut other = Scripted::join(&mut member, 2);
     other.elect(&mut member);
     member.shut_down();
-    let mut asked = 0;
+    let mut attempts = 0;
     for _ in 0..50 {
         member.advance(10_000);
         for (term, body) in other.received_with_terms(&mut member) {
             match body {
                 // The peer declines, as a member does that must not campaign now.
                 Body::TimeoutNow => {
-                    asked += 1;
+                    attempts += 1;
                     other.queue(term, Body::TransferRequest { target: ReplicaId(MEMBER) });
                 }
                 body => other.acknowledge(term, body),
@@ -268,5 +268,5 @@ fn a_stopping_leader_retries_a_declined_transfer() {
         }
         other.exchange(&mut member);
     }
-    assert!(1 < asked, "it was asked {asked} times");
+    assert!(1 < attempts, "it was asked {attempts} times");
 }

@@ -46,12 +46,12 @@ pub fn url_of(slot: usize) -> String {
 }
 
 pub fn initial_members(count: usize) -> Vec<InitialMember> {
-    let founder = |slot| InitialMember {
+    let member = |slot| InitialMember {
         id: id_of(slot),
         name: format!("m{slot}"),
         peer_urls: vec![url_of(slot)],
     };
-    (0..count).map(founder).collect()
+    (0..count).map(member).collect()
 }
 
 /// The configuration of one of `count` initial members.
@@ -367,8 +367,8 @@ impl Group {
     }
 
     /// Sends a GET on a new connection and returns the response.
-    pub fn http_get(&mut self, slot: usize, door: ListenerKind, path: &str) -> String {
-        self.http(slot, door, &format!("GET {path}"), "")
+    pub fn http_get(&mut self, slot: usize, listener: ListenerKind, path: &str) -> String {
+        self.http(slot, listener, &format!("GET {path}"), "")
     }
 
     /// Sends a JSON body to the gateway and returns the response.
@@ -376,14 +376,14 @@ impl Group {
         self.http(slot, ListenerKind::Client, &format!("POST {path}"), body)
     }
 
-    fn http(&mut self, slot: usize, door: ListenerKind, request: &str, body: &str) -> String {
-        let connection = self.member(slot).connect(door);
+    fn http(&mut self, slot: usize, listener: ListenerKind, request: &str, body: &str) -> String {
+        let connection = self.member(slot).connect(listener);
         let size = body.len();
         let request =
             format!("{request} HTTP/1.1\r\nHost: m{slot}\r\nContent-Length: {size}\r\n\r\n{body}");
         self.member(slot).receive(connection, request.into_bytes());
         self.pump();
-        let answered = self.member(slot).take_sent(connection);
-        String::from_utf8(answered).expect("HTTP is text")
+        let response = self.member(slot).take_sent(connection);
+        String::from_utf8(response).expect("HTTP is text")
     }
 }

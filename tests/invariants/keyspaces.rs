@@ -45,16 +45,16 @@ impl TwoKeyspaces {
     /// `count` initial members that have not been started, and one more slot for a joining member.
     fn new(count: usize) -> TwoKeyspaces {
         let [default, events] = [Group::new(count + 1), Group::new(count + 1)];
-        let mut twins =
+        let mut cluster =
             TwoKeyspaces { default, events, present: (0..count).collect(), syncs: None };
-        for (core, group) in [(DEFAULT, &mut twins.default), (EVENTS, &mut twins.events)] {
+        for (core, group) in [(DEFAULT, &mut cluster.default), (EVENTS, &mut cluster.events)] {
             for config in &mut group.configs {
                 config.origin = MemberOrigin::Initial { members: initial_members(count) };
                 *config = config_on(core, config);
             }
             group.configs[count].origin = MemberOrigin::Joined { members: initial_members(count) };
         }
-        twins
+        cluster
     }
 
     /// `count` initial members that serve both keyspaces.
@@ -64,15 +64,15 @@ impl TwoKeyspaces {
 
     /// Like `serving`, but with WAL syncs that complete in random order.
     fn serving_slowly(count: usize, random: &mut Random) -> TwoKeyspaces {
-        let mut twins = TwoKeyspaces::new(count);
-        twins.syncs = Some(random.fork());
-        twins.started(count)
+        let mut cluster = TwoKeyspaces::new(count);
+        cluster.syncs = Some(random.fork());
+        cluster.started(count)
     }
 
     fn started(mut self, count: usize) -> TwoKeyspaces {
         (0..count).for_each(|slot| self.start(slot));
-        self.run_until("all serve in both", |twins| {
-            serve(&mut twins.default, count) && serve(&mut twins.events, count)
+        self.run_until("all serve in both", |cluster| {
+            serve(&mut cluster.default, count) && serve(&mut cluster.events, count)
         });
         self
     }
@@ -168,7 +168,7 @@ impl TwoKeyspaces {
         let id = self.default.send(leader, &mut client, request);
         loop {
             if let Some(outcome) = self.default.response(leader, &mut client, id) {
-                return outcome.map(|(_, answer)| answer);
+                return outcome.map(|(_, response)| response);
             }
             self.advance(SLICE_US);
         }
@@ -225,23 +225,23 @@ impl TwoKeyspaces {
                 self.start(slot);
             }
         }
-        self.run_until("somebody leads", |twins| {
-            twins.default.leader().is_some() && twins.events.leader().is_some()
+        self.run_until("somebody leads", |cluster| {
+            cluster.default.leader().is_some() && cluster.events.leader().is_some()
         });
     }
 
     /// Waits until every member has the same member list in both keyspaces.
     fn assert_equal_soon(&mut self) {
-        self.run_until("they agree", |twins| {
-            let known: Vec<_> = twins.present.clone().into_iter().collect();
+        self.run_until("they agree", |cluster| {
+            let known: Vec<_> = cluster.present.clone().into_iter().collect();
             known.into_iter().all(|slot| {
-                let is_serving =
-                    twins.default.member(slot).is_serving && twins.events.member(slot).is_serving;
+                let is_serving = cluster.default.member(slot).is_serving
+                    && cluster.events.member(slot).is_serving;
                 if !is_serving {
                     return false;
                 }
-                let there = members(&mut twins.events, slot);
-                there.len() == twins.present.len() && there == members(&mut twins.default, slot)
+                let there = members(&mut cluster.events, slot);
+                there.len() == cluster.present.len() && there == members(&mut cluster.default, slot)
             })
         });
     }
@@ -271,8 +271,8 @@ impl TwoKeyspaces {
 fn members(group: &mut Group, slot: usize) -> Vec<(u64, Vec<String>)> {
     let mut client = group.connect(slot);
     let request = ClusterRequest::MemberList { is_linearizable: false };
-    let (_, answer) = group.call(slot, &mut client, &request).expect("it is local");
-    let Answer::MemberList(members) = answer else { panic!("{answer:?}") };
+    let (_, response) = group.call(slot, &mut client, &request).expect("it is local");
+    let Answer::MemberList(members) = response else { panic!("{response:?}") };
     let known = |member: &Member| (member.id, member.peer_urls.clone());
     members.iter().map(known).collect()
 }
@@ -287,25 +287,26 @@ fn voters(group: &mut Group, slot: usize) -> usize {
 
 #[test]
 fn other_keyspaces_mirror_additions_promotions_and_removals() {
-    let mut twins = TwoKeyspaces::serving(3);
-    let id = twins.add(3, true);
-    twins.advance(SOON_US);
-    let leader = twins.events.leader().unwrap();
-    assert_eq!(members(&mut twins.events, leader).len(), 3, "nobody has heard of it there");
-    twins.start(3);
+    let mut cluster = TwoKeyspaces::serving(3);
+    let id = cluster.add(3, true);
+    cluster.advance(SOON_US);
+    let leader = cluster.events.leader().unwrap();
+    assert_eq!(members(&mut cluster.events, leader).len(), 3, "nobody has heard of it there");
+    cluster.start(3);
     let is_there = |group: &mut Group| group.member(3).is_serving;
-    let is_in_both =
-        |twins: &mut TwoKeyspaces| is_there(&mut twins.default) && is_there(&mut twins.events);
-    twins.run_until("it serves in both", is_in_both);
-    assert_eq!(voters(&mut twins.events, 3), 3, "it learns there as well");
-    twins.change(&ClusterRequest::MemberPromote { id });
-    twins.run_until("it votes there too", |twins| voters(&mut twins.events, 3) == 4);
+    let is_in_both = |cluster: &mut TwoKeyspaces| {
+        is_there(&mut cluster.default) && is_there(&mut cluster.events)
+    };
+    cluster.run_until("it serves in both", is_in_both);
+    assert_eq!(voters(&mut cluster.events, 3), 3, "it learns there as well");
+    cluster.change(&ClusterRequest::MemberPromote { id });
+    cluster.run_until("it votes there too", |cluster| voters(&mut cluster.events, 3) == 4);
 
-    let gone = (0..3).find(|slot| twins.events.leader() == Some(*slot)).expect("a founder leads");
-    twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
-    twins.run_until("it is gone there too", |twins| voters(&mut twins.events, 3) == 3);
+    let gone = (0..3).find(|slot| cluster.events.leader() == Some(*slot)).expect("a founder leads");
+    cluster.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
+    cluster.run_until("it is gone there too", |cluster| voters(&mut cluster.events, 3) == 3);
     for slot in (0..4).filter(|slot| *slot != gone) {
-        assert_eq!(members(&mut twins.events, slot), members(&mut twins.default, slot));
+        assert_eq!(members(&mut cluster.events, slot), members(&mut cluster.default, slot));
     }
 }
 
@@ -313,29 +314,29 @@ fn other_keyspaces_mirror_additions_promotions_and_removals() {
 /// member list before the default keyspace has recorded it.
 #[test]
 fn an_empty_default_member_list_removes_no_member() {
-    let mut twins = TwoKeyspaces::new(3);
-    (0..3).for_each(|slot| twins.events.start(slot));
-    while !serve(&mut twins.events, 3) {
-        twins.events.advance(SLICE_US);
+    let mut cluster = TwoKeyspaces::new(3);
+    (0..3).for_each(|slot| cluster.events.start(slot));
+    while !serve(&mut cluster.events, 3) {
+        cluster.events.advance(SLICE_US);
     }
     for slot in 0..3 {
-        twins.default.start(slot);
-        twins.default.member(slot).hold_disk(true);
+        cluster.default.start(slot);
+        cluster.default.member(slot).hold_disk(true);
     }
     // Complete one sync at a time, so that the other keyspace sees every intermediate state.
-    while !serve(&mut twins.default, 3) {
-        twins.advance(SLICE_US);
+    while !serve(&mut cluster.default, 3) {
+        cluster.advance(SLICE_US);
         for slot in 0..3 {
-            twins.default.member(slot).sync_one();
-            twins.default.pump();
-            twins.forward_between_cores();
+            cluster.default.member(slot).sync_one();
+            cluster.default.pump();
+            cluster.forward_between_cores();
         }
     }
-    (0..3).for_each(|slot| twins.default.member(slot).hold_disk(false));
-    twins.advance(SOON_US);
+    (0..3).for_each(|slot| cluster.default.member(slot).hold_disk(false));
+    cluster.advance(SOON_US);
     for slot in 0..3 {
-        assert_eq!(voters(&mut twins.events, slot), 3);
-        assert_eq!(members(&mut twins.events, slot), members(&mut twins.default, slot));
+        assert_eq!(voters(&mut cluster.events, slot), 3);
+        assert_eq!(members(&mut cluster.events, slot), members(&mut cluster.default, slot));
     }
 }
 
@@ -343,136 +344,137 @@ fn an_empty_default_member_list_removes_no_member() {
 /// applied the removal.
 #[test]
 fn a_removed_member_runs_until_every_keyspace_has_removed_it() {
-    let mut twins = TwoKeyspaces::serving(2);
+    let mut cluster = TwoKeyspaces::serving(2);
     let (stays, goes) = (0, 1);
-    twins.events.isolate(goes, true);
-    twins.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
-    twins.advance(SOON_US);
-    assert_eq!(voters(&mut twins.default, stays), 1);
-    assert_eq!(voters(&mut twins.events, stays), 2, "a quorum takes both");
-    assert!(!twins.default.member(goes).has_exited, "its process has to go on");
-    twins.events.isolate(goes, false);
-    twins.run_until("the process ends", |twins| twins.default.member(1).has_exited);
-    let mut client = twins.events.connect(stays);
+    cluster.events.isolate(goes, true);
+    cluster.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
+    cluster.advance(SOON_US);
+    assert_eq!(voters(&mut cluster.default, stays), 1);
+    assert_eq!(voters(&mut cluster.events, stays), 2, "a quorum takes both");
+    assert!(!cluster.default.member(goes).has_exited, "its process has to go on");
+    cluster.events.isolate(goes, false);
+    cluster.run_until("the process ends", |cluster| cluster.default.member(1).has_exited);
+    let mut client = cluster.events.connect(stays);
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
-    twins.events.call(stays, &mut client, &put).expect("one is a quorum of one");
+    cluster.events.call(stays, &mut client, &put).expect("one is a quorum of one");
 }
 
 /// Only one member has the second keyspace so far, so removing that member would lose its data.
 #[test]
 fn a_member_that_another_keyspace_needs_is_not_removed() {
-    let mut twins = TwoKeyspaces::serving(1);
+    let mut cluster = TwoKeyspaces::serving(1);
     // The first member added never starts, and does not block later changes.
     let absent = "http://absent:2380";
     let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![absent] };
-    twins.change(&add);
-    twins.add(1, false);
-    twins.default.start(1);
-    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
+    cluster.change(&add);
+    cluster.add(1, false);
+    cluster.default.start(1);
+    cluster.run_until("it serves", |cluster| cluster.default.member(1).is_serving);
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
-    let refused = twins.try_to_change(&remove).expect_err("the events would go with it");
+    let refused = cluster.try_to_change(&remove).expect_err("the events would go with it");
     assert!(refused.message.contains("not enough started members"), "{refused:?}");
 
-    twins.events.start(1);
-    twins.run_until("it serves there too", |twins| twins.events.member(1).is_serving);
-    twins.advance(SOON_US);
-    twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
-    assert_eq!(voters(&mut twins.events, 1), 1);
+    cluster.events.start(1);
+    cluster.run_until("it serves there too", |cluster| cluster.events.member(1).is_serving);
+    cluster.advance(SOON_US);
+    cluster.change(&remove);
+    cluster.run_until("the first one may end", |cluster| cluster.default.member(0).has_exited);
+    assert_eq!(voters(&mut cluster.events, 1), 1);
 }
 
 /// After a restart, removals are refused until every keyspace has reported which members have it.
 #[test]
 fn no_member_is_removed_before_all_keyspaces_have_reported() {
-    let mut twins = TwoKeyspaces::serving(1);
-    twins.add(1, false);
-    twins.default.start(1);
-    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
-    twins.default.kill(0);
-    twins.events.kill(0);
-    twins.default.start(0);
-    twins.run_until("somebody leads", |twins| twins.default.leader().is_some());
-    twins.advance(SOON_US);
+    let mut cluster = TwoKeyspaces::serving(1);
+    cluster.add(1, false);
+    cluster.default.start(1);
+    cluster.run_until("it serves", |cluster| cluster.default.member(1).is_serving);
+    cluster.default.kill(0);
+    cluster.events.kill(0);
+    cluster.default.start(0);
+    cluster.run_until("somebody leads", |cluster| cluster.default.leader().is_some());
+    cluster.advance(SOON_US);
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
-    let refused = twins.try_to_change(&remove).expect_err("the events may go with it");
+    let refused = cluster.try_to_change(&remove).expect_err("the events may go with it");
     assert!(refused.message.contains("not enough started members"), "{refused:?}");
 
-    twins.events.start(0);
-    twins.events.start(1);
-    twins.run_until("both vote there", |twins| voters(&mut twins.events, 1) == 2);
-    twins.advance(SOON_US);
-    twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
+    cluster.events.start(0);
+    cluster.events.start(1);
+    cluster.run_until("both vote there", |cluster| voters(&mut cluster.events, 1) == 2);
+    cluster.advance(SOON_US);
+    cluster.change(&remove);
+    cluster.run_until("the first one may end", |cluster| cluster.default.member(0).has_exited);
 }
 
 /// A new member votes in the default keyspace at once, but may need long to receive another, large
 /// keyspace.
 #[test]
 fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
-    let mut twins = TwoKeyspaces::serving(1);
-    twins.add(1, false);
-    twins.start(1);
-    twins.events.member(1).hold_disk(true);
-    twins.run_until("it serves", |twins| twins.default.member(1).is_serving);
-    twins.advance(SOON_US);
-    assert_eq!(members(&mut twins.events, 0).len(), 2);
-    assert_eq!(voters(&mut twins.events, 0), 1);
-    let mut client = twins.events.connect(0);
+    let mut cluster = TwoKeyspaces::serving(1);
+    cluster.add(1, false);
+    cluster.start(1);
+    cluster.events.member(1).hold_disk(true);
+    cluster.run_until("it serves", |cluster| cluster.default.member(1).is_serving);
+    cluster.advance(SOON_US);
+    assert_eq!(members(&mut cluster.events, 0).len(), 2);
+    assert_eq!(voters(&mut cluster.events, 0), 1);
+    let mut client = cluster.events.connect(0);
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
-    twins.events.call(0, &mut client, &put).expect("nobody waits for the new one");
+    cluster.events.call(0, &mut client, &put).expect("nobody waits for the new one");
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
-    let refused = twins.try_to_change(&remove).expect_err("the events would go with it");
+    let refused = cluster.try_to_change(&remove).expect_err("the events would go with it");
     assert!(refused.message.contains("not enough started members"), "{refused:?}");
 
-    twins.events.member(1).hold_disk(false);
-    twins.run_until("it votes there too", |twins| voters(&mut twins.events, 0) == 2);
-    twins.advance(SOON_US);
-    twins.change(&remove);
-    twins.run_until("the first one may end", |twins| twins.default.member(0).has_exited);
-    assert_eq!(voters(&mut twins.events, 1), 1);
+    cluster.events.member(1).hold_disk(false);
+    cluster.run_until("it votes there too", |cluster| voters(&mut cluster.events, 0) == 2);
+    cluster.advance(SOON_US);
+    cluster.change(&remove);
+    cluster.run_until("the first one may end", |cluster| cluster.default.member(0).has_exited);
+    assert_eq!(voters(&mut cluster.events, 1), 1);
 }
 
 /// The member's replica of that keyspace has no peer that could notify it of its removal.
 #[test]
 fn a_removed_member_that_never_joined_a_keyspace_still_exits() {
-    let mut twins = TwoKeyspaces::serving(2);
-    let id = twins.add(2, false);
-    twins.events.isolate(2, true);
-    twins.start(2);
-    twins.run_until("it serves", |twins| twins.default.member(2).is_serving);
-    twins.change(&ClusterRequest::MemberRemove { id });
-    twins.advance(SOON_US);
-    assert!(!twins.default.member(2).has_exited, "somebody may be about to add it there");
-    twins.advance(4 * SOON_US);
-    assert!(twins.default.member(2).has_exited);
+    let mut cluster = TwoKeyspaces::serving(2);
+    let id = cluster.add(2, false);
+    cluster.events.isolate(2, true);
+    cluster.start(2);
+    cluster.run_until("it serves", |cluster| cluster.default.member(2).is_serving);
+    cluster.change(&ClusterRequest::MemberRemove { id });
+    cluster.advance(SOON_US);
+    assert!(!cluster.default.member(2).has_exited, "somebody may be about to add it there");
+    cluster.advance(4 * SOON_US);
+    assert!(cluster.default.member(2).has_exited);
 }
 
 /// A new leader of the second keyspace may have an older list from the default keyspace than its
 /// predecessor had.
 #[test]
 fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
-    let mut twins = TwoKeyspaces::serving(3);
-    let first = twins.events.leader().unwrap();
-    let lagging = (0..3).find(|slot| ![Some(first), twins.default.leader()].contains(&Some(*slot)));
+    let mut cluster = TwoKeyspaces::serving(3);
+    let first = cluster.events.leader().unwrap();
+    let lagging =
+        (0..3).find(|slot| ![Some(first), cluster.default.leader()].contains(&Some(*slot)));
     let lagging = lagging.expect("three members");
-    twins.default.isolate(lagging, true);
+    cluster.default.isolate(lagging, true);
     let (moved, url) = (id_of(first), "http://moved:2380");
-    twins.change(&ClusterRequest::MemberUpdate { id: moved, peer_urls: vec![url] });
+    cluster.change(&ClusterRequest::MemberUpdate { id: moved, peer_urls: vec![url] });
     let is_moved = |members: &[(u64, Vec<String>)]| {
         members.iter().any(|(id, urls)| (*id, urls.as_slice()) == (moved, &[url.to_string()]))
     };
-    twins.run_until("they follow", |twins| is_moved(&members(&mut twins.events, first)));
-    assert!(!is_moved(&members(&mut twins.default, lagging)), "it does not know yet");
+    cluster.run_until("they follow", |cluster| is_moved(&members(&mut cluster.events, first)));
+    assert!(!is_moved(&members(&mut cluster.default, lagging)), "it does not know yet");
 
-    let mut client = twins.events.connect(first);
+    let mut client = cluster.events.connect(first);
     let transfer = ClusterRequest::MoveLeader { target_id: id_of(lagging) };
-    twins.events.call(first, &mut client, &transfer).expect("it is a voter");
-    twins.advance(SOON_US);
-    assert_eq!(twins.events.leader(), Some(lagging));
-    assert!(is_moved(&members(&mut twins.events, lagging)), "its own old list did not count");
-    twins.default.isolate(lagging, false);
-    twins.advance(SOON_US);
-    assert!(is_moved(&members(&mut twins.events, lagging)));
+    cluster.events.call(first, &mut client, &transfer).expect("it is a voter");
+    cluster.advance(SOON_US);
+    assert_eq!(cluster.events.leader(), Some(lagging));
+    assert!(is_moved(&members(&mut cluster.events, lagging)), "its own old list did not count");
+    cluster.default.isolate(lagging, false);
+    cluster.advance(SOON_US);
+    assert!(is_moved(&members(&mut cluster.events, lagging)));
 }
 
 /// The keyspaces agree in the end despite random partitions, crashes and changes, also while a
@@ -481,49 +483,50 @@ fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
 fn all_keyspaces_converge_on_the_same_members() {
     for seed in 1..=SEEDS {
         let mut random = Random::new(seed);
-        let mut twins = match random.chance(500) {
+        let mut cluster = match random.chance(500) {
             true => TwoKeyspaces::serving_slowly(3, &mut random),
             false => TwoKeyspaces::serving(3),
         };
-        twins.inject_faults(&mut random);
-        twins.recover();
-        twins.assert_equal_soon();
+        cluster.inject_faults(&mut random);
+        cluster.recover();
+        cluster.assert_equal_soon();
 
         let gone = random.slot(3);
-        twins.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
+        cluster.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
         // The process exits once both keyspaces have removed the member, whatever happens
         // meanwhile.
-        twins.inject_faults(&mut random);
-        twins.recover();
-        twins.run_until("the removed one ends", |twins| twins.default.member(gone).has_exited);
-        twins.default.kill(gone);
-        twins.events.kill(gone);
-        twins.present.retain(|slot| *slot != gone);
-        twins.assert_equal_soon();
+        cluster.inject_faults(&mut random);
+        cluster.recover();
+        cluster
+            .run_until("the removed one ends", |cluster| cluster.default.member(gone).has_exited);
+        cluster.default.kill(gone);
+        cluster.events.kill(gone);
+        cluster.present.retain(|slot| *slot != gone);
+        cluster.assert_equal_soon();
 
-        twins.add(3, false);
-        twins.present.push(3);
-        twins.start(3);
-        twins.inject_faults(&mut random);
-        twins.recover();
-        twins.assert_equal_soon();
+        cluster.add(3, false);
+        cluster.present.push(3);
+        cluster.start(3);
+        cluster.inject_faults(&mut random);
+        cluster.recover();
+        cluster.assert_equal_soon();
     }
 }
 
 #[test]
 fn members_are_changed_only_in_the_default_keyspace() {
-    let mut twins = TwoKeyspaces::serving(1);
-    let mut client = twins.events.connect(0);
+    let mut cluster = TwoKeyspaces::serving(1);
+    let mut client = cluster.events.connect(0);
     let add = ClusterRequest::MemberAdd { is_learner: false, peer_urls: vec!["http://x:2380"] };
-    let refused = twins.events.call(0, &mut client, &add).expect_err("it follows");
+    let refused = cluster.events.call(0, &mut client, &add).expect_err("it follows");
     assert!(refused.message.contains("default keyspace"), "{refused:?}");
     // The keyspaces share no keys.
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
-    twins.events.call(0, &mut client, &put).expect("it is a store");
-    let mut client = twins.default.connect(0);
+    cluster.events.call(0, &mut client, &put).expect("it is a store");
+    let mut client = cluster.default.connect(0);
     let range = Request::Range(RangeRequest { key: b"a", ..RangeRequest::default() });
-    let (_, answer) = twins.default.call(0, &mut client, &range).expect("so is this");
-    assert!(matches!(&answer, Answer::Range(found) if found.count == 0), "{answer:?}");
+    let (_, response) = cluster.default.call(0, &mut client, &range).expect("so is this");
+    assert!(matches!(&response, Answer::Range(found) if found.count == 0), "{response:?}");
 }
 
 /// Other members hold the default keyspace's data, so bootstrapping an empty one would look like
@@ -546,12 +549,12 @@ fn a_forced_member_bootstraps_missing_keyspaces_but_not_the_default_one() {
 /// All keyspaces share the peer port. The dialer's hello names the keyspace.
 #[test]
 fn a_peer_connection_for_another_keyspace_is_handed_to_its_core() {
-    let mut twins = TwoKeyspaces::serving(1);
+    let mut cluster = TwoKeyspaces::serving(1);
     let cluster_id = Keyspace::named("events", 0xcd).cluster_id;
     let mut dialer = PeerConnection::dialer(&Hello { cluster_id, ..hello_of(2) });
     let hello = dialer.take_frame(Vec::new()).expect("it is there at once");
     for cut in [1, 9, 40, 55, 56, hello.len() - 1, hello.len()] {
-        let member = twins.default.member(0);
+        let member = cluster.default.member(0);
         let connection = member.connect(ListenerKind::Peer);
         member.receive(connection, hello[..cut].to_vec());
         member.receive(connection, hello[cut..].to_vec());

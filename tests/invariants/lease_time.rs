@@ -113,12 +113,12 @@ fn a_renewal_is_acknowledged_only_when_it_is_durable_and_in_its_order() {
     group.member(0).hold_disk(false);
     group.advance(10_000);
     client.fetch(group.member(0));
-    let answers = client.outcomes.iter().map(|(id, outcome)| (*id, outcome.clone().unwrap().1));
+    let responses = client.outcomes.iter().map(|(id, outcome)| (*id, outcome.clone().unwrap().1));
     let expected = [
         (ids[0], Answer::LeaseKeepAlive { id: LEASE, ttl_s: 10 }),
         (ids[1], Answer::LeaseKeepAlive { id: LEASE + 1, ttl_s: 0 }),
     ];
-    assert_eq!(answers.collect::<Vec<_>>(), expected);
+    assert_eq!(responses.collect::<Vec<_>>(), expected);
 }
 
 #[test]

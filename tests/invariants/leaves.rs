@@ -38,22 +38,22 @@ fn votes_and_append_responses_wait_for_the_disk() {
     let mut member = start(Storage::default(), START_US);
     let mut other = Scripted::join(&mut member, 2);
     member.hold_disk(true);
-    let said = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
-    assert!(said.is_empty(), "{said:?}");
+    let received = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
+    assert!(received.is_empty(), "{received:?}");
     let pre_vote = Body::PreVoteRequest { last: entry_id(9, 9), committed: EntryId::default() };
-    let said = other.send_raft(&mut member, 9, pre_vote);
-    assert!(said.is_empty(), "an answer claims a term that is not durable: {said:?}");
+    let received = other.send_raft(&mut member, 9, pre_vote);
+    assert!(received.is_empty(), "an answer claims a term that is not durable: {received:?}");
     member.hold_disk(false);
     member.settle();
-    let said = other.received(&mut member);
-    assert!(said.iter().any(|body| *body == granted()), "{said:?}");
+    let received = other.received(&mut member);
+    assert!(received.iter().any(|body| *body == granted()), "{received:?}");
     // The peer is now the leader. Its entries are acknowledged once durable, its heartbeats at
     // once.
     member.hold_disk(true);
-    let said = other.send_raft(&mut member, 5, append(EntryId::default(), &[5], 0));
-    assert!(said.is_empty(), "{said:?}");
-    let said = other.send_raft(&mut member, 5, heartbeat(1));
-    assert!(matches!(said[..], [Body::HeartbeatResponse { round: 1, .. }]), "{said:?}");
+    let received = other.send_raft(&mut member, 5, append(EntryId::default(), &[5], 0));
+    assert!(received.is_empty(), "{received:?}");
+    let received = other.send_raft(&mut member, 5, heartbeat(1));
+    assert!(matches!(received[..], [Body::HeartbeatResponse { round: 1, .. }]), "{received:?}");
     member.hold_disk(false);
     member.settle();
     assert!(other.received(&mut member).iter().any(|body| acknowledges(body, 1)));
@@ -62,9 +62,9 @@ fn votes_and_append_responses_wait_for_the_disk() {
 /// Advances time until the member sends `other` a message for which `wanted` is true.
 fn wait_for(member: &mut SimMember, other: &mut Scripted, wanted: fn(&Body) -> bool) -> Vec<Body> {
     for _ in 0..300 {
-        let heard = other.received(member);
-        if heard.iter().any(wanted) {
-            return heard;
+        let received = other.received(member);
+        if received.iter().any(wanted) {
+            return received;
         }
         member.advance(10_000);
     }
@@ -77,8 +77,8 @@ fn a_candidacy_waits_for_the_disk() {
     let mut other = Scripted::join(&mut member, 2);
     wait_for(&mut member, &mut other, |body| matches!(body, Body::PreVoteRequest { .. }));
     member.hold_disk(true);
-    let said = other.send_raft(&mut member, 1, pre_vote_granted());
-    assert!(!said.iter().any(is_vote_request), "its own vote is not durable: {said:?}");
+    let received = other.send_raft(&mut member, 1, pre_vote_granted());
+    assert!(!received.iter().any(is_vote_request), "its own vote is not durable: {received:?}");
     assert_eq!(member.raft_status().role, Role::Candidate);
     member.hold_disk(false);
     member.settle();
@@ -94,8 +94,8 @@ fn a_candidacy_after_timeout_now_waits_for_the_disk() {
     let mut other = Scripted::join(&mut member, 2);
     other.send_raft(&mut member, 3, append(EntryId::default(), &[3], 1));
     member.hold_disk(true);
-    let said = other.send_raft(&mut member, 3, Body::TimeoutNow);
-    assert!(said.is_empty(), "{said:?}");
+    let received = other.send_raft(&mut member, 3, Body::TimeoutNow);
+    assert!(received.is_empty(), "{received:?}");
     assert_eq!(member.raft_status().term, Term(4));
     member.hold_disk(false);
     member.settle();
@@ -203,10 +203,10 @@ fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     group.advance(10_000);
     assert_eq!(own_value(&mut group, follower, b"key-0009"), Some(vec![9; 900]));
     group.advance(500_000);
-    let deeds = group.member(follower).disk_ops.clone();
-    assert!(deeds.contains(&DiskOp::PageSync), "a whole interval was applied");
-    let is_meta = |deed: &DiskOp| matches!(deed, DiskOp::MetaWrite { .. });
-    assert!(!deeds.iter().any(is_meta), "its boundary is beyond the synced WAL");
+    let disk_ops = group.member(follower).disk_ops.clone();
+    assert!(disk_ops.contains(&DiskOp::PageSync), "a whole interval was applied");
+    let is_meta = |op: &DiskOp| matches!(op, DiskOp::MetaWrite { .. });
+    assert!(!disk_ops.iter().any(is_meta), "its boundary is beyond the synced WAL");
     group.member(follower).hold_disk(false);
     group.advance(500_000);
     assert!(group.member(follower).disk_ops.iter().any(is_meta));
@@ -243,8 +243,8 @@ fn the_sync_of_a_replaced_entry_confirms_nothing() {
     // The write of term 1's entries completes, and the write of entry (1, 2) begins.
     assert!(member.sync_one());
     member.settle();
-    let said = second.received(&mut member);
-    assert!(!said.iter().any(|body| acknowledges(body, 1)), "{said:?}");
+    let received = second.received(&mut member);
+    assert!(!received.iter().any(|body| acknowledges(body, 1)), "{received:?}");
     assert_eq!(member.raft_status().persisted.0, 0);
     while member.sync_one() {
         member.settle();
@@ -301,8 +301,8 @@ fn an_append_response_waits_only_for_its_own_entries() {
     let mut acknowledged = Vec::new();
     while member.sync_one() {
         member.settle();
-        let heard = leader.received(&mut member);
-        let up_to = (1..=4).rev().find(|index| heard.iter().any(|it| acknowledges(it, *index)));
+        let received = leader.received(&mut member);
+        let up_to = (1..=4).rev().find(|index| received.iter().any(|it| acknowledges(it, *index)));
         acknowledged.push(up_to.unwrap_or(0));
     }
     acknowledged.retain(|index| 0 < *index);

@@ -29,8 +29,8 @@ fn voters(group: &mut Group, slot: usize) -> usize {
     group.member(slot).raft_status().configuration.voters.len()
 }
 
-fn verdict(said: &[Body]) -> Option<Verdict> {
-    said.iter().find_map(|body| match body {
+fn verdict(received: &[Body]) -> Option<Verdict> {
+    received.iter().find_map(|body| match body {
         Body::VoteResponse { verdict, .. } => Some(*verdict),
         _ => None,
     })
@@ -87,9 +87,9 @@ fn an_impossible_change_is_refused_at_once_and_blocks_no_write() {
     }
     let url = "http://one-too-many:2380";
     let one_more = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![url] };
-    let (nobody, strangers) = (ClusterRequest::MemberRemove { id: 0 }, "member not found");
+    let (no_member, strangers) = (ClusterRequest::MemberRemove { id: 0 }, "member not found");
     let promoted = ClusterRequest::MemberPromote { id: 0 };
-    let cases = [(one_more, "too many members"), (nobody, strangers), (promoted, strangers)];
+    let cases = [(one_more, "too many members"), (no_member, strangers), (promoted, strangers)];
     for slot in [leader, follower] {
         for (change, text) in &cases {
             let client = &mut clients[slot];
@@ -155,9 +155,9 @@ fn the_handshake_refuses_a_wrong_cluster_directory_or_target() {
     other_cluster.cluster_id = 0xee;
     let refusal = Scripted::dial(&mut member, &other_cluster).refusal;
     assert_eq!(refusal, Some(Refusal::Cluster { cluster_id: 0xcd }));
-    let mut other_birth = hello_of(2);
-    other_birth.birth_id = 99;
-    assert_eq!(Scripted::dial(&mut member, &other_birth).refusal, Some(Refusal::DataDirectory));
+    let mut other_directory = hello_of(2);
+    other_directory.birth_id = 99;
+    assert_eq!(Scripted::dial(&mut member, &other_directory).refusal, Some(Refusal::DataDirectory));
     let mut misled = hello_of(3);
     misled.to_member = 17;
     let refusal = Scripted::dial(&mut member, &misled).refusal;
@@ -233,8 +233,8 @@ fn removed_members_do_not_count_against_the_limit_of_unknown_peers() {
     for number in 0..20 {
         let url = format!("http://gone-{number}:2380");
         let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
-        let (_, answer) = group.call(0, &mut client, &add).expect("the change is made");
-        let Answer::MemberAdd { id, .. } = answer else { panic!("{answer:?}") };
+        let (_, response) = group.call(0, &mut client, &add).expect("the change is made");
+        let Answer::MemberAdd { id, .. } = response else { panic!("{response:?}") };
         let learner = Scripted::join(group.member(0), id);
         group.member(0).disconnect(learner.connection);
         let remove = ClusterRequest::MemberRemove { id };
@@ -253,13 +253,16 @@ fn requests_for_log_entries_are_rate_limited() {
         asker.flush(&mut member);
     }
     asker.exchange(&mut member);
-    let is_answer = |said: &PeerMessage| matches!(said, PeerMessage::Entries { .. });
-    assert_eq!(asker.received_all(&mut member).iter().filter(|said| is_answer(said)).count(), 512);
+    let is_response = |received: &PeerMessage| matches!(received, PeerMessage::Entries { .. });
+    assert_eq!(
+        asker.received_all(&mut member).iter().filter(|received| is_response(received)).count(),
+        512
+    );
     member.advance(200_000);
     asker.received_all(&mut member);
     asker.send(&PeerMessage::EntriesRequest { sequence: 700, first, last });
     asker.exchange(&mut member);
-    assert!(asker.received_all(&mut member).iter().any(is_answer));
+    assert!(asker.received_all(&mut member).iter().any(is_response));
 }
 
 /// A group of two, with the slots of its leader and its follower. The follower has the entry that
@@ -298,14 +301,14 @@ fn a_leader_that_removed_itself_runs_until_another_member_knows() {
     late.send(&Request::WatchCreate(watch));
     late.exchange(group.member(leader));
     let stopped = WatchUpdate::Canceled(0, "etcdserver: server stopped".to_string());
-    assert_eq!(late.watch_updates.pop().map(|(_, said)| said), Some(stopped));
+    assert_eq!(late.watch_updates.pop().map(|(_, received)| received), Some(stopped));
     let probes = [
         (ListenerKind::Client, "/health", "NO LEADER"),
         (ListenerKind::Peer, "/members", "server stopped"),
     ];
-    for (door, path, why) in probes {
-        let answered = group.http_get(leader, door, path);
-        assert!(answered.starts_with("HTTP/1.1 503 ") && answered.contains(why), "{answered}");
+    for (listener, path, why) in probes {
+        let response = group.http_get(leader, listener, path);
+        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains(why), "{response}");
     }
     group.isolate(leader, false);
     group.run_until("the follower leads alone", |group| {
@@ -347,8 +350,8 @@ fn a_removed_member_cannot_rejoin() {
     group.start(follower);
     group.run_until("it ends again", |group| group.member(follower).has_exited);
     assert_eq!(voters(&mut group, leader), 2);
-    let complaints = group.member(follower).warnings.join("\n");
-    assert!(complaints.contains("removed"), "{complaints}");
+    let warnings = group.member(follower).warnings.join("\n");
+    assert!(warnings.contains("removed"), "{warnings}");
 }
 
 #[test]
@@ -406,10 +409,10 @@ fn a_promotion_through_a_follower_is_decided_by_the_leader() {
 fn an_unknown_peer_gets_responses_but_counts_in_no_quorum() {
     let mut member = start(Storage::default(), START_US);
     let mut stranger = Scripted::join(&mut member, 9);
-    let said = stranger.send_raft(&mut member, 4, vote_request(entry_id(3, 3)));
-    assert_eq!(verdict(&said), Some(Verdict::Granted));
-    let said = stranger.send_raft(&mut member, 4, append(EntryId::default(), &[4], 0));
-    assert!(said.iter().any(|body| super::scripted::acknowledges(body, 1)), "{said:?}");
+    let received = stranger.send_raft(&mut member, 4, vote_request(entry_id(3, 3)));
+    assert_eq!(verdict(&received), Some(Verdict::Granted));
+    let received = stranger.send_raft(&mut member, 4, append(EntryId::default(), &[4], 0));
+    assert!(received.iter().any(|body| super::scripted::acknowledges(body, 1)), "{received:?}");
     // As a leader, the member counts only the peers in its configuration.
     let mut member = start(Storage::default(), START_US);
     let mut voter = Scripted::join(&mut member, 2);
@@ -464,8 +467,8 @@ fn directory_ids_and_incarnations_of_peers_survive_power_cuts() {
     let refusal = Scripted::dial(&mut member, &old_release).refusal;
     assert_eq!(refusal, Some(Refusal::Incarnation { known: 5 }), "it could not recover");
     for _ in 0..2 {
-        let told = Scripted::dial(&mut member, &hello).hello.expect("an old image is let in");
-        assert_eq!(told.witnessed.incarnation, 5, "and learns that it is one");
+        let theirs = Scripted::dial(&mut member, &hello).hello.expect("an old image is let in");
+        assert_eq!(theirs.witnessed.incarnation, 5, "and learns that it is one");
         member = start(member.lose_power(|| false), START_US);
     }
     Scripted::dial(&mut member, &wiped);
@@ -524,8 +527,8 @@ fn a_forced_cluster_keeps_the_whole_log_and_has_its_own_epoch() {
     }
     group.advance(3_000_000);
     for slot in others {
-        let complaints = group.member(slot).warnings.join("\n");
-        assert!(complaints.contains("Epoch"), "{complaints}");
+        let warnings = group.member(slot).warnings.join("\n");
+        assert!(warnings.contains("Epoch"), "{warnings}");
         assert!(group.member(slot).raft_status().term < status.term);
     }
 }
@@ -575,9 +578,9 @@ fn an_undecodable_proposal_is_not_appended() {
     let sequence = other.next_sequence();
     other.send(&PeerMessage::Propose { sequence, term: None, command: vec![0xff; 40].into() });
     other.exchange(&mut member);
-    let said = other.received_all(&mut member);
+    let received = other.received_all(&mut member);
     let refused = PeerMessage::NotAppended { sequence, reason: NotAppended::Full };
-    assert!(said.contains(&refused), "{said:?}");
+    assert!(received.contains(&refused), "{received:?}");
     assert_eq!(member.raft_status().last, last);
 }
 
@@ -586,8 +589,8 @@ fn a_torn_wal_tail_loses_no_vote() {
     for coin in 0..20_u64 {
         let mut member = start(Storage::default(), START_US);
         let mut other = Scripted::join(&mut member, 2);
-        let said = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
-        assert_eq!(verdict(&said), Some(Verdict::Granted));
+        let received = other.send_raft(&mut member, 5, vote_request(entry_id(0, 0)));
+        assert_eq!(verdict(&received), Some(Verdict::Granted));
         // The vote is synced. The write after it is torn at random sectors.
         member.hold_disk(true);
         other.send_raft(&mut member, 5, append(EntryId::default(), &[5; 200], 0));
@@ -599,8 +602,8 @@ fn a_torn_wal_tail_loses_no_vote() {
         let mut member = start(storage, START_US);
         assert_eq!(member.raft_status().vote, Some(ReplicaId(2)));
         let mut other = Scripted::join(&mut member, 3);
-        let said = other.send_raft(&mut member, 5, vote_request(entry_id(9, 4)));
-        assert_eq!(verdict(&said), Some(Verdict::Refused), "one vote a term");
+        let received = other.send_raft(&mut member, 5, vote_request(entry_id(9, 4)));
+        assert_eq!(verdict(&received), Some(Verdict::Refused), "one vote a term");
     }
 }
 

@@ -98,20 +98,20 @@ fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
     // Wait for the idle checkpoints, so that the log after them is short.
     group.advance(6_000_000);
-    let damaged = group.leader().expect("they serve");
-    let mut client = group.connect(damaged);
+    let corrupt = group.leader().expect("they serve");
+    let mut client = group.connect(corrupt);
     let small = PutRequest { key: b"small", value: b"v", ..PutRequest::default() };
-    group.call(damaged, &mut client, &Request::Put(small)).expect("put");
-    let committed = group.member(damaged).raft_status().commit.0;
-    group.isolate(damaged, true);
+    group.call(corrupt, &mut client, &Request::Put(small)).expect("put");
+    let committed = group.member(corrupt).raft_status().commit.0;
+    group.isolate(corrupt, true);
     for _ in 0..3 {
-        group.send(damaged, &mut client, &Request::Put(small));
+        group.send(corrupt, &mut client, &Request::Put(small));
         group.advance(5_000);
     }
-    group.kill(damaged);
-    let altered = with_a_gap_after(group.stored(damaged), committed);
-    group.restore(damaged, altered);
-    let other = group.next_leader(damaged);
+    group.kill(corrupt);
+    let altered = with_a_gap_after(group.stored(corrupt), committed);
+    group.restore(corrupt, altered);
+    let other = group.next_leader(corrupt);
     let mut client = group.connect(other);
     let large = vec![5; 900_000];
     for _ in 0..4 {
@@ -119,28 +119,28 @@ fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
         group.call(other, &mut client, &Request::Put(put)).expect("put");
     }
     // Every entry that the member may have acknowledged is at or before its old last index.
-    let end = recover(&group.stored(damaged).wal).unwrap().groups[&GROUP].state.last.index;
-    group.start(damaged);
-    group.member(damaged).hold_disk(true);
-    group.isolate(damaged, false);
+    let end = recover(&group.stored(corrupt).wal).unwrap().groups[&GROUP].state.last.index;
+    group.start(corrupt);
+    group.member(corrupt).hold_disk(true);
+    group.isolate(corrupt, false);
     let mut partial = 0;
-    while group.member(damaged).raft_status().last.index.0 < end {
-        if !group.member(damaged).sync_one() {
+    while group.member(corrupt).raft_status().last.index.0 < end {
+        if !group.member(corrupt).sync_one() {
             group.advance(2_000);
             continue;
         }
-        let storage = group.member(damaged).storage().clone();
+        let storage = group.member(corrupt).storage().clone();
         let written = recover(&storage.wal).expect("the log is there");
-        let config = group.configs[damaged].clone();
+        let config = group.configs[corrupt].clone();
         let mut restarted = SimMember::start(config, storage, 1).expect("it starts");
         refuse_dials(&mut restarted);
-        let is_whole = end <= restarted.raft_status().last.index.0;
-        let is_told = restarted.warnings.iter().any(|line| line.contains("the WAL is damaged"));
-        assert!(is_whole || is_told, "a part of the log is taken for all of it");
-        partial += usize::from(is_told && written.groups[&GROUP].missing.is_empty());
+        let is_complete = end <= restarted.raft_status().last.index.0;
+        let is_reported = restarted.warnings.iter().any(|line| line.contains("the WAL is damaged"));
+        assert!(is_complete || is_reported, "a part of the log is taken for all of it");
+        partial += usize::from(is_reported && written.groups[&GROUP].missing.is_empty());
         group.pump();
     }
     assert!(0 < partial, "it takes more than one write");
-    group.member(damaged).hold_disk(false);
-    group.run_until("it serves", |group| group.member(damaged).is_serving);
+    group.member(corrupt).hold_disk(false);
+    group.run_until("it serves", |group| group.member(corrupt).is_serving);
 }

@@ -20,8 +20,8 @@ fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
 /// Transfers leadership from one member to another.
 fn lead(group: &mut Group, old: usize, new: usize) {
     let mut client = group.connect(old);
-    let question = ClusterRequest::MoveLeader { target_id: id_of(new) };
-    group.call(old, &mut client, &question).expect("it hands over");
+    let request = ClusterRequest::MoveLeader { target_id: id_of(new) };
+    group.call(old, &mut client, &request).expect("it hands over");
     assert_eq!(group.leader(), Some(new));
 }
 
@@ -96,8 +96,8 @@ fn a_proposal_that_a_snapshot_may_contain_is_not_sent_again() {
     puts(&mut group, old, &mut busy, 70);
     group.hold_inbound(follower, false);
     group.run_until("the follower has the state", |group| {
-        let deeds = &group.member(follower).disk_ops;
-        deeds.contains(&DiskOp::PagesInstall)
+        let disk_ops = &group.member(follower).disk_ops;
+        disk_ops.contains(&DiskOp::PagesInstall)
             && group.member(follower).raft_status().applied
                 == group.member(old).raft_status().applied
     });
@@ -151,10 +151,13 @@ fn a_follower_rejects_a_forwarded_proposal_and_does_not_forward_it() {
     other.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
     other.exchange(&mut member);
     let reason = NotAppended::NotLeader { leader: Some(ReplicaId(2)) };
-    let said = other.received_all(&mut member);
-    assert_eq!(said, [PeerMessage::NotAppended { sequence: 1, reason }]);
-    let said = leader.received_all(&mut member);
-    assert!(!said.iter().any(|message| matches!(message, PeerMessage::Propose { .. })), "{said:?}");
+    let received = other.received_all(&mut member);
+    assert_eq!(received, [PeerMessage::NotAppended { sequence: 1, reason }]);
+    let received = leader.received_all(&mut member);
+    assert!(
+        !received.iter().any(|message| matches!(message, PeerMessage::Propose { .. })),
+        "{received:?}"
+    );
 }
 
 #[test]

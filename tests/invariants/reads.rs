@@ -89,8 +89,9 @@ fn waiting_reads_are_bounded_and_health_reports_the_overload() {
     let leader = group.leader().unwrap();
     group.hold_inbound(leader, true);
     // No read can complete without responses from the followers.
-    let room = READS_MAX - READS_LOCAL_RESERVED;
-    let mut clients: Vec<_> = (0..=room / CALLS_OF_ONE).map(|_| group.connect(leader)).collect();
+    let capacity = READS_MAX - READS_LOCAL_RESERVED;
+    let mut clients: Vec<_> =
+        (0..=capacity / CALLS_OF_ONE).map(|_| group.connect(leader)).collect();
     for client in &mut clients {
         (0..CALLS_OF_ONE).for_each(|_| {
             client.send(&get());
@@ -107,7 +108,7 @@ fn waiting_reads_are_bounded_and_health_reports_the_overload() {
             refused += 1;
         }
     }
-    assert_eq!(refused, clients.len() * CALLS_OF_ONE - room);
+    assert_eq!(refused, clients.len() * CALLS_OF_ONE - capacity);
     let health = group.http_get(leader, ListenerKind::Client, "/health");
     assert!(health.contains("RANGE ERROR:etcdserver: too many requests"), "{health}");
     let members = group.http_get(leader, ListenerKind::Peer, "/members");
@@ -139,7 +140,8 @@ fn a_member_without_a_leader_reports_it_at_once_and_still_hashes() {
     let local = group.http_get(lone, ListenerKind::Client, "/health?serializable=true");
     assert!(local.contains("\"health\":\"true\""), "{local}");
     assert_eq!(group.http_get(lone, ListenerKind::Client, "/readyz"), "", "it waits for a leader");
-    let hash_of = |said: &str| said.split_once("\"hash\":").map(|(_, rest)| rest.to_owned());
+    let hash_of =
+        |response: &str| response.split_once("\"hash\":").map(|(_, rest)| rest.to_owned());
     assert_eq!(hash_of(&hash(&mut group, 2)), hash_of(&before));
     let future = hash(&mut group, 3);
     assert!(future.contains("mvcc: required revision is a future revision"), "{future}");
@@ -275,16 +277,16 @@ fn a_follower_does_not_campaign_early_if_its_leader_serves_lease_reads() {
             member.advance(10_000);
         }
         let asked = other.received(&mut member);
-        let asks = asked.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }));
-        assert_eq!(asks, is_heeded, "{lease:?}: {asked:?}");
+        let campaigns = asked.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }));
+        assert_eq!(campaigns, is_heeded, "{lease:?}: {asked:?}");
     }
 }
 
 /// Raises or disarms the CORRUPT alarm, which forbids all writes.
 fn corrupt_alarm(group: &mut Group, slot: usize, action: &str) {
     let body = format!("{{\"action\":\"{action}\",\"alarm\":\"CORRUPT\",\"memberID\":\"1\"}}");
-    let answer = group.http_post(slot, "/v3/maintenance/alarm", &body);
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let response = group.http_post(slot, "/v3/maintenance/alarm", &body);
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
 /// The lease's keys exist until the revocation is applied. A client that considered the lease gone

@@ -95,8 +95,8 @@ fn the_learner_limit_holds_for_concurrent_additions() {
         asked.push(clients[slot].send(&learner));
         clients[slot].flush(group.member(slot));
     }
-    let answers = (0..3).map(|slot| group.wait(slot, &mut clients[slot], asked[slot]));
-    let refusals: Vec<_> = answers.filter_map(|answer| answer.err()).collect();
+    let responses = (0..3).map(|slot| group.wait(slot, &mut clients[slot], asked[slot]));
+    let refusals: Vec<_> = responses.filter_map(|response| response.err()).collect();
     let too_many = "etcdserver: too many learner members in cluster";
     assert_eq!(refusals.len(), 2);
     assert!(refusals.iter().all(|refused| refused.message == too_many), "{refusals:?}");

@@ -89,10 +89,10 @@ fn writes_overtake_the_long_ranges_of_a_transaction_but_compactions_wait() {
     other.flush(&mut member);
     step_until(&mut member, &mut other, compact).expect("it is compacted");
     client.fetch(&mut member);
-    let Some(Ok((_, Answer::Txn(answer)))) = client.outcome(txn) else {
+    let Some(Ok((_, Answer::Txn(response)))) = client.outcome(txn) else {
         panic!("what the ranges see was compacted");
     };
-    let [ResponseOp::Range(range), ResponseOp::Put(_)] = &answer.responses[..] else {
+    let [ResponseOp::Range(range), ResponseOp::Put(_)] = &response.responses[..] else {
         panic!("a range and a put");
     };
     let first = range.kvs.iter().next().expect("there are keys");
@@ -115,7 +115,7 @@ fn compaction_steps_share_the_wal_syncs_of_other_writes() {
         other.fetch(&mut member);
         puts += 1;
     }
-    let writes = member.disk_ops.iter().filter(|deed| **deed == DiskOp::WalWrite).count();
+    let writes = member.disk_ops.iter().filter(|op| **op == DiskOp::WalWrite).count();
     assert!(10 < puts, "it was over after {puts} puts");
     assert!(writes <= puts + puts / 10 + 2, "{writes} writes for {puts} puts");
 }
@@ -130,8 +130,8 @@ fn a_range_beyond_the_response_budget_is_refused() {
     let refused = client.call(&mut member, &all()).expect_err("a megabyte does not fit");
     assert_eq!(refused.code, 8, "RESOURCE_EXHAUSTED: {}", refused.message);
     let some = RangeRequest { key: b"\0", range_end: b"\0", limit: 200, ..RangeRequest::default() };
-    let answer = client.call(&mut member, &Request::Range(some)).expect("a part of it fits");
-    let (_, Answer::Range(range)) = answer else { panic!("not a range") };
+    let response = client.call(&mut member, &Request::Range(some)).expect("a part of it fits");
+    let (_, Answer::Range(range)) = response else { panic!("not a range") };
     assert_eq!((range.kvs.len(), range.count), (200, 1_000));
 }
 
@@ -173,18 +173,18 @@ fn unread_responses_leave_capacity_for_small_responses_only() {
             RangeRequest { key: b"\0", range_end: b"\0", limit, ..RangeRequest::default() };
         Request::Range(request)
     };
-    let mut deaf = SimClient::connect(&mut member);
-    member.stall(deaf.connection);
+    let mut stalled = SimClient::connect(&mut member);
+    member.stall(stalled.connection);
     for _ in 0..3 {
-        deaf.send(&list(300));
+        stalled.send(&list(300));
     }
-    deaf.exchange(&mut member);
+    stalled.exchange(&mut member);
     let refused = client.call(&mut member, &list(300)).expect_err("900,000 bytes are held");
     assert_eq!(refused.message, "etcdserver: too many requests");
     client.call(&mut member, &list(10)).expect("a small one has room");
     let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
     client.call(&mut member, &Request::Put(put)).expect("writes are taken");
-    member.disconnect(deaf.connection);
+    member.disconnect(stalled.connection);
     client.call(&mut member, &list(300)).expect("nothing is held any more");
 }
 
@@ -212,12 +212,12 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     let lost = client.call(&mut member, &txn(b"a", 100, 0)).expect_err("a hundred megabytes");
     assert!(lost.message.contains("the transaction is done"), "{}", lost.message);
     assert!(is_there(&mut member, &mut client, b"a"));
-    let mut deaf = SimClient::connect(&mut member);
-    member.stall(deaf.connection);
+    let mut stalled = SimClient::connect(&mut member);
+    member.stall(stalled.connection);
     for _ in 0..10 {
-        deaf.send(&txn(b"b", 1, 300));
+        stalled.send(&txn(b"b", 1, 300));
     }
-    deaf.exchange(&mut member);
+    stalled.exchange(&mut member);
     assert!(is_there(&mut member, &mut client, b"b"));
     // While the budget is used up, a write whose ranges might not fit is refused before it is
     // applied.
@@ -225,7 +225,7 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     assert_eq!(refused.message, "etcdserver: too many requests");
     assert!(!is_there(&mut member, &mut client, b"c"));
     client.call(&mut member, &txn(b"c", 1, 1)).expect("a single key has room");
-    member.disconnect(deaf.connection);
+    member.disconnect(stalled.connection);
     member.advance(250_000);
     client.call(&mut member, &txn(b"c", 1, 300)).expect("nothing is held any more");
 }
@@ -250,12 +250,12 @@ fn lease_lists_count_against_the_response_budget() {
         ..config()
     };
     let (mut member, mut client) = leased(config, 24_000);
-    let mut deaf = SimClient::connect(&mut member);
-    member.stall(deaf.connection);
+    let mut stalled = SimClient::connect(&mut member);
+    member.stall(stalled.connection);
     for _ in 0..20 {
-        deaf.send(&Request::Leases);
+        stalled.send(&Request::Leases);
     }
-    deaf.flush(&mut member);
+    stalled.flush(&mut member);
     member.step();
     let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
     let put = client.send(&Request::Put(put));
@@ -270,9 +270,10 @@ fn lease_lists_count_against_the_response_budget() {
     member.settle();
     let refused = client.call(&mut member, &Request::Leases).expect_err("a million bytes are held");
     assert_eq!(refused.message, "etcdserver: too many requests");
-    member.disconnect(deaf.connection);
-    let (_, answer) = client.call(&mut member, &Request::Leases).expect("nothing is held any more");
-    let Answer::Leases(ids) = answer else { panic!("not a list of leases: {answer:?}") };
+    member.disconnect(stalled.connection);
+    let (_, response) =
+        client.call(&mut member, &Request::Leases).expect("nothing is held any more");
+    let Answer::Leases(ids) = response else { panic!("not a list of leases: {response:?}") };
     assert_eq!(ids.len(), 24_000);
 }
 
@@ -280,7 +281,7 @@ fn lease_lists_count_against_the_response_budget() {
 #[test]
 fn the_next_wal_write_starts_before_a_long_apply() {
     let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
-    for (batch, is_read_beside, way) in [
+    for (batch, is_read_beside, hint) in [
         (63, false, None),
         (64, false, Some(IoHint::WriteFirst)),
         (64, true, Some(IoHint::WriteFirst)),
@@ -293,7 +294,7 @@ fn the_next_wal_write_starts_before_a_long_apply() {
             client.flush(member);
             ids
         };
-        let answered = |member: &mut SimMember, client: &mut SimClient, ids: &[u64]| {
+        let completed = |member: &mut SimMember, client: &mut SimClient, ids: &[u64]| {
             member.step();
             client.fetch(member);
             ids.iter().filter(|id| client.outcome(**id).is_some()).count()
@@ -302,20 +303,20 @@ fn the_next_wal_write_starts_before_a_long_apply() {
             client.send(&Request::Status);
         }
         let first = send(&mut member, &mut client);
-        assert_eq!(answered(&mut member, &mut client, &first), 0);
+        assert_eq!(completed(&mut member, &mut client, &first), 0);
         let second = send(&mut member, &mut client);
         assert!(member.sync_one());
-        let at_once = answered(&mut member, &mut client, &first);
+        let at_once = completed(&mut member, &mut client, &first);
         assert_eq!(member.disk_ops.last(), Some(&DiskOp::WalWrite));
-        let Some(way) = way else {
+        let Some(hint) = hint else {
             assert_eq!(at_once, batch);
             continue;
         };
-        assert_eq!((at_once, member.hint()), (0, way));
+        assert_eq!((at_once, member.hint()), (0, hint));
         // The disk is already done and there is more to write, but apply is not deferred twice.
         send(&mut member, &mut client);
         assert!(member.sync_one());
-        assert_eq!(answered(&mut member, &mut client, &[first, second].concat()), 2 * batch);
+        assert_eq!(completed(&mut member, &mut client, &[first, second].concat()), 2 * batch);
     }
 }
 
@@ -337,8 +338,8 @@ fn listing_the_keys_of_a_lease_does_not_block_other_requests() {
     client.flush(&mut member);
     member.step();
     client.fetch(&mut member);
-    let told = lists.iter().filter(|id| client.outcome(**id).is_some()).count();
-    assert!(told < 5, "{told} lists of 30,000 keys were made in one step");
+    let completed = lists.iter().filter(|id| client.outcome(**id).is_some()).count();
+    assert!(completed < 5, "{completed} lists of 30,000 keys were made in one step");
     client.exchange(&mut member);
-    assert_eq!(client.outcomes.len(), lists.len() - told);
+    assert_eq!(client.outcomes.len(), lists.len() - completed);
 }

@@ -130,11 +130,11 @@ impl Scripted {
     pub fn follow(&mut self, member: &mut SimMember) {
         self.exchange(member);
         loop {
-            let heard = self.received_with_terms(member);
-            if heard.is_empty() {
+            let received = self.received_with_terms(member);
+            if received.is_empty() {
                 return;
             }
-            for (term, body) in heard {
+            for (term, body) in received {
                 self.acknowledge(term, body);
             }
             self.exchange(member);
@@ -144,7 +144,7 @@ impl Scripted {
     /// Queues the response that an up-to-date follower would give to a message.
     pub fn acknowledge(&mut self, term: u64, body: Body) {
         let (verdict, committed) = (Verdict::Granted, EntryId::default());
-        let answer = match body {
+        let response = match body {
             Body::PreVoteRequest { .. } => Body::PreVoteResponse { verdict, committed },
             Body::VoteRequest { .. } => Body::VoteResponse { verdict, committed },
             Body::Append { previous, entries, .. } => {
@@ -155,7 +155,7 @@ impl Scripted {
             }
             _ => return,
         };
-        self.queue(term, answer);
+        self.queue(term, response);
     }
 
     /// Votes for the member and follows it until it is the leader.

@@ -34,13 +34,13 @@ fn has_caught_up(group: &mut Group, slots: [usize; 2]) -> bool {
 }
 
 /// Flips a bit in a WAL frame, so that a known range of entries after the checkpoint is lost.
-pub fn with_a_gap(whole: &Storage) -> Storage {
-    with_a_gap_after(whole, applied_of(whole))
+pub fn with_a_gap(intact: &Storage) -> Storage {
+    with_a_gap_after(intact, applied_of(intact))
 }
 
 /// Like `with_a_gap`, but the lost range extends past the entry at `index`.
-pub fn with_a_gap_after(whole: &Storage, index: u64) -> Storage {
-    let mut altered = whole.clone();
+pub fn with_a_gap_after(intact: &Storage, index: u64) -> Storage {
+    let mut altered = intact.clone();
     for offset in (0..1 << 20).step_by(512) {
         altered.wal.flip(offset);
         if has_gap_after(&altered, index) {
@@ -137,8 +137,8 @@ fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     group.kill(follower);
     group.start(follower);
     group.run_until("it is back", |group| has_caught_up(group, slots));
-    let complaints = group.member(follower).warnings.clone();
-    assert!(complaints.is_empty(), "{complaints:?}");
+    let warnings = group.member(follower).warnings.clone();
+    assert!(warnings.is_empty(), "{warnings:?}");
     group.deliver_held(follower);
     let mut client = group.connect(follower);
     puts(&mut group, follower, &mut client, 1);

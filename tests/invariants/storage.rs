@@ -28,7 +28,7 @@ fn puts(member: &mut SimMember, client: &mut SimClient, count: usize, size_bytes
 }
 
 fn count(member: &SimMember, wanted: impl Fn(&DiskOp) -> bool) -> usize {
-    member.disk_ops.iter().filter(|deed| wanted(deed)).count()
+    member.disk_ops.iter().filter(|op| wanted(op)).count()
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     for _ in 0..9 {
         member.advance(1_000);
     }
-    let writes = |member: &SimMember| count(member, |deed| *deed == DiskOp::WalWrite);
+    let writes = |member: &SimMember| count(member, |op| *op == DiskOp::WalWrite);
     assert_eq!(writes(&member), 0);
     member.advance(2_000);
     assert_eq!(writes(&member), 1, "what was acknowledged is told from a torn tail now");
@@ -84,11 +84,11 @@ fn a_clean_stop_writes_no_checkpoint() {
         member.advance(10_000);
     }
     assert!(member.is_stopped);
-    let pages = count(&member, |deed| !matches!(deed, DiskOp::WalWrite | DiskOp::WalSynced));
+    let pages = count(&member, |op| !matches!(op, DiskOp::WalWrite | DiskOp::WalSynced));
     assert_eq!(pages, 0, "it would be a boundary of one member: {:?}", member.disk_ops);
     let (mut member, mut client) = started(member.kill());
-    let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
-    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    let (_, response) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
+    let api::wire::Answer::DeleteRange(deleted) = response else { panic!("{response:?}") };
     assert_eq!(deleted.deleted, 5, "everything is in the log");
 }
 
@@ -97,11 +97,11 @@ fn pages_are_synced_before_the_meta_page_and_meta_slots_alternate() {
     let (mut member, mut client) = started(Storage::default());
     puts(&mut member, &mut client, 600, 900);
     member.advance(1_000_000);
-    let deeds =
+    let disk_ops =
         member.disk_ops.iter().filter(|d| !matches!(d, DiskOp::WalWrite | DiskOp::WalSynced));
     let (mut unsynced, mut metas) = (0, Vec::new());
-    for deed in deeds {
-        match deed {
+    for op in disk_ops {
+        match op {
             DiskOp::PageWrite => unsynced += 1,
             DiskOp::PageSync => unsynced = 0,
             DiskOp::MetaWrite { slot } => {
@@ -119,7 +119,7 @@ fn pages_are_synced_before_the_meta_page_and_meta_slots_alternate() {
 fn a_torn_first_meta_page_loses_nothing_while_the_wal_is_complete() {
     let (mut member, mut client) = started(Storage::default());
     let mut written = 0;
-    while count(&member, |deed| matches!(deed, DiskOp::MetaWrite { .. })) == 0 {
+    while count(&member, |op| matches!(op, DiskOp::MetaWrite { .. })) == 0 {
         let (key, value) = (format!("key-{written}"), [5; 2_000]);
         let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
         client.call(&mut member, &Request::Put(put)).expect("the put succeeds");
@@ -131,8 +131,8 @@ fn a_torn_first_meta_page_loses_nothing_while_the_wal_is_complete() {
     // Simulate a power cut during the write: only the first sectors of the meta page exist.
     storage.pages.bytes_mut()[4_096 + 1_024..8_192].fill(0);
     let (mut member, mut client) = started(storage.clone());
-    let (_, answer) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
-    let api::wire::Answer::DeleteRange(deleted) = answer else { panic!("{answer:?}") };
+    let (_, response) = client.call(&mut member, &all_keys()).expect("the deletion succeeds");
+    let api::wire::Answer::DeleteRange(deleted) = response else { panic!("{response:?}") };
     assert_eq!(deleted.deleted, written, "everything is in the log");
     // Without the WAL, the contents of the checkpoint are lost.
     storage.wal = Default::default();
@@ -147,7 +147,7 @@ fn idle_checkpoints_depend_only_on_applied_entries() {
     let (leader, follower) = (group.leader().expect("it serves"), group.follower());
     let mut client = group.connect(follower);
     let metas = |group: &mut Group, slot: usize| {
-        count(group.member(slot), |deed| matches!(deed, DiskOp::MetaWrite { .. }))
+        count(group.member(slot), |op| matches!(op, DiskOp::MetaWrite { .. }))
     };
     let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
     let before = metas(&mut group, leader);
@@ -194,7 +194,7 @@ fn every_member_releases_freed_space_when_idle() {
     }
     group.advance(15_000_000);
     for slot in 0..3 {
-        let given_back = group.member(slot).disk_ops.iter().map(|deed| match deed {
+        let given_back = group.member(slot).disk_ops.iter().map(|op| match op {
             DiskOp::PunchHole { pages } => *pages,
             _ => 0,
         });
@@ -310,19 +310,19 @@ fn restarts_without_a_quorum_do_not_fill_the_wal() {
     group.run_until("all serve", |group| (0..3).all(|slot| group.member(slot).is_serving));
     let mut client = group.connect(0);
     let range = RangeRequest { key: b"key", ..RangeRequest::default() };
-    let (_, answer) = group.call(0, &mut client, &Request::Range(range)).expect("a range");
-    let Answer::Range(found) = answer else { panic!("{answer:?}") };
+    let (_, response) = group.call(0, &mut client, &Request::Range(range)).expect("a range");
+    let Answer::Range(found) = response else { panic!("{response:?}") };
     assert_eq!(found.kvs.iter().next().expect("it was put").version, 40);
 }
 
 /// A member's `dbSize` and `dbSizeInUse`.
 fn sizes(group: &mut Group, slot: usize) -> (u64, u64) {
     let status = group.http_post(slot, "/v3/maintenance/status", "{}");
-    let figure = |name: &str| {
+    let field = |name: &str| {
         let (_, rest) = status.split_once(&format!("\"{name}\":\"")).expect("it is told");
         rest.split('"').next().expect("a number").parse::<u64>().expect("a number")
     };
-    (figure("dbSize"), figure("dbSizeInUse"))
+    (field("dbSize"), field("dbSizeInUse"))
 }
 
 #[test]

@@ -34,8 +34,8 @@ fn short_election_timeouts_are_randomized() {
         refuse_dials(&mut member);
         let mut other = Scripted::join(&mut member, 2);
         let begin_us = member.now_us();
-        let asks = |body: &Body| matches!(body, Body::PreVoteRequest { .. });
-        while !other.received(&mut member).iter().any(asks) {
+        let campaigns = |body: &Body| matches!(body, Body::PreVoteRequest { .. });
+        while !other.received(&mut member).iter().any(campaigns) {
             assert!(member.now_us() < begin_us + 200_000);
             member.advance(500);
         }

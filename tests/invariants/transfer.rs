@@ -73,9 +73,9 @@ fn the_meta_page_from_before_an_install_is_never_chosen() {
     puts(&mut group, leader, &mut client, 70);
     group.start(follower);
     group.run_until("it is installed", |group| {
-        let deeds = &group.member(follower).disk_ops;
-        let installed = deeds.iter().position(|deed| *deed == DiskOp::PagesInstall);
-        installed.is_some_and(|at| matches!(deeds[at..], [_, DiskOp::MetaWrite { .. }, ..]))
+        let disk_ops = &group.member(follower).disk_ops;
+        let installed = disk_ops.iter().position(|op| *op == DiskOp::PagesInstall);
+        installed.is_some_and(|at| matches!(disk_ops[at..], [_, DiskOp::MetaWrite { .. }, ..]))
     });
     group.kill(follower);
     let mut storage = group.stored(follower).clone();
@@ -93,9 +93,9 @@ fn the_meta_page_from_before_an_install_is_never_chosen() {
         group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
     };
     group.run_until("it has caught up", caught_up);
-    let complaints = &group.member(follower).warnings;
-    assert!(complaints[0].contains("the store is lost"), "{complaints:?}");
-    assert!(complaints[0].contains("the WAL begins at entry"), "{complaints:?}");
+    let warnings = &group.member(follower).warnings;
+    assert!(warnings[0].contains("the store is lost"), "{warnings:?}");
+    assert!(warnings[0].contains("the WAL begins at entry"), "{warnings:?}");
 }
 
 #[test]
@@ -108,8 +108,8 @@ fn an_offer_of_an_already_committed_snapshot_is_acknowledged() {
     let last = EntryId { index: Index(2), term: Term(1) };
     let configuration = Configuration::of_voters([1, 2, 3].map(ReplicaId));
     let offer = Body::Snapshot { snapshot: Snapshot { last, configuration } };
-    let said = leader.send_raft(&mut member, 1, offer);
-    assert!(said.iter().any(|body| acknowledges(body, 2)), "{said:?}");
+    let received = leader.send_raft(&mut member, 1, offer);
+    assert!(received.iter().any(|body| acknowledges(body, 2)), "{received:?}");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn an_install_that_the_disk_lost_is_repeated() {
     };
     group.run_until("it has caught up", caught_up);
     let member = group.member(follower);
-    let installs = member.disk_ops.iter().filter(|deed| **deed == DiskOp::PagesInstall).count();
+    let installs = member.disk_ops.iter().filter(|op| **op == DiskOp::PagesInstall).count();
     assert_eq!((installs, member.has_exited), (2, false));
     assert!(member.warnings[0].contains("copying it again"), "{:?}", member.warnings);
 }
@@ -159,8 +159,8 @@ fn a_snapshot_still_corrupt_after_a_second_install_is_repaired_from_peers() {
         group.run_until("it has caught up", caught_up);
         puts(&mut group, leader, &mut client, 1);
         group.run_until("it follows", caught_up);
-        let complaints = group.member(follower).warnings.join("\n");
-        assert!(complaints.contains("repairing it from other members"), "{complaints}");
+        let warnings = group.member(follower).warnings.join("\n");
+        assert!(warnings.contains("repairing it from other members"), "{warnings}");
         let mut client = group.connect(follower);
         puts(&mut group, follower, &mut client, 1);
     }
@@ -194,10 +194,10 @@ fn no_hole_is_punched_during_an_install() {
     let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
     assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
     group.advance(1_000_000);
-    let deeds = &group.member(follower).disk_ops;
-    let begun = deeds.iter().rposition(|deed| *deed == DiskOp::PagesInstall).expect("just seen");
-    let is_hole = |deed: &DiskOp| matches!(deed, DiskOp::PunchHole { .. });
-    assert!(!deeds[begun..].iter().any(is_hole), "{:?}", &deeds[begun..]);
+    let disk_ops = &group.member(follower).disk_ops;
+    let begun = disk_ops.iter().rposition(|op| *op == DiskOp::PagesInstall).expect("just seen");
+    let is_hole = |op: &DiskOp| matches!(op, DiskOp::PunchHole { .. });
+    assert!(!disk_ops[begun..].iter().any(is_hole), "{:?}", &disk_ops[begun..]);
 }
 
 /// The member keeps running, and catches up once the disk has space again.
@@ -206,10 +206,10 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_fetched_again_later() {
     let (mut group, [leader, follower], _) = with_one_behind();
     group.member(follower).set_staging_full(true);
     group.advance(30_000_000);
-    let is_told = |line: &&String| line.contains("the disk has no room for the state");
+    let is_reported = |line: &&String| line.contains("the disk has no room for the state");
     let member = group.member(follower);
     assert!(!member.has_exited && !member.disk_ops.contains(&DiskOp::PagesInstall));
-    assert_eq!(member.warnings.iter().filter(is_told).count(), 1, "{:?}", member.warnings);
+    assert_eq!(member.warnings.iter().filter(is_reported).count(), 1, "{:?}", member.warnings);
     member.set_staging_full(false);
     group.advance(35_000_000);
     let caught_up = |group: &mut Group| {

@@ -65,14 +65,14 @@ impl Kv {
     }
 
     /// Copies a key-value of the API.
-    pub fn of(told: &KeyValue<'_>) -> Kv {
+    pub fn of(kv: &KeyValue<'_>) -> Kv {
         Kv {
-            key: told.key.to_vec(),
-            value: told.value.to_vec(),
-            create_revision: told.create_revision,
-            mod_revision: told.mod_revision,
-            version: told.version,
-            lease: told.lease,
+            key: kv.key.to_vec(),
+            value: kv.value.to_vec(),
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            version: kv.version,
+            lease: kv.lease,
         }
     }
 }
@@ -107,8 +107,8 @@ impl OpResponse {
 
 impl Response {
     /// Converts a response of the binary protocol. Returns `None` for kinds that are not modelled.
-    pub fn of(answer: wire::Answer) -> Option<Response> {
-        Some(match answer {
+    pub fn of(response: wire::Answer) -> Option<Response> {
+        Some(match response {
             wire::Answer::Range(range) => Response::Range(RangeResponse::of(range)),
             wire::Answer::Put(put) => Response::Put { previous: put.prev_kv },
             wire::Answer::DeleteRange(delete) => {

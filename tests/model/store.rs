@@ -146,17 +146,19 @@ impl Store {
 
     /// Whether a response is the correct one for `range` at revision `at`. Equivalent to comparing
     /// it with the result of `evaluate`, but copies no keys or values.
-    pub fn is_response(&self, range: &Range, at: i64, told: &RangeResponse) -> bool {
+    pub fn is_response(&self, range: &Range, at: i64, returned: &RangeResponse) -> bool {
         if check_key(&range.key).is_err() {
             return false;
         }
         let view = View::new(self, at);
         view.find(range).is_ok_and(|found| {
-            let RangeResponse { kvs, is_more, count } = told;
+            let RangeResponse { kvs, is_more, count } = returned;
             (found.is_more, found.count, found.kvs.len()) == (*is_more, *count, kvs.len())
-                && found.kvs.iter().zip(kvs.iter()).all(|(found, told)| match range.is_keys_only {
-                    true => without_value(found) == told,
-                    false => found.as_key_value() == told,
+                && found.kvs.iter().zip(kvs.iter()).all(|(found, returned)| {
+                    match range.is_keys_only {
+                        true => without_value(found) == returned,
+                        false => found.as_key_value() == returned,
+                    }
                 })
         })
     }
@@ -169,7 +171,7 @@ impl Store {
     pub fn evaluate(&self, request: &Request, at: i64) -> Result<Evaluated, Failure> {
         check(request)?;
         let mut view = View::new(self, at);
-        let answer = match request {
+        let response = match request {
             Request::Range(range) => Response::Range(view.range(range)?),
             Request::Put(put) => {
                 view.check_put(put)?;
@@ -178,14 +180,17 @@ impl Store {
             Request::Delete(delete) => {
                 let previous = view.delete(delete);
                 let deleted = previous.len() as i64;
-                let told = previous.iter().filter(|_| delete.wants_previous);
-                Response::Delete { deleted, previous: told.map(|kv| kv.as_key_value()).collect() }
+                let returned = previous.iter().filter(|_| delete.wants_previous);
+                Response::Delete {
+                    deleted,
+                    previous: returned.map(|kv| kv.as_key_value()).collect(),
+                }
             }
             Request::Txn(txn) => {
                 let path = txn::choose(&view, txn);
                 txn::check_path(&view, &path)?;
-                let (is_success, answers) = txn::run(&mut view, &path)?;
-                Response::Txn { is_success, responses: answers }
+                let (is_success, responses) = txn::run(&mut view, &path)?;
+                Response::Txn { is_success, responses }
             }
             other => panic!("{other:?} is not a key-value request"),
         };
@@ -193,7 +198,7 @@ impl Store {
             Request::Range(_) => at,
             _ => view.revision(),
         };
-        Ok(Evaluated { revision, response: answer, events: view.events })
+        Ok(Evaluated { revision, response, events: view.events })
     }
 }
 
@@ -425,10 +430,8 @@ mod tests {
         };
         let done = run(&mut store, &Request::Txn(txn.clone()));
         assert_eq!((done.revision, done.events.len()), (3, 2));
-        let Response::Txn { is_success: true, responses: answers } = done.response else {
-            panic!()
-        };
-        let OpResponse::Range { revision: 3, range } = &answers[1] else { panic!() };
+        let Response::Txn { is_success: true, responses } = done.response else { panic!() };
+        let OpResponse::Range { revision: 3, range } = &responses[1] else { panic!() };
         assert_eq!(range.count, 2);
         let again = run(&mut store, &Request::Txn(txn));
         assert_eq!(again.revision, 3, "the other branch is empty");
@@ -452,18 +455,21 @@ mod tests {
             Range::key(b"d"),
             Range { revision: 3, ..Range::key(b"a") },
         ];
-        let answer = |range: &Range, at: i64| {
+        let response = |range: &Range, at: i64| {
             let evaluated = store.evaluate(&Request::Range(range.clone()), at);
-            let Response::Range(answer) = evaluated.expect("not refused").response else {
+            let Response::Range(response) = evaluated.expect("not refused").response else {
                 panic!()
             };
-            answer
+            response
         };
         for at in 3..=store.revision() {
             for asked in &ranges {
-                for told in &ranges {
-                    let told = answer(told, at);
-                    assert_eq!(store.is_response(asked, at, &told), told == answer(asked, at));
+                for returned in &ranges {
+                    let returned = response(returned, at);
+                    assert_eq!(
+                        store.is_response(asked, at, &returned),
+                        returned == response(asked, at)
+                    );
                 }
             }
         }

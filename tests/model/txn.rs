@@ -111,12 +111,12 @@ pub(super) fn run(
     view: &mut View<'_>,
     path: &Path<'_>,
 ) -> Result<(bool, Vec<OpResponse>), Failure> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for step in &path.steps {
-        answers.push(match step {
+        responses.push(match step {
             Step::Txn(nested) => {
-                let (is_success, answers) = run(view, nested)?;
-                OpResponse::Txn { is_success, responses: answers }
+                let (is_success, responses) = run(view, nested)?;
+                OpResponse::Txn { is_success, responses }
             }
             Step::Op(Op::Put(put)) => {
                 let previous = view.put(put);
@@ -125,8 +125,8 @@ pub(super) fn run(
             Step::Op(Op::Delete(delete)) => {
                 let previous = view.delete(delete);
                 let deleted = previous.len() as i64;
-                let told = previous.iter().filter(|_| delete.wants_previous);
-                let previous = told.map(|kv| kv.as_key_value()).collect();
+                let returned = previous.iter().filter(|_| delete.wants_previous);
+                let previous = returned.map(|kv| kv.as_key_value()).collect();
                 OpResponse::Delete { revision: view.revision(), deleted, previous }
             }
             Step::Op(Op::Range(range)) => {
@@ -135,7 +135,7 @@ pub(super) fn run(
             Step::Op(Op::Txn(_)) => unreachable!("nested transactions are paths"),
         });
     }
-    Ok((path.is_success, answers))
+    Ok((path.is_success, responses))
 }
 
 fn holds(view: &View<'_>, compare: &Compare) -> bool {

@@ -33,12 +33,12 @@ pub struct ObservedEvent<'a> {
 
 impl<'a> ObservedEvent<'a> {
     /// Converts an event of the API.
-    pub fn of(told: api::Event<'a>) -> ObservedEvent<'a> {
+    pub fn of(event: api::Event<'a>) -> ObservedEvent<'a> {
         ObservedEvent {
-            mod_revision: told.kv.mod_revision,
-            key: told.kv.key,
-            kv: (told.event_type == EventType::Put).then_some(told.kv),
-            previous: told.prev_kv,
+            mod_revision: event.kv.mod_revision,
+            key: event.kv.key,
+            kv: (event.event_type == EventType::Put).then_some(event.kv),
+            previous: event.prev_kv,
         }
     }
 

@@ -181,10 +181,13 @@ fn a_gateway_lock_waiter_keeps_its_key_at_a_stop() {
     assert!(member.take_sent(waiter).is_empty());
     member.shut_down();
     (0..20).for_each(|_| member.advance(100_000));
-    let said = String::from_utf8(member.take_sent(waiter)).unwrap();
+    let response = String::from_utf8(member.take_sent(waiter)).unwrap();
     let (mut member, mut client) = started(member.kill());
     assert_eq!(get(&mut client, &mut member, b"a/2").len(), 1);
-    assert!(said.starts_with("HTTP/1.1 503") && said.contains("server stopped"), "{said}");
+    assert!(
+        response.starts_with("HTTP/1.1 503") && response.contains("server stopped"),
+        "{response}"
+    );
 }
 
 #[test]
@@ -192,17 +195,17 @@ fn websockets_are_notified_of_a_stop_and_start_no_new_call() {
     let (mut member, _client) = started(Storage::default());
     let silent = websocket(&mut member, "/v3/kv/put", "");
     let watching = websocket(&mut member, "/v3/watch", WATCH_OF_A);
-    let is_told = |member: &mut SimMember, socket| {
+    let is_notified = |member: &mut SimMember, socket| {
         let sent = member.take_sent(socket);
         let has_close_frame = sent.ends_with(&[0x88, 2, 0x03, 0xe8]);
         String::from_utf8_lossy(&sent).contains("server stopped") && has_close_frame
     };
     member.shut_down();
     member.settle();
-    assert!(is_told(&mut member, silent));
+    assert!(is_notified(&mut member, silent));
     assert!(member.is_connected(watching), "what runs has a second");
     (0..11).for_each(|_| member.advance(100_000));
-    assert!(is_told(&mut member, watching));
+    assert!(is_notified(&mut member, watching));
 }
 
 /// Opens a WebSocket to `path` and sends `message`, unless it is empty.

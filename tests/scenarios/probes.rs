@@ -12,10 +12,10 @@ fn send_in_pieces(member: &mut SimMember, request: &str, piece_size_bytes: usize
         member.receive(connection, piece.to_vec());
         member.settle();
     }
-    let answer = String::from_utf8(member.take_sent(connection)).expect("text");
+    let response = String::from_utf8(member.take_sent(connection)).expect("text");
     member.disconnect(connection);
     member.settle();
-    answer
+    response
 }
 
 #[test]
@@ -32,29 +32,29 @@ fn probes_are_served_however_their_bytes_are_split() {
             ("/metrics", "metrics\n"),
         ] {
             let request = format!("GET {path} HTTP/1.1\r\nHost: sim\r\n\r\n");
-            let answer = send_in_pieces(&mut member, &request, piece_size_bytes);
-            assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
-            assert!(answer.contains(body), "{path}: {answer}");
+            let response = send_in_pieces(&mut member, &request, piece_size_bytes);
+            assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
+            assert!(response.contains(body), "{path}: {response}");
         }
     }
-    let answer = send_in_pieces(&mut member, "GET /nothing HTTP/1.1\r\nHost: sim\r\n\r\n", 1000);
-    assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
-    let answer = send_in_pieces(&mut member, "\u{16}\u{3}\u{1}garbage", 1000);
-    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    let response = send_in_pieces(&mut member, "GET /nothing HTTP/1.1\r\nHost: sim\r\n\r\n", 1000);
+    assert!(response.starts_with("HTTP/1.1 404 "), "{response}");
+    let response = send_in_pieces(&mut member, "\u{16}\u{3}\u{1}garbage", 1000);
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
 }
 
 #[test]
 fn a_silent_connection_is_closed() {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
-    for door in [ListenerKind::Client, ListenerKind::Binary] {
-        let silent = member.connect(door);
+    for listener in [ListenerKind::Client, ListenerKind::Binary] {
+        let silent = member.connect(listener);
         member.settle();
         member.advance(19_000_000);
         assert!(member.is_connected(silent));
         for _ in 0..20 {
             member.advance(100_000);
         }
-        assert!(!member.is_connected(silent), "{door:?}");
+        assert!(!member.is_connected(silent), "{listener:?}");
     }
 }

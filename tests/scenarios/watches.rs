@@ -33,12 +33,15 @@ fn watch(client: &mut SimClient, member: &mut SimMember, start_revision: i64, cr
 
 /// The revisions of the events that a watch received, in order of arrival.
 fn revisions(client: &SimClient, watch: u64) -> Vec<i64> {
-    let said = client.watch_updates.iter().filter(|(id, _)| *id == watch);
-    said.flat_map(|(_, said)| match said {
-        WatchUpdate::Events(events) => events.iter().map(|(_, _, revision)| *revision).collect(),
-        _ => Vec::new(),
-    })
-    .collect()
+    let update = client.watch_updates.iter().filter(|(id, _)| *id == watch);
+    update
+        .flat_map(|(_, update)| match update {
+            WatchUpdate::Events(events) => {
+                events.iter().map(|(_, _, revision)| *revision).collect()
+            }
+            _ => Vec::new(),
+        })
+        .collect()
 }
 
 #[test]

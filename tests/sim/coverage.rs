@@ -116,13 +116,13 @@ impl Default for Coverage {
 
 impl Coverage {
     /// Increments a counter.
-    pub fn add(&mut self, sight: Counter) {
-        self.counts[sight as usize] += 1;
+    pub fn add(&mut self, counter: Counter) {
+        self.counts[counter as usize] += 1;
     }
 
     /// The value of a counter.
-    pub fn count(&self, sight: Counter) -> u64 {
-        self.counts[sight as usize]
+    pub fn count(&self, counter: Counter) -> u64 {
+        self.counts[counter as usize]
     }
 
     /// Counts the event that a member's log line reports, if any.

@@ -178,10 +178,10 @@ impl Plan {
             plan.faults.retain(|(kind, _)| *kind != FaultKind::ClockJump);
         }
         if plan.has_corruption()
-            && let Some(turnover) = &mut plan.churn
+            && let Some(churn) = &mut plan.churn
         {
-            turnover.voters_min = turnover.voters_min.max(VOTERS_MIN_WITH_CORRUPTION);
-            turnover.has_wipes = false;
+            churn.voters_min = churn.voters_min.max(VOTERS_MIN_WITH_CORRUPTION);
+            churn.has_wipes = false;
         }
         plan.drop_impossible_disasters();
         plan.calm_us = 5_000_000 + 5 * plan.election_timeout_us;

@@ -109,13 +109,13 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         totals.calls.fetch_add(report.calls.0 as u64, Ordering::Relaxed);
         let mut coverage = totals.coverage.lock().expect("a panic ends the program");
         coverage.merge(&report.coverage);
-        let check = report.violation.as_ref().map(|complaint| complaint.check);
-        let is_wrong = check.is_some() && check != options.except.as_deref();
-        totals.excepted.fetch_add(u64::from(check.is_some() && !is_wrong), Ordering::Relaxed);
-        if is_alone || is_wrong {
+        let check = report.violation.as_ref().map(|violation| violation.check);
+        let has_failed = check.is_some() && check != options.except.as_deref();
+        totals.excepted.fetch_add(u64::from(check.is_some() && !has_failed), Ordering::Relaxed);
+        if is_alone || has_failed {
             describe(seed, members, options.focus, &report);
         }
-        if is_wrong {
+        if has_failed {
             totals.has_failed.store(true, Ordering::Relaxed);
         }
     }
@@ -132,7 +132,7 @@ fn members_of(seed: u64) -> usize {
 }
 
 fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
-    let Report { trace_hash, events, calls, revision, starts, compared: sights, .. } = report;
+    let Report { trace_hash, events, calls, revision, starts, compared, .. } = report;
     println!(
         "seed {seed}: {members} members, hash {trace_hash:016x}, {events} events, \
          {:.1} virtual s, {} of {} calls answered, revision {revision}, {starts} starts, \
@@ -140,12 +140,12 @@ fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
         report.virtual_us as f64 / 1e6,
         calls.1,
         calls.0,
-        sights.0,
-        sights.1
+        compared.0,
+        compared.1
     );
     println!("{}", report.coverage);
-    if let Some(complaint) = &report.violation {
-        println!("{complaint}\nagain: {}", command(seed, members, focus));
+    if let Some(violation) = &report.violation {
+        println!("{violation}\nagain: {}", command(seed, members, focus));
     }
 }
 

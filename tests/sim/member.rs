@@ -156,16 +156,16 @@ impl Storage {
     /// Repeats a snapshot install that a crash interrupted, as the server does first at start-up.
     fn finish_install(&mut self) {
         let install = shard::pending_install(&self.wal, DEFAULT_GROUP);
-        let side = std::mem::take(&mut self.staging);
+        let staging = std::mem::take(&mut self.staging);
         let mut read = |first: u64, bytes: &mut [u8]| {
             let from = first as usize * PAGE_SIZE_BYTES;
-            let Some(found) = side.bytes().get(from..from + bytes.len()) else { return false };
+            let Some(found) = staging.bytes().get(from..from + bytes.len()) else { return false };
             bytes.copy_from_slice(found);
             true
         };
-        let directory =
+        let manifest =
             install.ok().flatten().and_then(|install| Manifest::decode(install, &mut read));
-        let Some(directory) = directory else { return };
+        let Some(manifest) = manifest else { return };
         let mut write = |first: u64, bytes: &[u8]| {
             self.pages.write(&PageWrite {
                 first: PageNumber(first),
@@ -173,17 +173,17 @@ impl Storage {
             });
         };
         let place = |page: u64| page as usize * PAGE_SIZE_BYTES;
-        for (first, count) in &directory.runs {
-            write(*first, &side.bytes()[place(*first)..place(first + count)]);
+        for (first, count) in &manifest.runs {
+            write(*first, &staging.bytes()[place(*first)..place(first + count)]);
         }
-        write(directory.meta().slot(), &directory.meta_page);
+        write(manifest.meta().slot(), &manifest.meta_page);
     }
 }
 
 /// Runs a password job with a fake, readable hash instead of bcrypt.
-pub fn password_outcome(order: PasswordJob) -> PasswordOutcome {
+pub fn password_outcome(job: PasswordJob) -> PasswordOutcome {
     let hash = |password: &str| format!("hash of {password}");
-    match order {
+    match job {
         PasswordJob::Hash { password } => PasswordOutcome::Hashed(hash(&password)),
         PasswordJob::Compare { password, password_hash } => {
             match hash(&password) == password_hash {
@@ -242,11 +242,11 @@ impl SimMember {
     }
 
     /// Opens a connection.
-    pub fn connect(&mut self, door: ListenerKind) -> ConnectionId {
+    pub fn connect(&mut self, listener: ListenerKind) -> ConnectionId {
         let connection = ConnectionId(self.next_connection);
         self.next_connection += 1;
         self.sent.insert(connection, Vec::new());
-        self.inputs.push(Input::Accepted { connection, listener: door });
+        self.inputs.push(Input::Accepted { connection, listener });
         connection
     }
 
@@ -537,8 +537,8 @@ impl SimMember {
                 self.inputs.push(Input::MetricsRead { token, text: b"metrics\n".to_vec() });
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
-            Effect::Password { number, job: order } => {
-                let outcome = password_outcome(order);
+            Effect::Password { number, job } => {
+                let outcome = password_outcome(job);
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }
             Effect::Serve => self.is_serving = true,

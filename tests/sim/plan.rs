@@ -198,13 +198,13 @@ impl Plan {
         let mut random = Random::new(seed ^ 0x5157_a7e1);
         let random = &mut random;
         let mut faults = Vec::new();
-        let mut apart = Random::new(seed ^ 0x0d15_c000);
+        let mut separate = Random::new(seed ^ 0x0d15_c000);
         for kind in KINDS {
-            let is_apart = DRAWN_SEPARATELY.contains(&kind);
-            let drawn = if is_apart { &mut apart } else { &mut *random };
+            let is_separate = DRAWN_SEPARATELY.contains(&kind);
+            let drawn = if is_separate { &mut separate } else { &mut *random };
             let permille = match kind {
                 FaultKind::Targeted => 600,
-                _ if is_apart => 150,
+                _ if is_separate => 150,
                 _ => 300,
             };
             let is_there = drawn.chance(permille);
@@ -220,7 +220,7 @@ impl Plan {
             _ => &[(1_000, 50_000), (1_000, 300_000)],
         };
         let election_timeout_us = *random.pick(&[300_000, 1_000_000, 1_000_000, 2_000_000]);
-        let rots = faults.iter().any(|(kind, _)| CORRUPTIONS.contains(kind));
+        let has_corruption = faults.iter().any(|(kind, _)| CORRUPTIONS.contains(kind));
         let mut disasters = Random::new(seed ^ 0xd15a_57e5);
         if 1 < members && disasters.chance(400) {
             faults.push((FaultKind::Rollback, disasters.between(500_000, 3_000_000)));
@@ -248,7 +248,7 @@ impl Plan {
             pipeline: *random.pick(&[1, 1, 2, 8]),
             move_leader_us: (1 < members && random.chance(250))
                 .then(|| random.between(200_000, 4_000_000)),
-            churn: draw_churn(random, members, rots),
+            churn: draw_churn(random, members, has_corruption),
             is_strict_reconfig: random.chance(500),
             keys: *random.pick(&[2, 8, 40, 300]),
             value_size_bytes_max,
@@ -269,10 +269,10 @@ impl Plan {
     /// with disk corruption, and a rollback together with membership changes, since a new member
     /// has no watermark for the member that is rolled back.
     pub(super) fn drop_impossible_disasters(&mut self) {
-        let (damages, has_turnover) = (self.has_corruption(), self.churn.is_some());
+        let (has_corruption, has_churn) = (self.has_corruption(), self.churn.is_some());
         self.faults.retain(|(kind, _)| match kind {
-            FaultKind::Rollback => !damages && !has_turnover,
-            FaultKind::Force => !damages,
+            FaultKind::Rollback => !has_corruption && !has_churn,
+            FaultKind::Force => !has_corruption,
             _ => true,
         });
     }
@@ -316,7 +316,7 @@ impl Plan {
 
     /// The maximum number of members at any time.
     pub fn members_max(&self) -> usize {
-        self.churn.as_ref().map_or(self.members, |turnover| turnover.members_max)
+        self.churn.as_ref().map_or(self.members, |churn| churn.members_max)
     }
 
     /// Whether this member's disk may be corrupted.
@@ -361,15 +361,16 @@ pub(super) fn needs_peers(kind: FaultKind) -> bool {
 /// what the corrupt one loses.
 pub(super) const VOTERS_MIN_WITH_CORRUPTION: usize = 3;
 
-fn draw_churn(random: &mut Random, members: usize, rots: bool) -> Option<Churn> {
-    let turnover = Churn {
+fn draw_churn(random: &mut Random, members: usize, has_corruption: bool) -> Option<Churn> {
+    let churn = Churn {
         mean_us: random.between(200_000, 2_000_000),
         members_max: members + random.between(1, 4) as usize,
-        voters_min: random.between(if rots { VOTERS_MIN_WITH_CORRUPTION as u64 } else { 1 }, 4)
+        voters_min: random
+            .between(if has_corruption { VOTERS_MIN_WITH_CORRUPTION as u64 } else { 1 }, 4)
             as usize,
-        has_wipes: random.chance(500) && !rots,
+        has_wipes: random.chance(500) && !has_corruption,
     };
-    random.chance(300).then_some(turnover)
+    random.chance(300).then_some(churn)
 }
 
 fn draw_survivals(random: &mut Random) -> Vec<Survival> {

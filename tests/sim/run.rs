@@ -41,24 +41,24 @@ pub struct Report {
 /// Runs a plan. Trace lines up to `level` are printed if `is_printed`, and returned otherwise.
 pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
-    let complaint =
-        world.run().and_then(|()| check_end(&mut world)).err().map(|complaint| Violation {
-            what: format!("{}\nin the end: {}", complaint.what, world.describe()),
-            ..complaint
+    let violation =
+        world.run().and_then(|()| check_end(&mut world)).err().map(|violation| Violation {
+            what: format!("{}\nin the end: {}", violation.what, world.describe()),
+            ..violation
         });
-    let is_answered = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
+    let is_known = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
     let calls = &world.history.calls;
     Report {
         trace_hash: world.trace.hash(),
         events: world.trace.events(),
         virtual_us: world.now_us,
-        calls: (calls.len(), calls.iter().filter(|call| is_answered(&call.outcome)).count()),
+        calls: (calls.len(), calls.iter().filter(|call| is_known(&call.outcome)).count()),
         revision: calls.iter().filter_map(|call| call.revision()).max().unwrap_or_default(),
         starts: world.starts,
         compared: world.compared(),
         coverage: world.coverage,
         lines: world.trace.lines().to_string(),
-        violation: complaint,
+        violation,
     }
 }
 
@@ -69,61 +69,64 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
         return Err(Violation::new("transfer", what));
     }
     world.check_convergence()?;
-    let truth = verify_history(world)?;
-    let marks = Compactions::of(&world.history);
-    compaction::check(&world.history, &marks)?;
+    let replayed = verify_history(world)?;
+    let compactions = Compactions::of(&world.history);
+    compaction::check(&world.history, &compactions)?;
     if let Some(rate_permille_max) = world.plan.clock_rate_permille_max() {
         leases::check(&world.history, rate_permille_max)?;
     }
     for slot in &world.clients {
-        let Program::Operator(steward) = &slot.program else { continue };
-        world.check_members(&steward.ledger)?;
+        let Program::Operator(operator) = &slot.program else { continue };
+        world.check_members(&operator.ledger)?;
     }
     for slot in &mut world.clients {
         let Program::Watcher(watcher) = &mut slot.program else { continue };
-        verify_watcher(watcher, &truth, &marks)?;
+        verify_watcher(watcher, &replayed, &compactions)?;
     }
-    verify_liveness(world, &truth)
+    verify_liveness(world, &replayed)
 }
 
 fn verify_history(world: &World) -> Result<Replay, Violation> {
     let Program::Watcher(auditor) = &world.clients[0].program else {
         unreachable!("the first client is the watch of everything")
     };
-    let told = world.history.calls.iter().filter_map(|call| call.revision()).max();
-    if auditor.next() <= told.unwrap_or_default() {
+    let highest = world.history.calls.iter().filter_map(|call| call.revision()).max();
+    if auditor.next() <= highest.unwrap_or_default() {
         let what = format!("the watch of everything was left alone at {}", auditor.next());
         return Err(Violation::new("liveness", what));
     }
-    let truth = durable::replay(&world.history, &auditor.observed_events())?;
-    linearizable::check(&world.history, &truth)?;
-    Ok(truth)
+    let replayed = durable::replay(&world.history, &auditor.observed_events())?;
+    linearizable::check(&world.history, &replayed)?;
+    Ok(replayed)
 }
 
 fn verify_watcher(
     watcher: &mut Watcher,
-    truth: &Replay,
-    marks: &Compactions,
+    replayed: &Replay,
+    compactions: &Compactions,
 ) -> Result<(), Violation> {
     if let Some(last) = watcher.histories.last_mut() {
         last.is_complete = true;
     }
-    if watcher.next() <= truth.store.revision() {
+    if watcher.next() <= replayed.store.revision() {
         let what = format!(
             "watch {} was left alone at {} of {}",
             watcher.number(),
             watcher.next(),
-            truth.store.revision()
+            replayed.store.revision()
         );
         return Err(Violation::new("liveness", what));
     }
-    watcher.histories.iter().try_for_each(|watched| watches::check(watched, &truth.store, marks))
+    watcher
+        .histories
+        .iter()
+        .try_for_each(|history| watches::check(history, &replayed.store, compactions))
 }
 
 /// Checks that, after the faults end, calls succeed, every member serves the newest revision, and
 /// every lease expires.
-fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
-    let complain = |what: String| Err(Violation::new("liveness", what));
+fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
+    let violation = |what: String| Err(Violation::new("liveness", what));
     let calm_us = world.plan.fault_us;
     let quiet_us = calm_us + world.plan.calm_us;
     let calls = &world.history.calls;
@@ -135,7 +138,7 @@ fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
     // By this time, servers and clients have given up the calls from the fault phase.
     let settled_us = calm_us + world.plan.calm_us / 2;
     if !is_served(settled_us, quiet_us) {
-        return complain(format!("no call was served between {settled_us} and {quiet_us} us"));
+        return violation(format!("no call was served between {settled_us} and {quiet_us} us"));
     }
     let mut probes = 0;
     for call in calls.iter().filter(|call| quiet_us <= call.invoked_us) {
@@ -144,23 +147,23 @@ fn verify_liveness(world: &World, truth: &Replay) -> Result<(), Violation> {
             // role.
             probes += usize::from(failure.is(LEARNER));
         }
-        let Outcome::Done { revision, response: answer } = &call.outcome else { continue };
-        match (&call.request, answer) {
+        let Outcome::Done { revision, response } = &call.outcome else { continue };
+        match (&call.request, response) {
             (Request::Range(_), Response::Range(_)) => {
-                if *revision != truth.store.revision() {
-                    return complain(format!("at rest, but {call:?}"));
+                if *revision != replayed.store.revision() {
+                    return violation(format!("at rest, but {call:?}"));
                 }
                 probes += 1;
             }
             (Request::Leases, Response::Leases(ids)) if !ids.is_empty() => {
-                return complain(format!("leases that nobody renews are still there: {ids:?}"));
+                return violation(format!("leases that nobody renews are still there: {ids:?}"));
             }
             _ => {}
         }
     }
     let callers = world.clients.iter().filter(|slot| matches!(slot.program, Program::Caller(_)));
     if probes < callers.count() {
-        return complain(format!("only {probes} clients were told everything in the end"));
+        return violation(format!("only {probes} clients were told everything in the end"));
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ fn seeds_of_three_members() {
 
 #[test]
 fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
-    for (focus, sight) in
+    for (focus, counter) in
         [(Focus::Decay, Counter::PageRepaired), (Focus::Divergence, Counter::Reseed)]
     {
         let mut coverage = Coverage::default();
@@ -40,6 +40,6 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
             assert_eq!(report.violation, None, "seed {seed}, {focus:?}");
             coverage.merge(&report.coverage);
         }
-        assert!(0 < coverage.count(sight), "{focus:?}: {coverage}");
+        assert!(0 < coverage.count(counter), "{focus:?}: {coverage}");
     }
 }

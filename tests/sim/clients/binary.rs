@@ -52,14 +52,9 @@ impl SimClient {
     pub fn connect(member: &mut SimMember) -> SimClient {
         let connection = member.connect(ListenerKind::Binary);
         let session = ClientSession::new(&ClientHello { client: "sim", ..ClientHello::default() });
-        let (outcomes, watched) = (Vec::new(), Vec::new());
-        let mut client = SimClient {
-            session,
-            connection,
-            outcomes,
-            watch_updates: watched,
-            versions: Vec::new(),
-        };
+        let (outcomes, watch_updates) = (Vec::new(), Vec::new());
+        let mut client =
+            SimClient { session, connection, outcomes, watch_updates, versions: Vec::new() };
         client.exchange(member);
         assert!(client.session.server().is_some(), "the server said hello");
         client
@@ -86,7 +81,7 @@ impl SimClient {
     /// Reads what the member sent.
     pub fn fetch(&mut self, member: &mut SimMember) {
         let bytes = member.take_sent(self.connection);
-        let (outcomes, watched) = (&mut self.outcomes, &mut self.watch_updates);
+        let (outcomes, watch_updates) = (&mut self.outcomes, &mut self.watch_updates);
         let fed = self.session.feed(&bytes, &mut |message| match message {
             Message::Hello(_) | Message::Reconnect { .. } | Message::GoAway { .. } => {}
             Message::Response {
@@ -97,29 +92,30 @@ impl SimClient {
                 self.versions.push(Versions::decode(body).expect("the server's answers decode").1);
             }
             Message::Response { request_id, opcode, body } => {
-                let answer = Answer::decode(opcode, body).expect("the server's answers decode");
-                outcomes.push((request_id, Ok(answer)));
+                let response = Answer::decode(opcode, body).expect("the server's answers decode");
+                outcomes.push((request_id, Ok(response)));
             }
             Message::Error { request_id, code, message } => {
                 let message = message.to_string();
                 outcomes.push((request_id, Err(Failure { code, message })));
             }
             Message::WatchCreated { watch_id, header } => {
-                watched.push((watch_id, WatchUpdate::Created(header.revision)));
+                watch_updates.push((watch_id, WatchUpdate::Created(header.revision)));
             }
             Message::WatchEvents { watch_id, events, .. } => {
-                let told = events.iter().map(|event| {
+                let changes = events.iter().map(|event| {
                     let is_delete = event.event_type == api::EventType::Delete;
                     (is_delete, event.kv.key.to_vec(), event.kv.mod_revision)
                 });
-                watched.push((watch_id, WatchUpdate::Events(told.collect())));
+                watch_updates.push((watch_id, WatchUpdate::Events(changes.collect())));
             }
             Message::WatchProgressed { watch_id, header } => {
-                watched.push((watch_id, WatchUpdate::Progress(header.revision)));
+                watch_updates.push((watch_id, WatchUpdate::Progress(header.revision)));
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {
                 let reason = canceled.reason.to_string();
-                watched.push((watch_id, WatchUpdate::Canceled(canceled.compact_revision, reason)));
+                watch_updates
+                    .push((watch_id, WatchUpdate::Canceled(canceled.compact_revision, reason)));
             }
         });
         fed.expect("the server's bytes are well-formed");

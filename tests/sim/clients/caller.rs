@@ -53,7 +53,7 @@ impl Caller {
     pub fn new(
         number: usize,
         random: Random,
-        tongue: &ProtocolKind,
+        protocol: &ProtocolKind,
         workload: Workload,
         think_us: (u64, u64),
         pipeline: usize,
@@ -64,7 +64,7 @@ impl Caller {
             workload,
             think_us,
             pipeline,
-            connection: Connection::new(ProtocolSession::new(tongue)),
+            connection: Connection::new(ProtocolSession::new(protocol)),
             member: 0,
             next_us: 0,
             pending: BTreeMap::new(),
@@ -72,20 +72,22 @@ impl Caller {
         }
     }
 
-    fn call(&mut self, request: Request, scene: &mut Context<'_>) {
+    fn call(&mut self, request: Request, context: &mut Context<'_>) {
         // The final probes must succeed, so they carry no deadline.
-        let is_hurried = scene.phase < Phase::Quiet && self.random.chance(DEADLINE_PERMILLE);
-        let timeout_ms = is_hurried.then(|| self.random.between(1, TIMEOUT_MS_MAX));
+        let has_deadline = context.phase < Phase::Quiet && self.random.chance(DEADLINE_PERMILLE);
+        let timeout_ms = has_deadline.then(|| self.random.between(1, TIMEOUT_MS_MAX));
         let request_id = self.connection.protocol().call(&request, timeout_ms);
         if let ProtocolSession::Grpc(_) = self.connection.protocol() {
-            scene.coverage.add(Counter::GrpcCall);
+            context.coverage.add(Counter::GrpcCall);
         }
-        self.pending.insert(request_id, scene.history.calls.len());
+        self.pending.insert(request_id, context.history.calls.len());
         let number = self.number;
-        scene.trace.log(Level::Calls, scene.now_us, || format!("client {number} asks {request:?}"));
-        scene.history.calls.push(Call {
+        context
+            .trace
+            .log(Level::Calls, context.now_us, || format!("client {number} asks {request:?}"));
+        context.history.calls.push(Call {
             connection: self.connection.number,
-            invoked_us: scene.now_us,
+            invoked_us: context.now_us,
             returned_us: NEVER_US,
             request,
             outcome: Outcome::Unknown,
@@ -97,24 +99,24 @@ impl Caller {
     }
 
     /// Occasionally cancels the oldest call.
-    fn maybe_abandon(&mut self, scene: &mut Context<'_>) {
+    fn maybe_abandon(&mut self, context: &mut Context<'_>) {
         let Some((&id, _)) = self.pending.first_key_value() else { return };
-        let may_be = scene.phase < Phase::Quiet && self.random.chance(ABANDONED_PERMILLE);
+        let may_be = context.phase < Phase::Quiet && self.random.chance(ABANDONED_PERMILLE);
         if may_be && self.connection.protocol().abandon(id) {
             self.pending.remove(&id);
-            scene.coverage.add(Counter::CallAbandoned);
+            context.coverage.add(Counter::CallAbandoned);
         }
     }
 
     /// Makes the calls that are due.
-    fn make_calls(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        match scene.phase {
+    fn make_calls(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        match context.phase {
             Phase::Faults | Phase::Calm => {
-                while self.next_us <= scene.now_us && self.can_call() {
-                    let request = self.workload.draw(&mut self.random, *scene.seen);
-                    self.call(request, scene);
+                while self.next_us <= context.now_us && self.can_call() {
+                    let request = self.workload.draw(&mut self.random, *context.seen);
+                    self.call(request, context);
                     let (least_us, most_us) = self.think_us;
-                    self.next_us = scene.now_us + self.random.between(least_us, most_us + 1);
+                    self.next_us = context.now_us + self.random.between(least_us, most_us + 1);
                 }
             }
             Phase::Quiet => {}
@@ -125,131 +127,138 @@ impl Caller {
                         0 => Request::Range(Range::everything()),
                         _ => Request::Leases,
                     };
-                    self.call(request, scene);
+                    self.call(request, context);
                 }
             }
         }
-        self.connection.flush(wishes);
-        let has_room = self.can_call() && scene.phase < Phase::Quiet;
-        let later_us = scene.now_us + WAKE_US;
-        wishes.push(WorldRequest::Wake(if has_room { self.next_us } else { later_us }));
+        self.connection.flush(requests);
+        let can_call = self.can_call() && context.phase < Phase::Quiet;
+        let later_us = context.now_us + WAKE_US;
+        requests.push(WorldRequest::Wake(if can_call { self.next_us } else { later_us }));
     }
 
-    fn on_outcome(&mut self, id: u64, told: CallResult, scene: &mut Context<'_>) {
+    fn on_outcome(&mut self, id: u64, result: CallResult, context: &mut Context<'_>) {
         let Some(slot) = self.pending.remove(&id) else { return };
-        let call = &mut scene.history.calls[slot];
-        match told {
-            Ok((revision, answer)) => {
-                scene.seen.revision = scene.seen.revision.max(revision);
-                call.outcome = Outcome::Done { revision, response: answer };
-                call.returned_us = scene.now_us;
-                self.probed += usize::from(scene.phase == Phase::Probing);
+        let call = &mut context.history.calls[slot];
+        match result {
+            Ok((revision, response)) => {
+                context.seen.revision = context.seen.revision.max(revision);
+                call.outcome = Outcome::Done { revision, response };
+                call.returned_us = context.now_us;
+                self.probed += usize::from(context.phase == Phase::Probing);
             }
             Err(failure) if failure.is_definite() => {
-                if scene.phase == Phase::Probing && failure.is(LEARNER) {
+                if context.phase == Phase::Probing && failure.is(LEARNER) {
                     // A learner serves neither probe.
                     self.probed = PROBES;
                 }
                 call.outcome = Outcome::Refused(failure);
-                call.returned_us = scene.now_us;
+                call.returned_us = context.now_us;
             }
             Err(failure) => {
                 if failure.code == DEADLINE_EXCEEDED {
-                    scene.coverage.add(Counter::DeadlinePassed);
+                    context.coverage.add(Counter::DeadlinePassed);
                 }
                 let number = self.number;
-                scene.trace.log(Level::Calls, scene.now_us, || {
+                context.trace.log(Level::Calls, context.now_us, || {
                     format!("client {number} does not know: {failure:?}")
                 });
                 return;
             }
         }
         let (number, outcome) = (self.number, &call.outcome);
-        scene.trace.log(Level::Calls, scene.now_us, || format!("client {number} got {outcome:?}"));
+        context
+            .trace
+            .log(Level::Calls, context.now_us, || format!("client {number} got {outcome:?}"));
     }
 
-    fn reconnect_soon(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn reconnect_soon(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.pending.clear();
-        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
+        requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
 
 type CallResult = Result<(i64, Response), Failure>;
 
 impl Client for Caller {
-    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         let oldest = self.pending.values().next();
         let is_late = oldest.is_some_and(|slot| {
-            scene.history.calls[*slot].invoked_us + CALL_TIMEOUT_US < scene.now_us
+            context.history.calls[*slot].invoked_us + CALL_TIMEOUT_US < context.now_us
         });
         // At the end of a run every member is probed by some caller.
-        let own = scene.present[self.number % scene.present.len()];
-        let is_elsewhere = Phase::Quiet <= scene.phase
+        let own = context.present[self.number % context.present.len()];
+        let is_elsewhere = Phase::Quiet <= context.phase
             && self.member != own
             && self.pending.is_empty()
             && !self.connection.is_disconnected();
-        if is_late || is_elsewhere || self.connection.is_overdue(scene.now_us) {
-            self.connection.hang_up(wishes);
-            return self.reconnect_soon(scene, wishes);
+        if is_late || is_elsewhere || self.connection.is_overdue(context.now_us) {
+            self.connection.hang_up(requests);
+            return self.reconnect_soon(context, requests);
         }
         if self.connection.is_disconnected() {
-            self.member = match scene.phase {
-                Phase::Faults | Phase::Calm => scene.random_member(&mut self.random),
+            self.member = match context.phase {
+                Phase::Faults | Phase::Calm => context.random_member(&mut self.random),
                 Phase::Quiet | Phase::Probing => own,
             };
-            self.connection.connect(self.member, scene.now_us, wishes);
-            return wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
+            self.connection.connect(self.member, context.now_us, requests);
+            return requests.push(WorldRequest::Wake(context.now_us + WAKE_US));
         }
         if self.connection.is_open() {
-            self.maybe_abandon(scene);
+            self.maybe_abandon(context);
             self.connection.protocol().tick();
-            return self.make_calls(scene, wishes);
+            return self.make_calls(context, requests);
         }
-        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
+        requests.push(WorldRequest::Wake(context.now_us + WAKE_US));
     }
 
     fn on_connected(
         &mut self,
         number: u64,
-        _scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        _context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        self.connection.on_connected(number, wishes);
+        self.connection.on_connected(number, requests);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
         let was_open = self.connection.is_open();
         let mut outcomes = Vec::new();
         let mut is_over = false;
-        let is_right = self.connection.feed(bytes, &mut |said| match said {
-            Incoming::Done { id, revision, response: answer } => {
-                outcomes.push((id, Ok((revision, answer))))
+        let is_valid = self.connection.feed(bytes, &mut |incoming| match incoming {
+            Incoming::Done { id, revision, response } => {
+                outcomes.push((id, Ok((revision, response))))
             }
             Incoming::Failed { id, failure } => outcomes.push((id, Err(failure))),
             Incoming::Finished => is_over = true,
-            Incoming::Watch(_) => panic!("nobody asked for {said:?}"),
+            Incoming::Watch(_) => panic!("nobody asked for {incoming:?}"),
         });
-        for (id, told) in outcomes {
-            self.on_outcome(id, told, scene);
+        for (id, result) in outcomes {
+            self.on_outcome(id, result, context);
         }
         let is_done = self.pending.is_empty() && !self.connection.protocol().accepts_calls();
-        if !is_right || is_over || is_done {
-            self.connection.hang_up(wishes);
-            return self.reconnect_soon(scene, wishes);
+        if !is_valid || is_over || is_done {
+            self.connection.hang_up(requests);
+            return self.reconnect_soon(context, requests);
         }
         // Send HTTP/2 window updates and settings acknowledgements at once.
-        self.connection.flush(wishes);
-        let is_due = self.next_us <= scene.now_us || scene.phase == Phase::Probing;
+        self.connection.flush(requests);
+        let is_due = self.next_us <= context.now_us || context.phase == Phase::Probing;
         if self.connection.is_open() && (!was_open || is_due) {
-            self.make_calls(scene, wishes);
-        } else if self.connection.is_open() && scene.phase < Phase::Quiet {
-            wishes.push(WorldRequest::Wake(self.next_us));
+            self.make_calls(context, requests);
+        } else if self.connection.is_open() && context.phase < Phase::Quiet {
+            requests.push(WorldRequest::Wake(self.next_us));
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_broken(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.connection.on_broken();
-        self.reconnect_soon(scene, wishes);
+        self.reconnect_soon(context, requests);
     }
 }
 

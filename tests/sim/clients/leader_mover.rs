@@ -39,28 +39,28 @@ impl LeaderMover {
 }
 
 impl Client for LeaderMover {
-    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        if Phase::Faults < scene.phase {
+    fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        if Phase::Faults < context.phase {
             return;
         }
-        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
-        if scene.now_us < self.next_us {
+        requests.push(WorldRequest::Wake(context.now_us + WAKE_US));
+        if context.now_us < self.next_us {
             return;
         }
         if self.connection.is_disconnected() {
-            let member = scene.random_member(&mut self.random);
-            self.connection.connect(member, scene.now_us, wishes);
-        } else if self.is_waiting || self.connection.is_overdue(scene.now_us) {
+            let member = context.random_member(&mut self.random);
+            self.connection.connect(member, context.now_us, requests);
+        } else if self.is_waiting || self.connection.is_overdue(context.now_us) {
             // Reconnect, so that the next request goes to a random member.
-            self.connection.hang_up(wishes);
-            self.draw_next(scene.now_us);
+            self.connection.hang_up(requests);
+            self.draw_next(context.now_us);
         } else if self.connection.is_open() {
-            let target_id = initial_member(scene.random_member(&mut self.random)).id;
+            let target_id = initial_member(context.random_member(&mut self.random)).id;
             let request = ClusterRequest::MoveLeader { target_id };
-            scene.trace.log(Level::Faults, scene.now_us, || format!("asks for {request:?}"));
+            context.trace.log(Level::Faults, context.now_us, || format!("asks for {request:?}"));
             self.connection.protocol().request(&request).expect("it is small");
-            self.connection.flush(wishes);
-            self.draw_next(scene.now_us);
+            self.connection.flush(requests);
+            self.draw_next(context.now_us);
             self.is_waiting = true;
         }
     }
@@ -68,26 +68,31 @@ impl Client for LeaderMover {
     fn on_connected(
         &mut self,
         number: u64,
-        _scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        _context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        self.connection.on_connected(number, wishes);
+        self.connection.on_connected(number, requests);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
         let mut is_over = false;
-        let is_right = self.connection.feed(bytes, &mut |message| {
+        let is_valid = self.connection.feed(bytes, &mut |message| {
             is_over |= matches!(message, Message::GoAway { .. });
         });
-        if !is_right || is_over {
-            self.connection.hang_up(wishes);
-            self.draw_next(scene.now_us);
+        if !is_valid || is_over {
+            self.connection.hang_up(requests);
+            self.draw_next(context.now_us);
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_broken(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.connection.on_broken();
-        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
+        requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
 

@@ -55,10 +55,10 @@ pub enum Program {
 }
 
 impl World {
-    fn begin_connect(&mut self, client: usize, member: usize, door: ListenerKind) {
+    fn begin_connect(&mut self, client: usize, member: usize, listener: ListenerKind) {
         let slot = &mut self.clients[client];
         slot.attempt += 1;
-        slot.listener = door;
+        slot.listener = listener;
         let attempt = slot.attempt;
         let at_us = self.now_us + 2 * self.network.latency_us();
         self.queue.push(at_us, Event::ConnectEnds { client, member, attempt });
@@ -69,31 +69,33 @@ impl World {
             return;
         }
         let process = self.members[slot].process.as_ref();
-        let door = self.clients[client].listener;
-        if !process.is_some_and(|process| process.is_serving || door == ListenerKind::Peer) {
-            return self.with_client(client, |program, scene, wishes| {
-                program.on_broken(scene, wishes);
+        let listener = self.clients[client].listener;
+        if !process.is_some_and(|process| process.is_serving || listener == ListenerKind::Peer) {
+            return self.with_client(client, |program, context, requests| {
+                program.on_broken(context, requests);
             });
         }
         let number = self.next_number;
         self.next_number += 1;
-        let theirs = self.accept(slot, Some(door));
+        let theirs = self.accept(slot, Some(listener));
         let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
         let link = self.register([ours, theirs]);
-        if door == ListenerKind::Client {
+        if listener == ListenerKind::Client {
             // HTTP has no checksums, so it cannot detect bytes dropped from a connection.
             self.network.make_lossless(link);
         }
         self.clients[client].link = Some(link);
-        self.with_client(client, |program, scene, wishes| {
-            program.on_connected(number, scene, wishes);
+        self.with_client(client, |program, context, requests| {
+            program.on_connected(number, context, requests);
         });
     }
 
     pub(super) fn run_client(&mut self, client: usize) {
         if self.clients[client].wake_us == Some(self.now_us) {
             self.clients[client].wake_us = None;
-            self.with_client(client, |program, scene, wishes| program.on_wake(scene, wishes));
+            self.with_client(client, |program, context, requests| {
+                program.on_wake(context, requests)
+            });
         }
     }
 
@@ -111,8 +113,8 @@ impl World {
         client: usize,
         act: impl FnOnce(&mut dyn Client, &mut Context<'_>, &mut Vec<WorldRequest>),
     ) {
-        let mut wishes = std::mem::take(&mut self.requests);
-        let mut scene = Context {
+        let mut requests = std::mem::take(&mut self.requests);
+        let mut context = Context {
             now_us: self.now_us,
             present: &self.present,
             phase: self.phase,
@@ -122,20 +124,20 @@ impl World {
             coverage: &mut self.coverage,
         };
         match &mut self.clients[client].program {
-            Program::Caller(caller) => act(&mut **caller, &mut scene, &mut wishes),
-            Program::Watcher(watcher) => act(&mut **watcher, &mut scene, &mut wishes),
-            Program::LeaderMover(admin) => act(&mut **admin, &mut scene, &mut wishes),
-            Program::Operator(steward) => act(&mut **steward, &mut scene, &mut wishes),
+            Program::Caller(caller) => act(&mut **caller, &mut context, &mut requests),
+            Program::Watcher(watcher) => act(&mut **watcher, &mut context, &mut requests),
+            Program::LeaderMover(admin) => act(&mut **admin, &mut context, &mut requests),
+            Program::Operator(operator) => act(&mut **operator, &mut context, &mut requests),
         }
-        for wish in wishes.drain(..) {
-            self.handle_request(client, wish);
+        for request in requests.drain(..) {
+            self.handle_request(client, request);
         }
-        self.requests = wishes;
+        self.requests = requests;
     }
 
-    fn handle_request(&mut self, client: usize, wish: WorldRequest) {
-        match wish {
-            WorldRequest::Connect(member, door) => self.begin_connect(client, member, door),
+    fn handle_request(&mut self, client: usize, request: WorldRequest) {
+        match request {
+            WorldRequest::Connect(member, listener) => self.begin_connect(client, member, listener),
             WorldRequest::Send(bytes) => {
                 if let Some(link) = self.clients[client].link {
                     self.network.transmit(link, 0, bytes, self.now_us, &mut self.queue);
@@ -156,21 +158,20 @@ impl World {
 }
 
 pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
-    let door = ListenerKind::Binary;
-    let slot =
-        |program| ClientSlot { program, link: None, attempt: 0, listener: door, wake_us: None };
+    let listener = ListenerKind::Binary;
+    let slot = |program| ClientSlot { program, link: None, attempt: 0, listener, wake_us: None };
     // A separate generator, so that the choice of protocol does not change a seed's other draws.
-    let mut apart = Random::new(plan.seed ^ 0x7096_0000);
+    let mut separate = Random::new(plan.seed ^ 0x7096_0000);
     let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.conditions.latency_us;
-    let mut tongue = || match apart.chance(plan.grpc_permille) {
-        true => ProtocolKind::Grpc(GrpcOptions::draw(&mut apart, is_vast)),
+    let mut protocol = || match separate.chance(plan.grpc_permille) {
+        true => ProtocolKind::Grpc(GrpcOptions::draw(&mut separate, is_vast)),
         false => ProtocolKind::Binary,
     };
-    let auditor = Watcher::auditor(0, random.fork(), &tongue().without_slow_reads());
+    let auditor = Watcher::auditor(0, random.fork(), &protocol().without_slow_reads());
     let mut clients = vec![slot(Program::Watcher(Box::new(auditor)))];
     for _ in 0..plan.watchers {
         let number = clients.len();
-        let interest = WatchSpec {
+        let spec = WatchSpec {
             key: format!("key-{:03}", random.slot(plan.keys)).into_bytes(),
             range_end: if random.chance(700) { b"key-999".to_vec() } else { Vec::new() },
             wants_previous: random.chance(500),
@@ -178,17 +179,17 @@ pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> 
             is_without_deletes: random.chance(200),
         };
         let watcher =
-            Watcher::new(number, random.fork(), &tongue().without_slow_reads(), interest, 0);
+            Watcher::new(number, random.fork(), &protocol().without_slow_reads(), spec, 0);
         clients.push(slot(Program::Watcher(Box::new(watcher))));
     }
     if let Some(mean_us) = plan.move_leader_us {
         clients
             .push(slot(Program::LeaderMover(Box::new(LeaderMover::new(random.fork(), mean_us)))));
     }
-    if let Some(turnover) = plan.churn.clone() {
-        let founders: Vec<u64> = (0..plan.members).map(|slot| initial_member(slot).id).collect();
-        let steward = Operator::new(random.fork(), turnover, &founders);
-        clients.push(slot(Program::Operator(Box::new(steward))));
+    if let Some(churn) = plan.churn.clone() {
+        let initial_ids: Vec<u64> = (0..plan.members).map(|slot| initial_member(slot).id).collect();
+        let operator = Operator::new(random.fork(), churn, &initial_ids);
+        clients.push(slot(Program::Operator(Box::new(operator))));
     }
     for caller in 0..plan.callers.max(plan.members_max()) {
         let size_max = plan.value_size_bytes_max;
@@ -199,7 +200,7 @@ pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> 
             false => (least_us, most_us),
         };
         let pipeline = plan.pipeline;
-        let caller = Caller::new(caller, random.fork(), &tongue(), workload, think_us, pipeline);
+        let caller = Caller::new(caller, random.fork(), &protocol(), workload, think_us, pipeline);
         clients.push(slot(Program::Caller(Box::new(caller))));
     }
     clients

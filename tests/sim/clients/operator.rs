@@ -63,21 +63,21 @@ pub struct Operator {
 
 impl Operator {
     /// An operator for a cluster with these initial members.
-    pub fn new(random: Random, turnover: Churn, founders: &[u64]) -> Operator {
+    pub fn new(random: Random, churn: Churn, initial_ids: &[u64]) -> Operator {
         Operator {
             random,
-            next_us: turnover.mean_us,
-            churn: turnover,
+            next_us: churn.mean_us,
+            churn,
             connection: Connection::default(),
             pending: None,
             list: Vec::new(),
             wiped: None,
             free_host: None,
-            next_host: founders.len(),
+            next_host: initial_ids.len(),
             uncertain_host: None,
             peer_query: None,
             is_retired: false,
-            ledger: Ledger::new(founders),
+            ledger: Ledger::new(initial_ids),
         }
     }
 
@@ -95,13 +95,13 @@ impl Operator {
 
     fn send(
         &mut self,
-        question: Operation,
-        scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        operation: Operation,
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        scene.trace.log(Level::Faults, scene.now_us, || format!("asks for {question:?}"));
+        context.trace.log(Level::Faults, context.now_us, || format!("asks for {operation:?}"));
         let url;
-        let request = match question {
+        let request = match operation {
             Operation::List { is_linearizable } => ClusterRequest::MemberList { is_linearizable },
             Operation::Add { host, is_learner } => {
                 url = peer_url(host);
@@ -112,33 +112,33 @@ impl Operator {
             Operation::Move { to } => ClusterRequest::MoveLeader { target_id: to },
         };
         self.connection.protocol().request(&request).expect("it is small");
-        self.connection.flush(wishes);
-        self.pending = Some((question, scene.now_us));
+        self.connection.flush(requests);
+        self.pending = Some((operation, context.now_us));
     }
 
     /// Fetches the member list or, if it is fresh, requests one change based on it.
-    fn next_operation(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn next_operation(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         if self.list.is_empty() {
             // After the faults end, read the list locally: a quorum may depend on a member that was
             // added by a request whose response was lost, and that has not been started yet.
-            let is_linearizable = scene.phase == Phase::Faults && self.random.chance(300);
-            return self.send(Operation::List { is_linearizable }, scene, wishes);
+            let is_linearizable = context.phase == Phase::Faults && self.random.chance(300);
+            return self.send(Operation::List { is_linearizable }, context, requests);
         }
         let list = std::mem::take(&mut self.list);
-        let change = match scene.phase {
-            Phase::Faults => self.draw_change(&list, wishes),
+        let change = match context.phase {
+            Phase::Faults => self.draw_change(&list, requests),
             _ => self.draw_cleanup(&list),
         };
         match change {
-            Some(change) => self.send(change, scene, wishes),
-            None => self.schedule_next(scene.now_us),
+            Some(change) => self.send(change, context, requests),
+            None => self.schedule_next(context.now_us),
         }
     }
 
     fn draw_change(
         &mut self,
         list: &[Member],
-        wishes: &mut Vec<WorldRequest>,
+        requests: &mut Vec<WorldRequest>,
     ) -> Option<Operation> {
         if let Some(id) = self.wiped {
             return Some(Operation::Remove { id });
@@ -157,7 +157,7 @@ impl Operator {
             8 => Some(Operation::Move { to: any }),
             9 if self.churn.has_wipes && self.knows_removals(list) => {
                 let expected = list.iter().map(|member| member.id).collect();
-                wishes.push(WorldRequest::Wipe { id: any, expected });
+                requests.push(WorldRequest::Wipe { id: any, expected });
                 None
             }
             _ => None,
@@ -194,22 +194,22 @@ impl Operator {
 
     fn on_response(
         &mut self,
-        answer: Answer,
-        scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        response: Answer,
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        let Some((question, _)) = self.pending.take() else { return };
-        scene.trace.log(Level::Faults, scene.now_us, || format!("got {answer:?}"));
-        let members = match (question, answer) {
+        let Some((operation, _)) = self.pending.take() else { return };
+        context.trace.log(Level::Faults, context.now_us, || format!("got {response:?}"));
+        let members = match (operation, response) {
             (Operation::List { .. }, Answer::MemberList(members)) => {
-                self.next_us = scene.now_us + self.random.between(0, 20_000);
+                self.next_us = context.now_us + self.random.between(0, 20_000);
                 self.resolve_uncertain_host(&members);
-                wishes.push(WorldRequest::Enroll(members.clone()));
+                requests.push(WorldRequest::Enroll(members.clone()));
                 self.list = members;
                 return;
             }
             (Operation::Add { is_learner, .. }, Answer::MemberAdd { id, members }) => {
-                scene.coverage.add(match is_learner {
+                context.coverage.add(match is_learner {
                     true => Counter::LearnerAdded,
                     false => Counter::VoterAdded,
                 });
@@ -217,22 +217,22 @@ impl Operator {
                 members
             }
             (Operation::Remove { id }, Answer::MemberRemove(members)) => {
-                scene.coverage.add(Counter::MemberRemoved);
+                context.coverage.add(Counter::MemberRemoved);
                 self.on_removed(id);
                 members
             }
             (Operation::Promote { .. }, Answer::MemberPromote(members)) => {
-                scene.coverage.add(Counter::LearnerPromoted);
+                context.coverage.add(Counter::LearnerPromoted);
                 members
             }
             (Operation::Move { .. }, Answer::MoveLeader) => {
-                return self.schedule_next(scene.now_us);
+                return self.schedule_next(context.now_us);
             }
-            (question, answer) => panic!("{answer:?} does not answer {question:?}"),
+            (operation, response) => panic!("{response:?} does not answer {operation:?}"),
         };
         self.ledger.assert_current(&members);
-        wishes.push(WorldRequest::Enroll(members));
-        self.schedule_next(scene.now_us);
+        requests.push(WorldRequest::Enroll(members));
+        self.schedule_next(context.now_us);
     }
 
     fn on_removed(&mut self, id: u64) {
@@ -242,26 +242,26 @@ impl Operator {
         }
     }
 
-    fn on_refused(&mut self, failure: &Failure, scene: &mut Context<'_>) {
-        let Some((question, _)) = self.pending.take() else { return };
-        scene.trace.log(Level::Faults, scene.now_us, || format!("got {failure:?}"));
-        scene.coverage.add(Counter::ChangeRefused);
-        self.schedule_next(scene.now_us);
+    fn on_refused(&mut self, failure: &Failure, context: &mut Context<'_>) {
+        let Some((operation, _)) = self.pending.take() else { return };
+        context.trace.log(Level::Faults, context.now_us, || format!("got {failure:?}"));
+        context.coverage.add(Counter::ChangeRefused);
+        self.schedule_next(context.now_us);
         let text = failure.message.as_str();
-        if let (Operation::Remove { id }, true) = (question, text == NOT_FOUND) {
+        if let (Operation::Remove { id }, true) = (operation, text == NOT_FOUND) {
             // An earlier request, whose response was lost, removed the member.
             return self.on_removed(id);
         }
         if failure.is_definite() || text == UNHEALTHY {
-            assert!(REFUSALS.contains(&text), "{question:?} was refused: {failure:?}");
+            assert!(REFUSALS.contains(&text), "{operation:?} was refused: {failure:?}");
             return;
         }
-        self.record_unknown(question);
+        self.record_unknown(operation);
     }
 
     /// Records that the outcome of a request is unknown.
-    fn record_unknown(&mut self, question: Operation) {
-        match question {
+    fn record_unknown(&mut self, operation: Operation) {
+        match operation {
             Operation::Add { host, .. } => {
                 self.uncertain_host = Some(host);
                 self.ledger.on_addition_unknown();
@@ -271,14 +271,14 @@ impl Operator {
         }
     }
 
-    fn disconnect(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        if let Some((question, _)) = self.pending.take() {
-            self.record_unknown(question);
+    fn disconnect(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        if let Some((operation, _)) = self.pending.take() {
+            self.record_unknown(operation);
         }
         self.list.clear();
         self.peer_query = None;
-        self.connection.hang_up(wishes);
-        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
+        self.connection.hang_up(requests);
+        requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 
     fn resolve_uncertain_host(&mut self, members: &[Member]) {
@@ -290,27 +290,27 @@ impl Operator {
 
     /// Queries a peer port for the member list. If the uncertain addition took effect, there may be
     /// no quorum, and then the client ports accept no connections.
-    fn begin_peer_query(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        let member = scene.random_member(&mut self.random);
-        scene.trace.log(Level::Faults, scene.now_us, || format!("asks peer port of {member}"));
-        self.peer_query = Some((Vec::new(), scene.now_us));
-        wishes.push(WorldRequest::Connect(member, ListenerKind::Peer));
+    fn begin_peer_query(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        let member = context.random_member(&mut self.random);
+        context.trace.log(Level::Faults, context.now_us, || format!("asks peer port of {member}"));
+        self.peer_query = Some((Vec::new(), context.now_us));
+        requests.push(WorldRequest::Connect(member, ListenerKind::Peer));
     }
 
     fn on_peer_response(
         &mut self,
         bytes: &[u8],
-        scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        let Some((answer, _)) = &mut self.peer_query else { return };
-        answer.extend(bytes);
-        if let Some(members) = peer_port::members_of(answer) {
-            scene.trace.log(Level::Faults, scene.now_us, || format!("got {members:?}"));
-            scene.coverage.add(Counter::PeerPortQueried);
+        let Some((response, _)) = &mut self.peer_query else { return };
+        response.extend(bytes);
+        if let Some(members) = peer_port::members_of(response) {
+            context.trace.log(Level::Faults, context.now_us, || format!("got {members:?}"));
+            context.coverage.add(Counter::PeerPortQueried);
             self.resolve_uncertain_host(&members);
-            wishes.push(WorldRequest::Enroll(members));
-            self.disconnect(scene, wishes);
+            requests.push(WorldRequest::Enroll(members));
+            self.disconnect(context, requests);
         }
     }
 
@@ -321,96 +321,101 @@ impl Operator {
 }
 
 impl Client for Operator {
-    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        if Phase::Calm < scene.phase || self.is_retired {
+    fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        if Phase::Calm < context.phase || self.is_retired {
             return;
         }
         let is_late = self
             .pending
             .as_ref()
-            .is_some_and(|(_, since_us)| since_us + REQUEST_TIMEOUT_US < scene.now_us);
-        if is_late || self.connection.is_overdue(scene.now_us) {
+            .is_some_and(|(_, since_us)| since_us + REQUEST_TIMEOUT_US < context.now_us);
+        if is_late || self.connection.is_overdue(context.now_us) {
             // Reconnect, so that the next request goes to a random member.
-            return self.disconnect(scene, wishes);
+            return self.disconnect(context, requests);
         }
-        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
+        requests.push(WorldRequest::Wake(context.now_us + WAKE_US));
         if let Some((_, since_us)) = self.peer_query {
-            if since_us + REQUEST_TIMEOUT_US < scene.now_us {
-                self.disconnect(scene, wishes);
+            if since_us + REQUEST_TIMEOUT_US < context.now_us {
+                self.disconnect(context, requests);
             }
             return;
         }
         if self.connection.is_disconnected() {
-            let is_in_doubt = scene.phase == Phase::Calm && self.uncertain_host.is_some();
+            let is_in_doubt = context.phase == Phase::Calm && self.uncertain_host.is_some();
             if is_in_doubt && self.random.chance(300) {
-                return self.begin_peer_query(scene, wishes);
+                return self.begin_peer_query(context, requests);
             }
-            let member = scene.random_member(&mut self.random);
-            self.connection.connect(member, scene.now_us, wishes);
+            let member = context.random_member(&mut self.random);
+            self.connection.connect(member, context.now_us, requests);
         } else if self.connection.is_open()
             && self.pending.is_none()
-            && self.next_us <= scene.now_us
+            && self.next_us <= context.now_us
         {
             if self.list.is_empty() && self.random.chance(200) {
-                return self.disconnect(scene, wishes);
+                return self.disconnect(context, requests);
             }
-            self.next_operation(scene, wishes);
+            self.next_operation(context, requests);
         }
     }
 
     fn on_connected(
         &mut self,
         number: u64,
-        _scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        _context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
         if self.peer_query.is_some() {
-            return wishes.push(WorldRequest::Send(peer_port::REQUEST.to_vec()));
+            return requests.push(WorldRequest::Send(peer_port::REQUEST.to_vec()));
         }
-        self.connection.on_connected(number, wishes);
+        self.connection.on_connected(number, requests);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
         if self.is_retired {
             return;
         }
         if self.peer_query.is_some() {
-            return self.on_peer_response(bytes, scene, wishes);
+            return self.on_peer_response(bytes, context, requests);
         }
-        let mut told = Vec::new();
+        let mut results = Vec::new();
         let mut is_over = false;
-        let is_right = self.connection.feed(bytes, &mut |message| match message {
+        let is_valid = self.connection.feed(bytes, &mut |message| match message {
             Message::Response { opcode, body, .. } => {
-                let (_, answer) = Answer::decode(opcode, body).expect("what verifies decodes");
-                told.push(Ok(answer));
+                let (_, response) = Answer::decode(opcode, body).expect("what verifies decodes");
+                results.push(Ok(response));
             }
             Message::Error { request_id: 0, .. } | Message::GoAway { .. } => is_over = true,
-            Message::Error { code, message, .. } => told.push(Err(Failure::new(code, message))),
+            Message::Error { code, message, .. } => results.push(Err(Failure::new(code, message))),
             Message::Reconnect { .. } => {}
             other => panic!("nobody asked for {other:?}"),
         });
-        for told in told {
-            match told {
-                Ok(answer) => self.on_response(answer, scene, wishes),
-                Err(failure) => self.on_refused(&failure, scene),
+        for result in results {
+            match result {
+                Ok(response) => self.on_response(response, context, requests),
+                Err(failure) => self.on_refused(&failure, context),
             }
         }
-        if !is_right || is_over {
-            self.disconnect(scene, wishes);
+        if !is_valid || is_over {
+            self.disconnect(context, requests);
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_broken(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         if self.is_retired {
             return;
         }
-        if let Some((question, _)) = self.pending.take() {
-            self.record_unknown(question);
+        if let Some((operation, _)) = self.pending.take() {
+            self.record_unknown(operation);
         }
         self.list.clear();
         self.peer_query = None;
         self.connection.on_broken();
-        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
+        requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
 

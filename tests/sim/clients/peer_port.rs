@@ -11,8 +11,8 @@ use api::Member;
 pub const REQUEST: &[u8] = b"GET /members HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
 
 /// Parses the member list. Returns `None` if the response is incomplete or not a success.
-pub fn members_of(answer: &[u8]) -> Option<Vec<Member>> {
-    let text = std::str::from_utf8(answer).ok()?;
+pub fn members_of(response: &[u8]) -> Option<Vec<Member>> {
+    let text = std::str::from_utf8(response).ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
     if !head.starts_with("HTTP/1.1 200") || body.len() != content_length(head)? {
         return None;
@@ -50,15 +50,15 @@ mod tests {
         let body = "[{\"id\":256,\"peerURLs\":[\"http://m0:2380\"],\"name\":\"m0\"},\
                     {\"id\":9,\"peerURLs\":[\"http://m1:2380\"],\"isLearner\":true}]\n";
         let size = body.len();
-        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {size}\r\n\r\n{body}");
-        let members = members_of(answer.as_bytes()).expect("it is whole");
-        let told: Vec<_> = members.iter().map(|one| (one.id, one.is_learner)).collect();
-        assert_eq!(told, [(256, false), (9, true)]);
+        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {size}\r\n\r\n{body}");
+        let members = members_of(response.as_bytes()).expect("it is whole");
+        let parsed: Vec<_> = members.iter().map(|one| (one.id, one.is_learner)).collect();
+        assert_eq!(parsed, [(256, false), (9, true)]);
         assert_eq!(members[1].peer_urls, ["http://m1:2380"]);
-        for cut in 0..answer.len() {
-            assert_eq!(members_of(&answer.as_bytes()[..cut]), None, "{cut}");
+        for cut in 0..response.len() {
+            assert_eq!(members_of(&response.as_bytes()[..cut]), None, "{cut}");
         }
-        let refused = answer.replace("200 OK", "404 Not Found");
+        let refused = response.replace("200 OK", "404 Not Found");
         assert_eq!(members_of(refused.as_bytes()), None);
     }
 }

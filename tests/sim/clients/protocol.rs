@@ -52,8 +52,8 @@ pub enum ProtocolKind {
 impl ProtocolKind {
     /// Turns off slow reading. A watcher has to keep up with the writes of all other clients.
     pub fn without_slow_reads(mut self) -> ProtocolKind {
-        if let ProtocolKind::Grpc(habits) = &mut self {
-            habits.http2.is_slow = false;
+        if let ProtocolKind::Grpc(options) = &mut self {
+            options.http2.is_slow = false;
         }
         self
     }
@@ -80,11 +80,11 @@ pub fn new_session() -> ClientSession {
 
 impl ProtocolSession {
     /// The state of a new connection.
-    pub fn new(tongue: &ProtocolKind) -> ProtocolSession {
-        match tongue {
+    pub fn new(protocol: &ProtocolKind) -> ProtocolSession {
+        match protocol {
             ProtocolKind::Binary => ProtocolSession::Binary(new_session(), None),
-            ProtocolKind::Grpc(habits) => {
-                ProtocolSession::Grpc(Box::new(grpc::Session::new(habits.clone())))
+            ProtocolKind::Grpc(options) => {
+                ProtocolSession::Grpc(Box::new(grpc::Session::new(options.clone())))
             }
         }
     }
@@ -124,24 +124,24 @@ impl ProtocolSession {
     }
 
     /// Opens the connection's watch.
-    pub fn watch(&mut self, interest: &WatchSpec, start_revision: i64) {
+    pub fn watch(&mut self, spec: &WatchSpec, start_revision: i64) {
         let (session, watch) = match self {
             ProtocolSession::Binary(session, watch) => (session, watch),
-            ProtocolSession::Grpc(session) => return session.watch(interest, start_revision),
+            ProtocolSession::Grpc(session) => return session.watch(spec, start_revision),
         };
-        let filter = match (interest.is_without_puts, interest.is_without_deletes) {
+        let filter = match (spec.is_without_puts, spec.is_without_deletes) {
             (false, false) => WatchFilter::All,
             (true, false) => WatchFilter::NoPut,
             (false, true) => WatchFilter::NoDelete,
             (true, true) => WatchFilter::Nothing,
         };
         let create = WatchCreateRequest {
-            key: &interest.key,
-            range_end: &interest.range_end,
+            key: &spec.key,
+            range_end: &spec.range_end,
             start_revision,
             credit_bytes: CREDIT_BYTES,
             progress_notify: true,
-            prev_kv: interest.wants_previous,
+            prev_kv: spec.wants_previous,
             filter,
         };
         let request = wire::Request::WatchCreate(create);
@@ -194,23 +194,23 @@ impl Protocol for ProtocolSession {
         }
     }
 
-    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) -> bool {
+    fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) -> bool {
         match self {
             ProtocolSession::Binary(session, watch) => {
                 let mut taken_bytes = 0;
-                let is_right = Protocol::feed(session, bytes, &mut |message| {
+                let is_valid = Protocol::feed(session, bytes, &mut |message| {
                     if let Message::WatchEvents { events, .. } = &message {
                         taken_bytes += events_cost_bytes(events);
                     }
-                    translate(message, on_said);
+                    translate(message, on_incoming);
                 });
                 if let (Some(watch), 1..) = (watch, taken_bytes) {
                     session.watch_credit(*watch, taken_bytes);
                 }
-                is_right
+                is_valid
             }
             ProtocolSession::Grpc(session) => {
-                session.feed(bytes, on_said);
+                session.feed(bytes, on_incoming);
                 true
             }
         }
@@ -218,36 +218,36 @@ impl Protocol for ProtocolSession {
 }
 
 /// Converts a message of the binary protocol to the protocol-independent form.
-fn translate(message: Message<'_>, on_said: &mut dyn FnMut(Incoming)) {
+fn translate(message: Message<'_>, on_incoming: &mut dyn FnMut(Incoming)) {
     match message {
         Message::Response { request_id: id, opcode, body } => {
-            let (header, answer) =
+            let (header, response) =
                 wire::Answer::decode(opcode, body).expect("answers that verify decode");
-            let answer = Response::of(answer).expect("only known requests are made");
-            on_said(Incoming::Done { id, revision: header.revision, response: answer });
+            let response = Response::of(response).expect("only known requests are made");
+            on_incoming(Incoming::Done { id, revision: header.revision, response });
         }
         Message::Error { request_id: 0, .. } | Message::GoAway { .. } => {
-            on_said(Incoming::Finished)
+            on_incoming(Incoming::Finished)
         }
         Message::Error { request_id: id, code, message } => {
-            on_said(Incoming::Failed { id, failure: Failure::new(code, message) });
+            on_incoming(Incoming::Failed { id, failure: Failure::new(code, message) });
         }
         Message::WatchCreated { header, .. } => {
-            on_said(Incoming::Watch(WatchMessage::Created(header.revision)))
+            on_incoming(Incoming::Watch(WatchMessage::Created(header.revision)))
         }
         Message::WatchEvents { header, events, .. } => {
-            on_said(Incoming::Watch(WatchMessage::Events(header.revision, events)));
+            on_incoming(Incoming::Watch(WatchMessage::Events(header.revision, events)));
         }
         Message::WatchProgressed { header, .. } => {
-            on_said(Incoming::Watch(WatchMessage::Progress(header.revision)));
+            on_incoming(Incoming::Watch(WatchMessage::Progress(header.revision)));
         }
         Message::WatchCanceled { canceled, .. } if canceled.reason == STOPPED => {
             // The watch was never created.
-            on_said(Incoming::Finished);
+            on_incoming(Incoming::Finished);
         }
         Message::WatchCanceled { canceled, .. } => {
-            on_said(Incoming::Watch(WatchMessage::Canceled(canceled.compact_revision)));
-            on_said(Incoming::Finished);
+            on_incoming(Incoming::Watch(WatchMessage::Canceled(canceled.compact_revision)));
+            on_incoming(Incoming::Finished);
         }
         Message::Hello(_) | Message::Reconnect { .. } => {}
     }

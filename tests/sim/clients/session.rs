@@ -78,18 +78,23 @@ pub enum WorldRequest {
 /// A simulated client.
 pub trait Client {
     /// Called when the client's timer fires.
-    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
+    fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>);
     /// Called when the requested connection opens. `number` is unique within the run.
     fn on_connected(
         &mut self,
         number: u64,
-        scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     );
     /// Called when bytes arrive.
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
+    fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    );
     /// Called when the connection breaks or could not be opened.
-    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>);
+    fn on_broken(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>);
 }
 
 /// The client side of a protocol, without I/O.
@@ -106,7 +111,7 @@ pub trait Protocol: 'static {
     /// Takes the bytes to send.
     fn take_output(&mut self) -> Vec<u8>;
     /// Processes received bytes. Returns false if they are malformed.
-    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Self::Incoming<'_>)) -> bool;
+    fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Self::Incoming<'_>)) -> bool;
 }
 
 impl Protocol for ClientSession {
@@ -128,10 +133,10 @@ impl Protocol for ClientSession {
         ClientSession::take_output(self, Vec::new())
     }
 
-    fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Message<'_>)) -> bool {
+    fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Message<'_>)) -> bool {
         let fed = ClientSession::feed(self, bytes, &mut |message| match message {
             Message::Hello(_) => {}
-            message => on_said(message),
+            message => on_incoming(message),
         });
         fed.is_ok()
     }
@@ -164,8 +169,8 @@ impl Default for Connection {
 
 impl<P: Protocol> Connection<P> {
     /// A connection that is not connected yet.
-    pub fn new(speech: P) -> Connection<P> {
-        Connection { state: State::Disconnected, protocol: speech, number: 0, since_us: 0 }
+    pub fn new(protocol: P) -> Connection<P> {
+        Connection { state: State::Disconnected, protocol, number: 0, since_us: 0 }
     }
 
     /// Whether the handshake is complete, so that requests may be sent.
@@ -184,19 +189,19 @@ impl<P: Protocol> Connection<P> {
     }
 
     /// Requests a connection to a member.
-    pub fn connect(&mut self, member: usize, now_us: u64, wishes: &mut Vec<WorldRequest>) {
+    pub fn connect(&mut self, member: usize, now_us: u64, requests: &mut Vec<WorldRequest>) {
         assert!(self.is_disconnected());
         self.state = State::Connecting;
         self.since_us = now_us;
-        wishes.push(WorldRequest::Connect(member, self.protocol.listener()));
+        requests.push(WorldRequest::Connect(member, self.protocol.listener()));
     }
 
     /// Starts the handshake on the newly opened connection.
-    pub fn on_connected(&mut self, number: u64, wishes: &mut Vec<WorldRequest>) {
+    pub fn on_connected(&mut self, number: u64, requests: &mut Vec<WorldRequest>) {
         self.state = State::Handshaking;
         self.number = number;
         self.protocol.restart();
-        self.flush(wishes);
+        self.flush(requests);
     }
 
     /// Records that the connection broke.
@@ -205,9 +210,9 @@ impl<P: Protocol> Connection<P> {
     }
 
     /// Closes the connection.
-    pub fn hang_up(&mut self, wishes: &mut Vec<WorldRequest>) {
+    pub fn hang_up(&mut self, requests: &mut Vec<WorldRequest>) {
         self.state = State::Disconnected;
-        wishes.push(WorldRequest::HangUp);
+        requests.push(WorldRequest::HangUp);
     }
 
     /// The protocol state.
@@ -216,21 +221,21 @@ impl<P: Protocol> Connection<P> {
     }
 
     /// Sends the protocol's pending output.
-    pub fn flush(&mut self, wishes: &mut Vec<WorldRequest>) {
+    pub fn flush(&mut self, requests: &mut Vec<WorldRequest>) {
         let bytes = self.protocol.take_output();
         if !bytes.is_empty() {
-            wishes.push(WorldRequest::Send(bytes));
+            requests.push(WorldRequest::Send(bytes));
         }
     }
 
     /// Processes received bytes. Returns false if they are malformed, which makes the connection
     /// unusable. That can only happen when the network drops bytes.
-    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(P::Incoming<'_>)) -> bool {
-        let is_right = self.protocol.feed(bytes, on_said);
+    pub fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(P::Incoming<'_>)) -> bool {
+        let is_valid = self.protocol.feed(bytes, on_incoming);
         if self.protocol.is_established() && matches!(self.state, State::Handshaking) {
             self.state = State::Open;
         }
-        is_right
+        is_valid
     }
 }
 

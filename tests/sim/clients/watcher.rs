@@ -43,16 +43,16 @@ impl Watcher {
     pub fn new(
         number: usize,
         random: Random,
-        tongue: &ProtocolKind,
-        interest: WatchSpec,
+        protocol: &ProtocolKind,
+        spec: WatchSpec,
         start_revision: i64,
     ) -> Watcher {
         Watcher {
             number,
             random,
-            spec: interest,
+            spec,
             is_auditor: false,
-            connection: Connection::new(ProtocolSession::new(tongue)),
+            connection: Connection::new(ProtocolSession::new(protocol)),
             next: start_revision,
             histories: Vec::new(),
             progress_requested_us: 0,
@@ -61,9 +61,9 @@ impl Watcher {
     }
 
     /// The watcher of all keys, from the first revision on.
-    pub fn auditor(number: usize, random: Random, tongue: &ProtocolKind) -> Watcher {
+    pub fn auditor(number: usize, random: Random, protocol: &ProtocolKind) -> Watcher {
         let first = crate::model::store::FIRST_REVISION + 1;
-        let watcher = Watcher::new(number, random, tongue, WatchSpec::everything(), first);
+        let watcher = Watcher::new(number, random, protocol, WatchSpec::everything(), first);
         Watcher { is_auditor: true, ..watcher }
     }
 
@@ -80,15 +80,15 @@ impl Watcher {
 
     /// All events received, sorted by revision and, within a revision, in order of arrival.
     pub fn observed_events(&self) -> Vec<ObservedEvent<'_>> {
-        let told = self.histories.iter().flat_map(|watched| &watched.messages);
-        let events = told.filter_map(|(_, told)| match told {
+        let message = self.histories.iter().flat_map(|history| &history.messages);
+        let events = message.filter_map(|(_, message)| match message {
             WatchMessage::Events(_, events) => Some(events),
             _ => None,
         });
-        let mut heard = Vec::with_capacity(events.clone().map(EventList::len).sum());
-        heard.extend(events.flat_map(|events| events.iter().map(ObservedEvent::of)));
-        heard.sort_by_key(|event| event.mod_revision);
-        heard
+        let mut observed = Vec::with_capacity(events.clone().map(EventList::len).sum());
+        observed.extend(events.flat_map(|events| events.iter().map(ObservedEvent::of)));
+        observed.sort_by_key(|event| event.mod_revision);
+        observed
     }
 
     /// The first revision not yet received.
@@ -96,10 +96,10 @@ impl Watcher {
         self.next
     }
 
-    fn open_watch(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn open_watch(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.connection.protocol().watch(&self.spec, self.next);
         if let ProtocolSession::Grpc(_) = self.connection.protocol() {
-            scene.coverage.add(Counter::GrpcWatch);
+            context.coverage.add(Counter::GrpcWatch);
         }
         self.histories.push(WatchHistory {
             spec: self.spec.clone(),
@@ -107,13 +107,15 @@ impl Watcher {
             messages: Vec::new(),
             is_complete: false,
         });
-        self.connection.flush(wishes);
+        self.connection.flush(requests);
     }
 
-    fn on_message(&mut self, told: WatchMessage, scene: &mut Context<'_>) {
+    fn on_message(&mut self, message: WatchMessage, context: &mut Context<'_>) {
         let number = self.number;
-        scene.trace.log(Level::Calls, scene.now_us, || format!("watch {number} heard {told:?}"));
-        match &told {
+        context
+            .trace
+            .log(Level::Calls, context.now_us, || format!("watch {number} heard {message:?}"));
+        match &message {
             WatchMessage::Created(revision) if self.next == 0 => self.next = revision + 1,
             WatchMessage::Created(_) => {}
             WatchMessage::Events(_, events) => {
@@ -125,88 +127,99 @@ impl Watcher {
             WatchMessage::Canceled(revision) => self.next = self.next.max(*revision),
         }
         if self.is_auditor {
-            scene.seen.audited_revision = scene.seen.audited_revision.max(self.next - 1);
+            context.seen.audited_revision = context.seen.audited_revision.max(self.next - 1);
         }
-        let watched = self.histories.last_mut().expect("a watch is open");
-        watched.messages.push((scene.now_us, told));
+        let history = self.histories.last_mut().expect("a watch is open");
+        history.messages.push((context.now_us, message));
     }
 
     /// Requests progress occasionally, and regularly once the clients have stopped writing.
-    fn maybe_request_progress(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        let wants = scene.phase >= Phase::Quiet || self.random.chance(20);
-        let is_created = self.histories.last().is_some_and(|watched| !watched.messages.is_empty());
-        if wants && is_created && self.progress_requested_us + PROGRESS_INTERVAL_US <= scene.now_us
+    fn maybe_request_progress(
+        &mut self,
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
+        let wants = context.phase >= Phase::Quiet || self.random.chance(20);
+        let is_created = self.histories.last().is_some_and(|history| !history.messages.is_empty());
+        if wants
+            && is_created
+            && self.progress_requested_us + PROGRESS_INTERVAL_US <= context.now_us
         {
-            self.progress_requested_us = scene.now_us;
+            self.progress_requested_us = context.now_us;
             self.connection.protocol().request_progress();
-            self.connection.flush(wishes);
+            self.connection.flush(requests);
         }
     }
 
-    fn reconnect_soon(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        wishes.push(WorldRequest::Wake(soon_us(scene.now_us, &mut self.random)));
+    fn reconnect_soon(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
 
 impl Client for Watcher {
-    fn on_wake(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
-        if self.connection.is_overdue(scene.now_us) {
-            self.connection.hang_up(wishes);
-            return self.reconnect_soon(scene, wishes);
+    fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        if self.connection.is_overdue(context.now_us) {
+            self.connection.hang_up(requests);
+            return self.reconnect_soon(context, requests);
         }
         if self.connection.is_disconnected() {
-            let member = scene.random_member(&mut self.random);
-            self.connection.connect(member, scene.now_us, wishes);
+            let member = context.random_member(&mut self.random);
+            self.connection.connect(member, context.now_us, requests);
         } else if self.connection.is_open() {
             // A partitioned member sends nothing, so occasionally switch to another one.
-            if scene.phase < Phase::Quiet
+            if context.phase < Phase::Quiet
                 && self.random.chance(if self.is_auditor { 20 } else { 5 })
             {
-                self.connection.hang_up(wishes);
-                return self.reconnect_soon(scene, wishes);
+                self.connection.hang_up(requests);
+                return self.reconnect_soon(context, requests);
             }
-            self.maybe_request_progress(scene, wishes);
+            self.maybe_request_progress(context, requests);
             self.connection.protocol().tick();
-            self.connection.flush(wishes);
+            self.connection.flush(requests);
         }
-        wishes.push(WorldRequest::Wake(scene.now_us + WAKE_US));
+        requests.push(WorldRequest::Wake(context.now_us + WAKE_US));
     }
 
     fn on_connected(
         &mut self,
         number: u64,
-        _scene: &mut Context<'_>,
-        wishes: &mut Vec<WorldRequest>,
+        _context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
     ) {
-        self.connection.on_connected(number, wishes);
+        self.connection.on_connected(number, requests);
     }
 
-    fn on_bytes(&mut self, bytes: &[u8], scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
         let was_open = self.connection.is_open();
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         let mut is_over = false;
-        let is_right = self.connection.feed(bytes, &mut |said| match said {
-            Incoming::Watch(said) => told.push(said),
+        let is_valid = self.connection.feed(bytes, &mut |incoming| match incoming {
+            Incoming::Watch(incoming) => messages.push(incoming),
             Incoming::Failed { .. } | Incoming::Finished => is_over = true,
-            Incoming::Done { .. } => panic!("nobody asked for {said:?}"),
+            Incoming::Done { .. } => panic!("nobody asked for {incoming:?}"),
         });
-        for told in told {
-            self.on_message(told, scene);
+        for message in messages {
+            self.on_message(message, context);
         }
-        if !is_right || is_over {
-            self.connection.hang_up(wishes);
-            return self.reconnect_soon(scene, wishes);
+        if !is_valid || is_over {
+            self.connection.hang_up(requests);
+            return self.reconnect_soon(context, requests);
         }
         if !was_open && self.connection.is_open() {
-            self.open_watch(scene, wishes);
+            self.open_watch(context, requests);
         } else {
             // Return flow-control credit for what was received.
-            self.connection.flush(wishes);
+            self.connection.flush(requests);
         }
     }
 
-    fn on_broken(&mut self, scene: &mut Context<'_>, wishes: &mut Vec<WorldRequest>) {
+    fn on_broken(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.connection.on_broken();
-        self.reconnect_soon(scene, wishes);
+        self.reconnect_soon(context, requests);
     }
 }

@@ -119,8 +119,8 @@ impl World {
         member.config.raft.is_force_new_cluster = true;
         member.config.epoch += 1;
         for client in &mut self.clients {
-            if let Program::Operator(steward) = &mut client.program {
-                steward.retire(member.config.member_id);
+            if let Program::Operator(operator) = &mut client.program {
+                operator.retire(member.config.member_id);
             }
         }
         self.present = vec![chosen];

@@ -106,8 +106,8 @@ impl World {
                 self.write_map(slot, &write);
             }
         }
-        let sight = if target.is_some() { Counter::WriteMisdirected } else { Counter::WriteLost };
-        self.coverage.add(sight);
+        let counter = if target.is_some() { Counter::WriteMisdirected } else { Counter::WriteLost };
+        self.coverage.add(counter);
         self.trace.log(Level::Faults, self.now_us, || {
             format!("member {slot}'s write of {pages} pages from {first} went to {target:?}")
         });

@@ -115,11 +115,11 @@ impl World {
         let heals_us = self.now_us + for_us;
         let others: Vec<usize> = (0..self.members.len()).filter(|other| *other != slot).collect();
         let one = *self.random.pick(&others);
-        let ways: Vec<(usize, usize)> = match kind {
+        let directions: Vec<(usize, usize)> = match kind {
             FaultKind::CutOneWay => vec![(slot, one)],
             _ => others.iter().flat_map(|other| [(slot, *other), (*other, slot)]).collect(),
         };
-        for (from, to) in ways {
+        for (from, to) in directions {
             let cut = self.network.cut(Host::Member(from), Host::Member(to));
             self.queue.push(heals_us, Event::Heals { cut });
             for link in self.network.links_between(Host::Member(from), Host::Member(to)) {
@@ -220,8 +220,8 @@ impl World {
         if member.process.is_some() || member.standing == Standing::Gone {
             return;
         }
-        let judged = self.check_log(slot);
-        self.report(judged);
+        let checked = self.check_log(slot);
+        self.report(checked);
         let seed = self.random.bits();
         let (now_us, member) = (self.now_us, &mut self.members[slot]);
         self.starts += 1;

@@ -120,12 +120,12 @@ impl World {
                     0,
                     Action::Partition { member: leader, other: far, for_us: short_us },
                 );
-                let blow = match self.random.between(0, 3) {
+                let action = match self.random.between(0, 3) {
                     0 => Action::PowerCut { member: leader },
                     1 => Action::Kill { member: leader },
                     _ => Action::Isolate { member: leader, for_us: long_us },
                 };
-                self.apply_after(short_us * 3 / 4, blow);
+                self.apply_after(short_us * 3 / 4, action);
             }
             // The leader loses unsynced entries, and the one follower that has them is then
             // isolated.
@@ -196,18 +196,18 @@ impl World {
         let timeout_us = self.plan.election_timeout_us;
         let for_us = self.random.between(timeout_us, 4 * timeout_us);
         let soon_us = *self.random.pick(&[0, 0, 1_000, 20_000]);
-        let blow = match self.random.chance(700) {
+        let action = match self.random.chance(700) {
             true => Action::Isolate { member: slot, for_us },
             false => Action::PowerCut { member: slot },
         };
-        self.apply_after(soon_us, blow);
+        self.apply_after(soon_us, action);
         let soon_us = *self.random.pick(&[0, 1_000, 20_000]);
-        let blow = match self.random.between(0, 3) {
+        let action = match self.random.between(0, 3) {
             0 => Action::Kill { member: voter },
             1 => Action::PowerCut { member: voter },
             _ => Action::Isolate { member: voter, for_us },
         };
-        self.apply_after(soon_us, blow);
+        self.apply_after(soon_us, action);
     }
 
     /// The scenario of figure 3.7 in the Raft dissertation: the first leader leads again and
@@ -241,18 +241,18 @@ impl World {
         statuses.max().map(|(_, slot)| slot)
     }
 
-    fn apply_after(&mut self, after_us: u64, blow: Action) {
-        self.queue.push(self.now_us + after_us, Event::Targeted { action: blow });
+    fn apply_after(&mut self, after_us: u64, action: Action) {
+        self.queue.push(self.now_us + after_us, Event::Targeted { action });
     }
 
     /// Performs one action.
-    pub(crate) fn apply(&mut self, blow: Action) {
+    pub(crate) fn apply(&mut self, action: Action) {
         if self.phase != Phase::Faults {
             return;
         }
-        self.trace.log(Level::Faults, self.now_us, || format!("ambush: {blow:?}"));
+        self.trace.log(Level::Faults, self.now_us, || format!("ambush: {action:?}"));
         let until = |for_us: u64| self.now_us + for_us;
-        match blow {
+        match action {
             Action::Partition { member, other, for_us } => self.partition(member, other, for_us),
             Action::Isolate { member, for_us } => {
                 for other in (0..self.members.len()).filter(|other| *other != member) {

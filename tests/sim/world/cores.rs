@@ -93,12 +93,12 @@ impl World {
         let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
         let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
         core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
-        let steps_at_once = core.consecutive_steps;
+        let consecutive_steps = core.consecutive_steps;
         let who = (number as u64) << 48 | (slot as u64) << 32;
         let place = who | (inputs as u64) << 16 | effects.len() as u64;
         self.trace.mix(now_us, 1, place, &[]);
         self.check_bound(slot, Bound::Effects, effects.len());
-        self.check_bound(slot, Bound::ConsecutiveSteps, steps_at_once);
+        self.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
         for effect in effects.drain(..) {
             self.submit(slot, life, number, effect);
         }
@@ -185,14 +185,14 @@ impl World {
     pub(crate) fn next_connection(
         &mut self,
         slot: usize,
-        door: Option<ListenerKind>,
+        listener: Option<ListenerKind>,
     ) -> ConnectionId {
         let process = self.members[slot].process.as_mut().expect("the caller saw it");
         let number = process.next_connection;
         process.next_connection += 1;
         let count = process.cores.len();
         let is_client = matches!(
-            door,
+            listener,
             Some(ListenerKind::Client | ListenerKind::Binary | ListenerKind::Metrics)
         );
         let core = if is_client && 1 < count { self.random.slot(count) } else { OWNER };
@@ -202,7 +202,7 @@ impl World {
     /// Sends a message from one core to another.
     pub(crate) fn forward(&mut self, slot: usize, from: usize, to: CoreId, message: Box<Message>) {
         self.coverage.add(Counter::CrossCoreMessage);
-        let travel_us = match self.random.chance(BUSY_PERMILLE) {
+        let delay_us = match self.random.chance(BUSY_PERMILLE) {
             true => self.random.between(1, BUSY_US_MAX),
             false => self.random.between(1, STEP_US),
         };
@@ -210,18 +210,19 @@ impl World {
         let to = usize::from(to.0);
         let process = self.process_mut(slot);
         assert!(from != to && to < process.cores.len());
-        let way = process.mesh.channels.entry((from, to)).or_default();
-        way.messages.push_back(message);
-        way.last_us = way.last_us.max(now_us + travel_us);
-        let at_us = way.last_us;
+        let channel = process.mesh.channels.entry((from, to)).or_default();
+        channel.messages.push_back(message);
+        channel.last_us = channel.last_us.max(now_us + delay_us);
+        let at_us = channel.last_us;
         self.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
     }
 
     /// Delivers the oldest message in flight between two cores.
     pub(crate) fn end_forward(&mut self, slot: usize, life: u64, from: usize, to: usize) {
         let Some(process) = self.members[slot].alive(life) else { return };
-        let way = process.mesh.channels.get_mut(&(from, to));
-        let message = way.and_then(|way| way.messages.pop_front()).expect("it was sent");
+        let channel = process.mesh.channels.get_mut(&(from, to));
+        let message =
+            channel.and_then(|channel| channel.messages.pop_front()).expect("it was sent");
         let from = CoreId(from as u16);
         self.deliver_to_core(slot, to, Input::Forwarded { from, message });
     }

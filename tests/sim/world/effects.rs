@@ -43,13 +43,13 @@ impl World {
                 self.deliver_to_core(slot, core, Input::MetricsRead { token, text });
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
-            Effect::Password { number, job: order } => {
-                let outcome = password_outcome(order);
+            Effect::Password { number, job } => {
+                let outcome = password_outcome(job);
                 self.deliver_to_core(slot, core, Input::PasswordDone { number, outcome });
             }
             Effect::Serve => {
-                let judged = self.check_impostor(slot, true);
-                self.report(judged);
+                let checked = self.check_impostor(slot, true);
+                self.report(checked);
                 self.process_mut(slot).is_serving = true;
                 self.trace.log(Level::Faults, self.now_us, || format!("member {slot} serves"));
                 self.on_serving(slot);
@@ -99,7 +99,7 @@ impl World {
         }
         let member = slot;
         let disk = &mut self.members[slot].disk;
-        let happening = match effect {
+        let event = match effect {
             Effect::WalWrite(write) => return self.write_wal(slot, life, write),
             Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
                 let fresh_size_bytes = match origin {
@@ -123,9 +123,9 @@ impl World {
             Effect::MetaWrite { interval, slot: place, bytes } => {
                 // Stores that are made to diverge are compared only at the end.
                 if !self.plan.has(FaultKind::Divergence) {
-                    let judged =
+                    let checked =
                         self.checkpoints.on_meta_page(slot as u64, interval, place, &bytes);
-                    self.report(judged);
+                    self.report(checked);
                 }
                 self.write_pages(slot, PageWrite { first: PageNumber(place), bytes });
                 Event::MetaSynced { member, life, interval }
@@ -157,7 +157,7 @@ impl World {
             other => unreachable!("{other:?} is not the disk's"),
         };
         let sync_us = self.sync_us(slot);
-        self.queue.push(self.now_us + sync_us, happening);
+        self.queue.push(self.now_us + sync_us, event);
     }
 
     /// Whether an effect makes a file grow.
@@ -177,8 +177,8 @@ impl World {
     }
 
     /// Completes a disk operation and reports it to the process.
-    pub(crate) fn complete(&mut self, happening: Event) {
-        let (slot, life) = match &happening {
+    pub(crate) fn complete(&mut self, event: Event) {
+        let (slot, life) = match &event {
             Event::WalSynced { member, life }
             | Event::SegmentReady { member, life, .. }
             | Event::PagesSynced { member, life, .. }
@@ -188,12 +188,12 @@ impl World {
             other => unreachable!("{other:?} is no completion"),
         };
         let Some(process) = self.members[slot].alive(life) else { return };
-        let synced = match happening {
+        let synced = match event {
             Event::WalSynced { .. } => process.wal_in_flight.pop_front(),
             _ => None,
         };
         let disk = &mut self.members[slot].disk;
-        let input = match happening {
+        let input = match event {
             Event::WalSynced { .. } => {
                 let write = synced.expect("a write is in flight");
                 disk.segment_mut(write.segment).sync();
@@ -220,8 +220,8 @@ impl World {
                     // One member is enough: the others must write the same meta page for this
                     // interval.
                     self.verified_interval = interval;
-                    let judged = self.check_trees(slot);
-                    self.report(judged);
+                    let checked = self.check_trees(slot);
+                    self.report(checked);
                 }
                 Input::MetaSynced { interval }
             }
@@ -309,14 +309,14 @@ impl World {
 
     fn close(&mut self, slot: usize, connection: ConnectionId) {
         let Some(&(link, end)) = self.process_mut(slot).links.get(&connection) else { return };
-        let happening = match self.network.close(link, end) {
+        let event = match self.network.close(link, end) {
             true => {
                 let at_us = self.network.last_us(link, end).max(self.now_us) + 1;
                 (at_us, Event::Breaks { link })
             }
             false => (self.now_us + CLOSE_US_MAX, Event::CloseEnds { link, end }),
         };
-        self.queue.push(happening.0, happening.1);
+        self.queue.push(event.0, event.1);
     }
 
     fn log(
@@ -336,26 +336,26 @@ impl World {
         if message == "role changed" {
             self.members[slot].is_leading =
                 fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
-            let judged = self.check_impostor(slot, false);
-            self.report(judged);
+            let checked = self.check_impostor(slot, false);
+            self.report(checked);
             self.check_roles(slot);
             self.on_role_changed(slot);
         }
-        let judged = log_lines::check(slot as u64, level, message, fields, &self.causes);
-        self.report(judged);
+        let checked = log_lines::check(slot as u64, level, message, fields, &self.causes);
+        self.report(checked);
     }
 
     /// Checks election safety and leader completeness after a member's role changed.
     fn check_roles(&mut self, changed: usize) {
         for slot in 0..self.members.len() {
             let Some(status) = self.members[slot].raft_status() else { continue };
-            let judged = self.raft_checker.on_status(
+            let checked = self.raft_checker.on_status(
                 slot as u64,
                 status.term.0,
                 status.commit.0,
                 (slot == changed && status.role == Role::Leader).then_some(status.last.index.0),
             );
-            self.report(judged);
+            self.report(checked);
         }
     }
 

@@ -115,9 +115,9 @@ impl World {
             Member::with_empty_disk(&self.plan, self.now_us, own, origin, &mut self.random);
         impostor.standing = Standing::Impostor;
         self.begin(impostor);
-        if let Program::Operator(steward) = &mut self.clients[client].program {
-            steward.on_wiped(id);
-            steward.on_host_free(host);
+        if let Program::Operator(operator) = &mut self.clients[client].program {
+            operator.on_wiped(id);
+            operator.on_host_free(host);
         }
     }
 

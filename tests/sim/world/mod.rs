@@ -96,9 +96,9 @@ impl World {
             (0..plan.members).map(|slot| Member::new(&plan, slot, &mut random)).collect();
         let network = Network::new(plan.conditions.clone(), random.fork());
         let mut clients = make_clients(&plan, &mut random);
-        let mut excuses = Vec::new();
+        let mut causes = Vec::new();
         if plan.has(FaultKind::Divergence) {
-            excuses.push(Cause::Divergence);
+            causes.push(Cause::Divergence);
             for client in &mut clients {
                 if let Program::Watcher(watcher) = &mut client.program {
                     watcher.resume_after_cancellation();
@@ -106,19 +106,19 @@ impl World {
             }
         }
         if 0 < plan.conditions.excise_per_million {
-            excuses.push(Cause::LostBytes);
+            causes.push(Cause::LostBytes);
         }
         if plan.has_corruption() {
-            excuses.push(Cause::Rot);
+            causes.push(Cause::Rot);
         }
         if plan.churn.is_some() {
-            excuses.push(Cause::MembershipChange);
+            causes.push(Cause::MembershipChange);
         }
         if plan.has(FaultKind::Rollback) || plan.has_corruption() {
-            excuses.push(Cause::LostState);
+            causes.push(Cause::LostState);
         }
         if plan.has(FaultKind::Force) {
-            excuses.push(Cause::ForcedCluster);
+            causes.push(Cause::ForcedCluster);
         }
         let mut world = World {
             now_us: 0,
@@ -136,7 +136,7 @@ impl World {
             checkpoints: Checkpoints::default(),
             raft_checker: RaftChecker::default(),
             log_ends: BTreeMap::new(),
-            causes: excuses,
+            causes,
             trigger: Trigger::None,
             copy: None,
             next_number: 1,
@@ -169,12 +169,12 @@ impl World {
     /// The first violation found during the run.
     pub fn run(&mut self) -> Result<(), Violation> {
         while !self.is_over {
-            let (at_us, happening) = self.queue.pop().expect("the last phase ends the world");
+            let (at_us, event) = self.queue.pop().expect("the last phase ends the world");
             assert!(self.now_us <= at_us, "time does not go back");
             self.now_us = at_us;
-            self.dispatch(at_us, happening);
-            if let Some(complaint) = self.violation.take() {
-                return Err(complaint);
+            self.dispatch(at_us, event);
+            if let Some(violation) = self.violation.take() {
+                return Err(violation);
             }
         }
         self.check_disks()
@@ -217,8 +217,8 @@ impl World {
         (self.checkpoints.count(), self.raft_checker.committed_count())
     }
 
-    fn dispatch(&mut self, at_us: u64, happening: Event) {
-        match happening {
+    fn dispatch(&mut self, at_us: u64, event: Event) {
+        match event {
             Event::Step { member, life, core } => self.step(member, life, core),
             Event::Forwarded { member, life, from, to } => {
                 self.end_forward(member, life, from, to);
@@ -251,17 +251,17 @@ impl World {
             Event::Starts { member } => self.start(member),
             Event::Fault { kind } => self.inject(kind),
             Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
-            Event::Targeted { action: blow } => self.apply(blow),
+            Event::Targeted { action } => self.apply(action),
             Event::Phase => self.change_phase(),
             completion => self.complete(completion),
         }
     }
 
     pub(super) fn report(&mut self, result: Result<(), Violation>) {
-        if let Err(complaint) = result
+        if let Err(violation) = result
             && self.violation.is_none()
         {
-            self.violation = Some(complaint);
+            self.violation = Some(violation);
         }
     }
 
@@ -292,8 +292,8 @@ impl World {
                     }
                 }
                 Host::Client(client) if self.clients[client].link == Some(link) => {
-                    self.with_client(client, |program, scene, wishes| {
-                        program.on_bytes(&arrival.bytes, scene, wishes);
+                    self.with_client(client, |program, context, requests| {
+                        program.on_bytes(&arrival.bytes, context, requests);
                     });
                 }
                 Host::Client(_) => {}
@@ -362,8 +362,8 @@ impl World {
                 }
                 Host::Client(client) if self.clients[client].link == Some(link) => {
                     self.clients[client].link = None;
-                    self.with_client(client, |program, scene, wishes| {
-                        program.on_broken(scene, wishes);
+                    self.with_client(client, |program, context, requests| {
+                        program.on_broken(context, requests);
                     });
                 }
                 Host::Client(_) => {}
@@ -372,10 +372,10 @@ impl World {
     }
 
     /// Creates a member's end of a new connection. A dialed connection has no listener.
-    pub(super) fn accept(&mut self, slot: usize, door: Option<ListenerKind>) -> End {
-        let connection = self.next_connection(slot, door);
-        if let Some(door) = door {
-            self.deliver(slot, Input::Accepted { connection, listener: door });
+    pub(super) fn accept(&mut self, slot: usize, listener: Option<ListenerKind>) -> End {
+        let connection = self.next_connection(slot, listener);
+        if let Some(listener) = listener {
+            self.deliver(slot, Input::Accepted { connection, listener });
         }
         End { host: Host::Member(slot), connection }
     }

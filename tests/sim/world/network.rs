@@ -109,13 +109,13 @@ pub struct Arrival {
 
 impl Network {
     /// A network without connections.
-    pub fn new(travel: Conditions, random: Random) -> Network {
+    pub fn new(conditions: Conditions, random: Random) -> Network {
         Network {
             links: BTreeMap::new(),
             next_link: 1,
             cuts: BTreeMap::new(),
             next_cut: 1,
-            conditions: travel,
+            conditions,
             random,
         }
     }
@@ -303,7 +303,7 @@ impl Network {
 
     /// Moves unsent bytes into flight while the socket has capacity. Returns how many.
     fn pump(&mut self, link: LinkId, end: usize, now_us: u64, queue: &mut Queue) -> usize {
-        let Network { links, conditions: travel, random, .. } = self;
+        let Network { links, conditions, random, .. } = self;
         let pipe = &mut links.get_mut(&link).expect("the caller has it").pipes[end];
         let mut taken = 0;
         while pipe.in_flight_bytes < SOCKET_BYTES_MAX
@@ -316,12 +316,12 @@ impl Network {
             }
             pipe.unsent_bytes -= size;
             taken += size;
-            let mut at_us = (now_us + travel.draw_us(random)).max(pipe.last_us);
-            if let Some(slow_us) = (size as u64 * 1_000).checked_div(travel.rate_bytes_per_ms) {
+            let mut at_us = (now_us + conditions.draw_us(random)).max(pipe.last_us);
+            if let Some(slow_us) = (size as u64 * 1_000).checked_div(conditions.rate_bytes_per_ms) {
                 at_us += slow_us;
             }
             pipe.last_us = at_us;
-            let is_struck = random.between(0, 1_000_000) < travel.excise_per_million;
+            let is_struck = random.between(0, 1_000_000) < conditions.excise_per_million;
             if is_struck && 1 < size && !pipe.is_lossless {
                 let from = random.slot(size);
                 let to = (from + 1 + random.slot(64)).min(size);
@@ -357,8 +357,8 @@ mod tests {
         }
     }
 
-    fn pair(travel: Conditions) -> (Network, LinkId, Queue) {
-        let mut network = Network::new(travel, Random::new(1));
+    fn pair(conditions: Conditions) -> (Network, LinkId, Queue) {
+        let mut network = Network::new(conditions, Random::new(1));
         let end = |host, number| End { host, connection: ConnectionId(number) };
         let link = network.connect([end(Host::Member(0), 1), end(Host::Member(1), 2)]);
         (network, link, Queue::default())
@@ -367,8 +367,8 @@ mod tests {
     /// Processes all events, and returns the bytes that arrived.
     fn drain(network: &mut Network, queue: &mut Queue) -> Vec<u8> {
         let mut bytes = Vec::new();
-        while let Some((at_us, happening)) = queue.pop() {
-            let Event::Arrives { link, from_end } = happening else { panic!() };
+        while let Some((at_us, event)) = queue.pop() {
+            let Event::Arrives { link, from_end } = event else { panic!() };
             let mut arrivals = Vec::new();
             network.arrive(link, from_end, at_us, &mut arrivals, queue);
             for arrival in arrivals {
@@ -421,10 +421,10 @@ mod tests {
         network.drain_backlog(5_000, &mut queue);
         assert!(network.last_us(link, 0) <= 5_000 + network.conditions.latency_us);
         let mut bytes = Vec::new();
-        while let Some((at_us, happening)) = queue.pop()
+        while let Some((at_us, event)) = queue.pop()
             && at_us <= 5_000 + 2 * network.conditions.latency_us
         {
-            let Event::Arrives { link, from_end } = happening else { panic!() };
+            let Event::Arrives { link, from_end } = event else { panic!() };
             let mut arrivals = Vec::new();
             network.arrive(link, from_end, at_us, &mut arrivals, &mut queue);
             bytes.extend(arrivals.into_iter().flat_map(|arrival| arrival.bytes));

@@ -139,45 +139,45 @@ struct CoreOf {
 
 impl Queue {
     /// Schedules an event. A step replaces the pending step of the same core.
-    pub fn push(&mut self, at_us: u64, happening: Event) {
+    pub fn push(&mut self, at_us: u64, event: Event) {
         self.pushed += 1;
-        let place = (at_us, self.pushed);
-        if let Event::Step { member, life, core } = happening {
-            return self.push_step(place, CoreOf { member, life, core });
+        let position = (at_us, self.pushed);
+        if let Event::Step { member, life, core } = event {
+            return self.push_step(position, CoreOf { member, life, core });
         }
         let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             u32::try_from(self.events.len() - 1).expect("so much does not fit in memory")
         });
-        let empty = self.events[slot as usize].replace(happening);
+        let empty = self.events[slot as usize].replace(event);
         assert!(empty.is_none(), "the slot was free");
-        self.heap.push(Reverse((place, slot)));
+        self.heap.push(Reverse((position, slot)));
     }
 
-    fn push_step(&mut self, place: Position, of: CoreOf) {
+    fn push_step(&mut self, position: Position, of: CoreOf) {
         let is_of = |(_, other): &&mut (Position, CoreOf)| {
             (other.member, other.core) == (of.member, of.core)
         };
         match self.steps.iter_mut().find(is_of) {
-            Some(step) => *step = (place, of),
-            None => self.steps.push((place, of)),
+            Some(step) => *step = (position, of),
+            None => self.steps.push((position, of)),
         }
     }
 
     /// Removes and returns the next event with its time.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
-        let first = self.heap.peek().map(|Reverse((place, _))| *place);
-        let step = self.steps.iter().enumerate().min_by_key(|(_, (place, _))| *place);
-        if let Some((number, (place, _))) = step
-            && first.is_none_or(|first| *place < first)
+        let first = self.heap.peek().map(|Reverse((position, _))| *position);
+        let step = self.steps.iter().enumerate().min_by_key(|(_, (position, _))| *position);
+        if let Some((number, (position, _))) = step
+            && first.is_none_or(|first| *position < first)
         {
             let ((at_us, _), CoreOf { member, life, core }) = self.steps.swap_remove(number);
             return Some((at_us, Event::Step { member, life, core }));
         }
         let Reverse(((at_us, _), slot)) = self.heap.pop()?;
         self.free.push(slot);
-        let happening = self.events[slot as usize].take();
-        Some((at_us, happening.expect("a place has something to happen")))
+        let event = self.events[slot as usize].take();
+        Some((at_us, event.expect("a place has something to happen")))
     }
 }
 

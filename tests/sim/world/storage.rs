@@ -139,11 +139,11 @@ impl DiskImage {
     /// # Errors
     /// A run is unreadable. The runs before it were copied.
     pub fn install(&mut self, runs: &[(u64, u64)]) -> Result<Vec<PageWrite>, Unreadable> {
-        let side = self.staging.as_ref().expect("what is installed was received");
+        let staging = self.staging.as_ref().expect("what is installed was received");
         let mut writes = Vec::new();
         for (first, count) in runs {
             let mut bytes = vec![0; *count as usize * PAGE_SIZE_BYTES];
-            side.read(first * PAGE_SIZE_BYTES as u64, &mut bytes)?;
+            staging.read(first * PAGE_SIZE_BYTES as u64, &mut bytes)?;
             self.pages.write(first * PAGE_SIZE_BYTES as u64, &bytes);
             writes.push(PageWrite { first: PageNumber(*first), bytes: bytes.into() });
         }
@@ -153,19 +153,20 @@ impl DiskImage {
     /// Does what the server does first at start-up: repeats a snapshot install that a crash
     /// interrupted, and deletes any other staging file.
     pub fn finish_install(&mut self) {
-        let Some(side) = &self.staging else { return };
+        let Some(staging) = &self.staging else { return };
         let Ok(Some(install)) = shard::pending_install(self, shard::DEFAULT_GROUP) else {
             return self.discard_staging();
         };
-        let mut read =
-            |first: u64, bytes: &mut [u8]| side.read(first * PAGE_SIZE_BYTES as u64, bytes).is_ok();
-        let Some(directory) = Manifest::decode(install, &mut read) else { return };
-        if self.install(&directory.runs).is_err() {
+        let mut read = |first: u64, bytes: &mut [u8]| {
+            staging.read(first * PAGE_SIZE_BYTES as u64, bytes).is_ok()
+        };
+        let Some(manifest) = Manifest::decode(install, &mut read) else { return };
+        if self.install(&manifest.runs).is_err() {
             // The shard will find at start-up that the snapshot is lost.
             return;
         }
-        let offset = directory.meta().slot() * PAGE_SIZE_BYTES as u64;
-        self.pages.write(offset, &directory.meta_page);
+        let offset = manifest.meta().slot() * PAGE_SIZE_BYTES as u64;
+        self.pages.write(offset, &manifest.meta_page);
         self.pages.sync();
         self.discard_staging();
     }
@@ -175,8 +176,8 @@ impl DiskImage {
         self.sync_names();
         self.segments.values_mut().for_each(SectorFile::sync);
         self.pages.sync();
-        if let Some(side) = &mut self.staging {
-            side.sync();
+        if let Some(staging) = &mut self.staging {
+            staging.sync();
         }
     }
 
@@ -199,8 +200,8 @@ impl DiskImage {
             file.lose_power(survival, random);
         }
         self.pages.lose_power(survival, random);
-        if let Some(side) = &mut self.staging {
-            side.lose_power(survival, random);
+        if let Some(staging) = &mut self.staging {
+            staging.lose_power(survival, random);
         }
     }
 }

@@ -86,24 +86,24 @@ pub struct Http2 {
 
 impl Http2 {
     /// A new connection, with the preface and the settings already in its output.
-    pub fn new(manners: Http2Options) -> Http2 {
-        let table = if manners.allows_table { HEADER_TABLE_SIZE_BYTES_MAX } else { 0 };
+    pub fn new(options: Http2Options) -> Http2 {
+        let table = if options.allows_table { HEADER_TABLE_SIZE_BYTES_MAX } else { 0 };
         let mut output = frame::PREFACE.to_vec();
         let settings = [
             (setting::HEADER_TABLE_SIZE, table as u32),
             (setting::ENABLE_PUSH, 0),
-            (setting::INITIAL_WINDOW_SIZE, manners.window_bytes),
+            (setting::INITIAL_WINDOW_SIZE, options.window_bytes),
         ];
         frame::write_settings(&settings, &mut output);
-        let more = manners.connection_window_bytes - DEFAULT_WINDOW_BYTES;
+        let more = options.connection_window_bytes - DEFAULT_WINDOW_BYTES;
         if 0 < more {
             frame::write_window_update(StreamId(0), more, &mut output);
         }
         Http2 {
-            headers: CallHeaders::new(manners.uses_table),
+            headers: CallHeaders::new(options.uses_table),
             decoder: Decoder::new(table, 1),
-            credit_bytes: manners.connection_window_bytes,
-            options: manners,
+            credit_bytes: options.connection_window_bytes,
+            options,
             output,
             inbound: Vec::new(),
             block: None,
@@ -349,8 +349,8 @@ impl Http2 {
     fn pump(&mut self, id: u32) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         while !stream.is_closed {
-            let room = self.window_bytes.min(stream.window_bytes).max(0) as usize;
-            let size = stream.unsent.len().min(room).min(self.frame_size_bytes_max);
+            let capacity = self.window_bytes.min(stream.window_bytes).max(0) as usize;
+            let size = stream.unsent.len().min(capacity).min(self.frame_size_bytes_max);
             let ends = stream.is_last && size == stream.unsent.len();
             if size == 0 && !ends {
                 return;

@@ -44,21 +44,21 @@ pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
 }
 
 /// Encodes a request to create a watch with the given ID.
-pub fn watch(interest: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8> {
+pub fn watch(spec: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8> {
     let mut filters = Vec::new();
-    if interest.is_without_puts {
+    if spec.is_without_puts {
         filters.push(FilterType::Noput as i32);
     }
-    if interest.is_without_deletes {
+    if spec.is_without_deletes {
         filters.push(FilterType::Nodelete as i32);
     }
     let create = pb::WatchCreateRequest {
-        key: interest.key.clone().into(),
-        range_end: interest.range_end.clone().into(),
+        key: spec.key.clone().into(),
+        range_end: spec.range_end.clone().into(),
         start_revision,
         progress_notify: true,
         filters,
-        prev_kv: interest.wants_previous,
+        prev_kv: spec.wants_previous,
         watch_id,
         fragment: false,
     };

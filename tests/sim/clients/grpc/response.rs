@@ -15,29 +15,26 @@ use crate::model::{OpResponse, RangeResponse, Response};
 pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
     match method {
         Method::Range => {
-            let told: pb::RangeResponse = decode(message);
-            (revision(&told.header), Response::Range(range(told)))
+            let decoded: pb::RangeResponse = decode(message);
+            (revision(&decoded.header), Response::Range(range(decoded)))
         }
         Method::Put => {
-            let told: pb::PutResponse = decode(message);
-            (revision(&told.header), Response::Put { previous: kvs(&told.prev_kv) })
+            let decoded: pb::PutResponse = decode(message);
+            (revision(&decoded.header), Response::Put { previous: kvs(&decoded.prev_kv) })
         }
         Method::DeleteRange => {
-            let told: pb::DeleteRangeResponse = decode(message);
-            let previous = kvs(&told.prev_kvs);
-            (revision(&told.header), Response::Delete { deleted: told.deleted, previous })
+            let decoded: pb::DeleteRangeResponse = decode(message);
+            let previous = kvs(&decoded.prev_kvs);
+            (revision(&decoded.header), Response::Delete { deleted: decoded.deleted, previous })
         }
         Method::Txn => {
-            let told: pb::TxnResponse = decode(message);
-            let answers = told.responses.into_iter().map(op).collect();
-            (
-                revision(&told.header),
-                Response::Txn { is_success: told.succeeded, responses: answers },
-            )
+            let decoded: pb::TxnResponse = decode(message);
+            let responses = decoded.responses.into_iter().map(op).collect();
+            (revision(&decoded.header), Response::Txn { is_success: decoded.succeeded, responses })
         }
         Method::Compact => {
-            let told: pb::CompactionResponse = decode(message);
-            (revision(&told.header), Response::Compact)
+            let decoded: pb::CompactionResponse = decode(message);
+            (revision(&decoded.header), Response::Compact)
         }
         lease => lease_response(lease, message),
     }
@@ -46,27 +43,30 @@ pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
 fn lease_response(method: Method, message: &[u8]) -> (i64, Response) {
     match method {
         Method::LeaseGrant => {
-            let told: pb::LeaseGrantResponse = decode(message);
-            assert_eq!(told.error, "", "never set");
-            (revision(&told.header), Response::LeaseGrant { id: told.id, ttl_s: told.ttl })
+            let decoded: pb::LeaseGrantResponse = decode(message);
+            assert_eq!(decoded.error, "", "never set");
+            (revision(&decoded.header), Response::LeaseGrant { id: decoded.id, ttl_s: decoded.ttl })
         }
         Method::LeaseRevoke => {
-            let told: pb::LeaseRevokeResponse = decode(message);
-            (revision(&told.header), Response::LeaseRevoke)
+            let decoded: pb::LeaseRevokeResponse = decode(message);
+            (revision(&decoded.header), Response::LeaseRevoke)
         }
         Method::LeaseKeepAlive => {
-            let told: pb::LeaseKeepAliveResponse = decode(message);
-            (revision(&told.header), Response::LeaseKeepAlive { id: told.id, ttl_s: told.ttl })
+            let decoded: pb::LeaseKeepAliveResponse = decode(message);
+            (
+                revision(&decoded.header),
+                Response::LeaseKeepAlive { id: decoded.id, ttl_s: decoded.ttl },
+            )
         }
         Method::LeaseTimeToLive => {
-            let told: pb::LeaseTimeToLiveResponse = decode(message);
-            let (id, ttl_s, granted_ttl_s) = (told.id, told.ttl, told.granted_ttl);
-            (revision(&told.header), Response::LeaseTimeToLive { id, ttl_s, granted_ttl_s })
+            let decoded: pb::LeaseTimeToLiveResponse = decode(message);
+            let (id, ttl_s, granted_ttl_s) = (decoded.id, decoded.ttl, decoded.granted_ttl);
+            (revision(&decoded.header), Response::LeaseTimeToLive { id, ttl_s, granted_ttl_s })
         }
         Method::LeaseLeases => {
-            let told: pb::LeaseLeasesResponse = decode(message);
-            let ids = told.leases.iter().map(|lease| lease.id).collect();
-            (revision(&told.header), Response::Leases(ids))
+            let decoded: pb::LeaseLeasesResponse = decode(message);
+            let ids = decoded.leases.iter().map(|lease| lease.id).collect();
+            (revision(&decoded.header), Response::Leases(ids))
         }
         other => panic!("nobody calls {other:?}"),
     }
@@ -98,8 +98,8 @@ fn decode<M: Message + Default>(message: &[u8]) -> M {
     M::decode(message).expect("members' messages decode")
 }
 
-fn kvs<'a>(told: impl IntoIterator<Item = &'a mvccpb::KeyValue>) -> KvList {
-    told.into_iter().map(kv).collect()
+fn kvs<'a>(decoded: impl IntoIterator<Item = &'a mvccpb::KeyValue>) -> KvList {
+    decoded.into_iter().map(kv).collect()
 }
 
 fn kv(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
@@ -113,8 +113,8 @@ fn kv(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
     }
 }
 
-fn range(told: pb::RangeResponse) -> RangeResponse {
-    RangeResponse { kvs: kvs(&told.kvs), is_more: told.more, count: told.count }
+fn range(decoded: pb::RangeResponse) -> RangeResponse {
+    RangeResponse { kvs: kvs(&decoded.kvs), is_more: decoded.more, count: decoded.count }
 }
 
 /// The header of an operation within a transaction has a revision but no cluster or member ID.
@@ -122,23 +122,23 @@ fn op_revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("every answer has a header").revision
 }
 
-fn op(told: pb::ResponseOp) -> OpResponse {
-    match told.response.expect("an answer of one kind") {
-        OneOp::ResponseRange(told) => {
-            OpResponse::Range { revision: op_revision(&told.header), range: range(told) }
+fn op(decoded: pb::ResponseOp) -> OpResponse {
+    match decoded.response.expect("an answer of one kind") {
+        OneOp::ResponseRange(decoded) => {
+            OpResponse::Range { revision: op_revision(&decoded.header), range: range(decoded) }
         }
-        OneOp::ResponsePut(told) => {
-            let revision = op_revision(&told.header);
-            OpResponse::Put { revision, previous: kvs(&told.prev_kv) }
+        OneOp::ResponsePut(decoded) => {
+            let revision = op_revision(&decoded.header);
+            OpResponse::Put { revision, previous: kvs(&decoded.prev_kv) }
         }
-        OneOp::ResponseDeleteRange(told) => OpResponse::Delete {
-            revision: op_revision(&told.header),
-            deleted: told.deleted,
-            previous: kvs(&told.prev_kvs),
+        OneOp::ResponseDeleteRange(decoded) => OpResponse::Delete {
+            revision: op_revision(&decoded.header),
+            deleted: decoded.deleted,
+            previous: kvs(&decoded.prev_kvs),
         },
-        OneOp::ResponseTxn(told) => OpResponse::Txn {
-            is_success: told.succeeded,
-            responses: told.responses.into_iter().map(op).collect(),
+        OneOp::ResponseTxn(decoded) => OpResponse::Txn {
+            is_success: decoded.succeeded,
+            responses: decoded.responses.into_iter().map(op).collect(),
         },
     }
 }

@@ -100,10 +100,10 @@ const WATCH_ID: i64 = 7;
 
 impl Session {
     /// A new connection.
-    pub fn new(habits: GrpcOptions) -> Session {
+    pub fn new(options: GrpcOptions) -> Session {
         Session {
-            http2: Http2::new(habits.http2.clone()),
-            options: habits,
+            http2: Http2::new(options.http2.clone()),
+            options,
             streams: BTreeMap::new(),
             renewals: None,
             watch: None,
@@ -177,11 +177,11 @@ impl Session {
     }
 
     /// Opens the watch.
-    pub fn watch(&mut self, interest: &WatchSpec, start_revision: i64) {
+    pub fn watch(&mut self, spec: &WatchSpec, start_revision: i64) {
         assert_eq!(self.watch, None, "one on a connection");
         let stream = self.open(Method::Watch, Purpose::Watch, None);
         self.watch = Some(stream);
-        self.send(stream, &request::watch(interest, start_revision, WATCH_ID), false);
+        self.send(stream, &request::watch(spec, start_revision, WATCH_ID), false);
     }
 
     /// Requests a progress notification for the watch.
@@ -211,27 +211,29 @@ impl Session {
     }
 
     /// Processes bytes received from the member.
-    pub fn feed(&mut self, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) {
+    pub fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) {
         let mut events = Vec::new();
         self.http2.feed(bytes, &mut |event| events.push(event));
         for event in events {
             match event {
-                Event::Data(id, bytes) => self.on_data(id, &bytes, on_said),
-                Event::Fields(id, fields, is_last) => self.on_fields(id, &fields, is_last, on_said),
+                Event::Data(id, bytes) => self.on_data(id, &bytes, on_incoming),
+                Event::Fields(id, fields, is_last) => {
+                    self.on_fields(id, &fields, is_last, on_incoming)
+                }
                 Event::Reset(id, code) => {
                     let failure = Failure::new(UNAVAILABLE, &format!("reset, code {code}"));
-                    self.end(id, Some(failure), on_said);
+                    self.end(id, Some(failure), on_incoming);
                 }
                 Event::GoAway => self.is_over = true,
             }
         }
         // After GOAWAY the member still completes the calls in flight.
         if self.is_over && self.streams.is_empty() {
-            on_said(Incoming::Finished);
+            on_incoming(Incoming::Finished);
         }
     }
 
-    fn on_data(&mut self, id: u32, bytes: &[u8], on_said: &mut dyn FnMut(Incoming)) {
+    fn on_data(&mut self, id: u32, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.partial.extend_from_slice(bytes);
         while let Some(stream) = self.streams.get_mut(&id) {
@@ -246,44 +248,44 @@ impl Session {
             match &mut stream.purpose {
                 Purpose::Call { id, method } => {
                     assert_eq!(stream.responses, 1, "one call, one answer");
-                    let (revision, answer) = response::response_of(*method, &message);
-                    on_said(Incoming::Done { id: *id, revision, response: answer });
+                    let (revision, response) = response::response_of(*method, &message);
+                    on_incoming(Incoming::Done { id: *id, revision, response });
                 }
                 Purpose::Renewals(ids) => {
-                    let (revision, answer) =
+                    let (revision, response) =
                         response::response_of(Method::LeaseKeepAlive, &message);
                     let id = ids.pop_front().expect("an answer for each renewal");
-                    on_said(Incoming::Done { id, revision, response: answer });
+                    on_incoming(Incoming::Done { id, revision, response });
                 }
-                Purpose::Watch => self.on_watch(&message, on_said),
+                Purpose::Watch => self.on_watch(&message, on_incoming),
             }
         }
     }
 
-    fn on_watch(&mut self, message: &[u8], on_said: &mut dyn FnMut(Incoming)) {
-        let told = response::watch(message);
-        let revision = response::revision(&told.header);
-        let is_for_all = told.watch_id == -1 && !told.created && !told.canceled;
-        if told.watch_id == -1 && told.created && told.canceled {
+    fn on_watch(&mut self, message: &[u8], on_incoming: &mut dyn FnMut(Incoming)) {
+        let decoded = response::watch(message);
+        let revision = response::revision(&decoded.header);
+        let is_for_all = decoded.watch_id == -1 && !decoded.created && !decoded.canceled;
+        if decoded.watch_id == -1 && decoded.created && decoded.canceled {
             // The watch was refused, so there is nothing to check.
-            return on_said(Incoming::Finished);
+            return on_incoming(Incoming::Finished);
         }
-        assert!(told.watch_id == WATCH_ID || is_for_all, "told of another watch: {told:?}");
-        assert!(!told.fragment, "nobody asked for pieces");
-        let events: EventList = told.events.iter().map(response::event).collect();
-        if told.created {
+        assert!(decoded.watch_id == WATCH_ID || is_for_all, "told of another watch: {decoded:?}");
+        assert!(!decoded.fragment, "nobody asked for pieces");
+        let events: EventList = decoded.events.iter().map(response::event).collect();
+        if decoded.created {
             assert!(events.is_empty(), "a watch begins with nothing");
-            on_said(Incoming::Watch(WatchMessage::Created(revision)));
+            on_incoming(Incoming::Watch(WatchMessage::Created(revision)));
         }
-        if told.canceled {
+        if decoded.canceled {
             assert!(events.is_empty(), "a watch ends with nothing");
-            on_said(Incoming::Watch(WatchMessage::Canceled(told.compact_revision)));
-            return on_said(Incoming::Finished);
+            on_incoming(Incoming::Watch(WatchMessage::Canceled(decoded.compact_revision)));
+            return on_incoming(Incoming::Finished);
         }
-        if told.created {
+        if decoded.created {
             return;
         }
-        on_said(Incoming::Watch(match events.is_empty() {
+        on_incoming(Incoming::Watch(match events.is_empty() {
             true => WatchMessage::Progress(revision),
             false => WatchMessage::Events(revision, events),
         }));
@@ -294,7 +296,7 @@ impl Session {
         id: u32,
         fields: &[(String, String)],
         is_last: bool,
-        on_said: &mut dyn FnMut(Incoming),
+        on_incoming: &mut dyn FnMut(Incoming),
     ) {
         let field = |name: &str| fields.iter().find(|field| field.0 == name).map(|field| &*field.1);
         if !is_last {
@@ -306,11 +308,11 @@ impl Session {
         let code: u32 = code.parse().expect("a status is a number");
         let message = decode_percents(field("grpc-message").unwrap_or_default());
         let failure = (code != 0).then(|| Failure::new(code, &message));
-        self.end(id, failure, on_said);
+        self.end(id, failure, on_incoming);
     }
 
     /// Handles the end of a stream.
-    fn end(&mut self, id: u32, failure: Option<Failure>, on_said: &mut dyn FnMut(Incoming)) {
+    fn end(&mut self, id: u32, failure: Option<Failure>, on_incoming: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.remove(&id) else { return };
         assert!(failure.is_some() || stream.partial.is_empty(), "an answer was cut off");
         match stream.purpose {
@@ -319,7 +321,7 @@ impl Session {
                 // A member never sends an error status after a response.
                 Some(failure) => {
                     assert_eq!(stream.responses, 0, "answered, then {failure:?}");
-                    on_said(Incoming::Failed { id, failure });
+                    on_incoming(Incoming::Failed { id, failure });
                 }
             },
             Purpose::Renewals(ids) => {
@@ -329,10 +331,10 @@ impl Session {
                 assert!(failure.is_some() || ids.is_empty(), "renewals without an answer");
                 for id in ids {
                     let failure = failure.clone().expect("just looked");
-                    on_said(Incoming::Failed { id, failure });
+                    on_incoming(Incoming::Failed { id, failure });
                 }
             }
-            Purpose::Watch => on_said(Incoming::Finished),
+            Purpose::Watch => on_incoming(Incoming::Finished),
         }
     }
 }

@@ -15,16 +15,16 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(habits: GrpcOptions) -> Fixture {
+    fn new(options: GrpcOptions) -> Fixture {
         let storage = Storage::default();
         let mut member = SimMember::start(config(), storage, 1_000_000).expect("it starts");
         member.settle();
         let connection = member.connect(ListenerKind::Client);
-        let mut talk =
-            Fixture { member, connection, session: Session::new(habits), received: Vec::new() };
-        talk.exchange();
-        assert!(talk.session.is_established());
-        talk
+        let mut fixture =
+            Fixture { member, connection, session: Session::new(options), received: Vec::new() };
+        fixture.exchange();
+        assert!(fixture.session.is_established());
+        fixture
     }
 
     /// Moves bytes both ways, in small pieces, until neither side has any to send.
@@ -39,7 +39,7 @@ impl Fixture {
             self.member.settle();
             let bytes = self.member.take_sent(self.connection);
             for piece in bytes.chunks(10_000) {
-                self.session.feed(piece, &mut |said| self.received.push(said));
+                self.session.feed(piece, &mut |incoming| self.received.push(incoming));
             }
             if is_quiet && bytes.is_empty() {
                 return;
@@ -51,9 +51,7 @@ impl Fixture {
         let asked = self.session.call(request, None);
         self.exchange();
         match self.received.pop().expect("the member answers") {
-            Incoming::Done { id, revision, response: answer } if id == asked => {
-                Ok((revision, answer))
-            }
+            Incoming::Done { id, revision, response } if id == asked => Ok((revision, response)),
             Incoming::Failed { id, failure } if id == asked => Err(failure),
             other => panic!("asked {request:?}, told {other:?}"),
         }
@@ -75,88 +73,89 @@ fn put(key: &str, size_bytes: usize) -> Request {
 
 #[test]
 fn calls_succeed_with_all_options_and_window_sizes() {
-    for habits in option_samples() {
-        let mut talk = Fixture::new(habits);
-        let revision = talk.call(&put("a", 200_000)).expect("it fits").0;
-        let told = talk.call(&put("a", 3)).expect("it fits");
-        assert_eq!(told.0, revision + 1);
-        let Response::Put { previous } = &told.1 else { panic!("{told:?}") };
+    for options in option_samples() {
+        let mut fixture = Fixture::new(options);
+        let revision = fixture.call(&put("a", 200_000)).expect("it fits").0;
+        let result = fixture.call(&put("a", 3)).expect("it fits");
+        assert_eq!(result.0, revision + 1);
+        let Response::Put { previous } = &result.1 else { panic!("{result:?}") };
         let previous = previous.first().expect("it was asked for");
         assert_eq!((previous.value.len(), previous.mod_revision), (200_000, revision));
         let range = Range { revision, ..Range::key(b"a") };
-        let (_, answer) = talk.call(&Request::Range(range)).expect("it is kept");
-        let Response::Range(range) = answer else { panic!("{answer:?}") };
+        let (_, response) = fixture.call(&Request::Range(range)).expect("it is kept");
+        let Response::Range(range) = response else { panic!("{response:?}") };
         assert_eq!((range.count, range.kvs.first().expect("one").value.len()), (1, 200_000));
         let delete = Delete { key: b"b".to_vec(), ..Delete::default() };
-        let (_, answer) = talk.call(&Request::Delete(delete)).expect("nothing to do is done");
-        assert_eq!(answer, Response::Delete { deleted: 0, previous: KvList::default() });
-        let failure = talk.call(&put("", 1)).expect_err("a key is missing");
+        let (_, response) = fixture.call(&Request::Delete(delete)).expect("nothing to do is done");
+        assert_eq!(response, Response::Delete { deleted: 0, previous: KvList::default() });
+        let failure = fixture.call(&put("", 1)).expect_err("a key is missing");
         assert_eq!((failure.code, &*failure.message), (3, "etcdserver: key is not provided"));
     }
 }
 
 #[test]
 fn renewals_complete_in_order_on_one_stream_or_many() {
-    for habits in option_samples() {
-        let mut talk = Fixture::new(habits);
-        talk.call(&Request::LeaseGrant { id: 5, ttl_s: 60 }).expect("the id is free");
-        let ids = [5, 6, 5].map(|id| talk.session.call(&Request::LeaseKeepAlive { id }, None));
-        talk.exchange();
-        let told: Vec<_> = talk.received.drain(..).map(|said| format!("{said:?}")).collect();
+    for options in option_samples() {
+        let mut fixture = Fixture::new(options);
+        fixture.call(&Request::LeaseGrant { id: 5, ttl_s: 60 }).expect("the id is free");
+        let ids = [5, 6, 5].map(|id| fixture.session.call(&Request::LeaseKeepAlive { id }, None));
+        fixture.exchange();
+        let result: Vec<_> =
+            fixture.received.drain(..).map(|incoming| format!("{incoming:?}")).collect();
         for (id, ttl_s) in ids.iter().zip([60, 0, 60]) {
             let is_it = |line: &&String| {
                 line.contains(&format!("id: {id},")) && line.contains(&format!("ttl_s: {ttl_s} }}"))
             };
-            assert!(told.iter().any(|line| is_it(&line)), "{id} of {told:?}");
+            assert!(result.iter().any(|line| is_it(&line)), "{id} of {result:?}");
         }
     }
 }
 
 #[test]
 fn a_watch_receives_events_and_progress() {
-    for habits in option_samples() {
-        let mut talk = Fixture::new(habits);
-        talk.session.watch(&WatchSpec::everything(), 0);
-        talk.exchange();
-        let Some(Incoming::Watch(WatchMessage::Created(from))) = talk.received.pop() else {
+    for options in option_samples() {
+        let mut fixture = Fixture::new(options);
+        fixture.session.watch(&WatchSpec::everything(), 0);
+        fixture.exchange();
+        let Some(Incoming::Watch(WatchMessage::Created(from))) = fixture.received.pop() else {
             panic!("no watch")
         };
-        let id = talk.session.call(&put("a", 50_000), None);
-        talk.exchange();
-        let mut heard = None;
+        let id = fixture.session.call(&put("a", 50_000), None);
+        fixture.exchange();
+        let mut received = None;
         let mut is_done = false;
-        for said in talk.received.drain(..) {
-            match said {
+        for incoming in fixture.received.drain(..) {
+            match incoming {
                 Incoming::Watch(WatchMessage::Events(revision, events)) => {
-                    heard = Some((revision, events))
+                    received = Some((revision, events))
                 }
                 Incoming::Done { id: of, .. } => is_done = of == id,
                 other => panic!("told {other:?}"),
             }
         }
-        let (revision, events) = heard.expect("the change is told");
+        let (revision, events) = received.expect("the change is told");
         assert!(is_done);
         let event = events.event(0);
         assert_eq!((revision, events.len(), event.kv.mod_revision), (from + 1, 1, from + 1));
         assert_eq!((event.event_type, event.kv.value.len()), (EventType::Put, 50_000));
-        talk.session.request_progress();
-        talk.exchange();
-        let said = talk.received.pop();
+        fixture.session.request_progress();
+        fixture.exchange();
+        let incoming = fixture.received.pop();
         assert!(
-            matches!(said, Some(Incoming::Watch(WatchMessage::Progress(at))) if at == from + 1),
-            "{said:?}"
+            matches!(incoming, Some(Incoming::Watch(WatchMessage::Progress(at))) if at == from + 1),
+            "{incoming:?}"
         );
     }
 }
 
 #[test]
 fn an_abandoned_call_gets_no_result() {
-    let mut talk = Fixture::new(option_samples().remove(0));
-    let id = talk.session.call(&put("a", 10), None);
-    assert!(talk.session.abandon(id) && !talk.session.abandon(id));
-    talk.exchange();
-    assert!(talk.received.is_empty(), "{:?}", talk.received);
-    talk.call(&put("a", 10)).expect("the connection goes on");
+    let mut fixture = Fixture::new(option_samples().remove(0));
+    let id = fixture.session.call(&put("a", 10), None);
+    assert!(fixture.session.abandon(id) && !fixture.session.abandon(id));
+    fixture.exchange();
+    assert!(fixture.received.is_empty(), "{:?}", fixture.received);
+    fixture.call(&put("a", 10)).expect("the connection goes on");
 }
 
 #[test]
