@@ -6,29 +6,29 @@
 //! with their tests, and `listed` checks that list.
 #![allow(clippy::unwrap_used)]
 
-mod callers;
-mod clients;
-mod comparison;
+mod auth;
+mod connections;
 mod corruption;
-mod damage;
 mod disaster;
+mod divergence;
+mod durability;
 mod elections;
 mod group;
 mod keyspaces;
-mod lease_time;
-mod leaves;
+mod lease_expiry;
 mod listed;
 mod membership;
-mod mending;
+mod misdirected_writes;
+mod page_repair;
 mod proposals;
 mod quota;
 mod reads;
 mod reconfiguration;
+mod reseed;
 mod runtime;
 mod scripted;
-mod start_over;
+mod snapshots;
 mod storage;
-mod stray;
-mod time;
-mod transfer;
+mod timing;
 mod versions;
+mod wal_repair;

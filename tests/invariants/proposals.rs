@@ -11,7 +11,7 @@ use tests::sim::member::{DiskOp, Storage};
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, append, start};
-use super::transfer::puts;
+use super::snapshots::puts;
 
 fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
     Request::Put(PutRequest { key, value, ..PutRequest::default() })

@@ -11,9 +11,9 @@ use tests::sim::clients::binary::SimClient;
 use tests::sim::member::SimMember;
 
 use super::group::{Group, id_of, initial_members, url_of};
+use super::reseed::{with_a_gap, with_a_gap_after};
 use super::scripted::refuse_dials;
-use super::start_over::{with_a_gap, with_a_gap_after};
-use super::transfer::puts;
+use super::snapshots::puts;
 
 const GROUP: GroupId = GroupId(1);
 

@@ -10,7 +10,7 @@ use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{DiskOp, Storage};
 
 use super::group::Group;
-use super::transfer::puts;
+use super::snapshots::puts;
 
 const GROUP: engine::wal::position::GroupId = engine::wal::position::GroupId(1);
 
