@@ -106,7 +106,7 @@ fn check_read(call: &Call, revisions: &[i64], compactions: &Compactions) -> Resu
         _ => false,
     };
     if is_wrong {
-        let what = format!("{call:?}: the compact revision cannot have been so then");
+        let what = format!("{call:?} contradicts the compact revision at that time");
         return Err(Violation::new(CHECK, what));
     }
     Ok(())

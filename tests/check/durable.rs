@@ -60,7 +60,7 @@ pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Repla
         let next = replayed.store.revision() + 1;
         let revision = events[0].mod_revision;
         if revision != next {
-            let what = format!("revision {next} was never heard of, but {revision} was");
+            let what = format!("no events for revision {next}; the next are of {revision}");
             return Err(Violation::new(CHECK, what));
         }
         let slots = acknowledged.remove(&revision).unwrap_or_default();
@@ -81,7 +81,7 @@ pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Repla
                 };
                 let candidates = unknown.iter().copied().filter(makes).collect();
                 if !claims.add(next, candidates) {
-                    let what = format!("nobody asked for revision {next}: {events:?}");
+                    let what = format!("no call explains revision {next}: {events:?}");
                     return Err(Violation::new(CHECK, what));
                 }
             }
@@ -190,7 +190,8 @@ fn known_author(
         }
         [first, second, ..] => {
             let (first, second) = (&history.calls[*first], &history.calls[*second]);
-            let what = format!("revision {} was given to two: {first:?} and {second:?}", at + 1);
+            let what =
+                format!("revision {} was returned by two calls: {first:?} and {second:?}", at + 1);
             return Err(Violation::new(CHECK, what));
         }
     }
@@ -216,7 +217,7 @@ fn verify_response(
     }
     let Outcome::Done { revision, response } = &call.outcome else { return Ok(()) };
     if (evaluated.revision, &evaluated.response) != (*revision, response) {
-        let what = format!("{call:?} should be answered {evaluated:?}");
+        let what = format!("{call:?} should have returned {evaluated:?}");
         return Err(Violation::new(CHECK, what));
     }
     Ok(())
@@ -317,14 +318,14 @@ pub(super) mod tests {
             gone("b", 5),
         ];
         let replayed =
-            replay(&History { calls: calls.clone() }, &observed).expect("there is a way");
+            replay(&History { calls: calls.clone() }, &observed).expect("an assignment exists");
         assert_eq!(
             (replayed.authors[&3], replayed.authors[&5]),
             (Author::Call(3), Author::Call(2))
         );
         calls.pop();
         let violation = replay(&History { calls }, &observed).expect_err("one is left over");
-        assert!(violation.what.contains("nobody asked for revision 5"), "{violation}");
+        assert!(violation.what.contains("no call explains revision 5"), "{violation}");
     }
 
     #[test]
@@ -337,24 +338,24 @@ pub(super) mod tests {
         let other = vec![observed("a", "2", 2, 2, 1)];
         assert!(violation(one(), other).contains("should change"));
         let unexplained = vec![observed("a", "1", 2, 2, 1), observed("b", "1", 3, 3, 1)];
-        assert!(violation(one(), unexplained).contains("nobody asked"));
+        assert!(violation(one(), unexplained).contains("no call explains"));
         let gap = vec![observed("a", "1", 2, 2, 1), observed("a", "1", 2, 4, 2)];
-        assert!(violation(one(), gap).contains("never heard of"));
+        assert!(violation(one(), gap).contains("no events for"));
         let mut twice = one();
         twice.push(put("b", "1", (0, 1), Some(2)));
         let right = vec![observed("a", "1", 2, 2, 1)];
-        assert!(violation(twice, right.clone()).contains("given to two"));
+        assert!(violation(twice, right.clone()).contains("returned by two calls"));
         let mut repeated = right;
         repeated.push(observed("a", "1", 2, 3, 2));
         assert!(
-            violation(one(), repeated).contains("nobody asked"),
+            violation(one(), repeated).contains("no call explains"),
             "an acknowledged write runs once"
         );
         let mut wrong = one();
         let previous = [KeyValue::default()].into_iter().collect();
         wrong[0].outcome = Outcome::Done { revision: 2, response: Response::Put { previous } };
         let right = vec![observed("a", "1", 2, 2, 1)];
-        assert!(violation(wrong, right).contains("should be answered"));
+        assert!(violation(wrong, right).contains("should have returned"));
     }
 
     #[test]

@@ -69,7 +69,7 @@ fn read_position(call: &Call, replayed: &Replay) -> Result<Option<Position>, Vio
         return Ok(None);
     }
     if replayed.store.revision() < *revision || *revision < FIRST_REVISION {
-        let what = format!("{call:?} was told a revision that never was");
+        let what = format!("{call:?} returned a revision that does not exist");
         return Err(Violation::new(CHECK, what));
     }
     if let (Request::Range(range), Response::Range(seen)) = (&call.request, response)
@@ -85,7 +85,7 @@ fn read_position(call: &Call, replayed: &Replay) -> Result<Option<Position>, Vio
                 && evaluated.revision == *revision
         });
         if !is_valid {
-            let what = format!("{call:?} should be answered {evaluated:?}");
+            let what = format!("{call:?} should have returned {evaluated:?}");
             return Err(Violation::new(CHECK, what));
         }
     }
@@ -124,7 +124,7 @@ fn verify_order(
 ) -> Result<(), Violation> {
     if position < floor && !call.request.is_serializable() {
         let what = format!(
-            "{call:?} stands at revision {}, behind one answered before it was made at {}",
+            "{call:?} is at revision {}, but an earlier call had returned {}",
             position / 2,
             floor / 2
         );
@@ -133,7 +133,7 @@ fn verify_order(
     if let Some(Author::Call(slot)) = replayed.authors.get(&(position / 2)) {
         let author = &history.calls[*slot];
         if call.returned_us < author.invoked_us {
-            let what = format!("{call:?} knew of {author:?} before it was made");
+            let what = format!("{call:?} saw {author:?} before it was invoked");
             return Err(Violation::new(CHECK, what));
         }
     }
@@ -267,16 +267,19 @@ mod tests {
     #[test]
     fn invalid_reads_are_violations() {
         let violation = |call: Call| check_calls(vec![call]).expect_err("a violation").what;
-        assert!(violation(read((11, 15), 1, 0)).contains("behind one answered"), "a stale read");
-        assert!(violation(read((12, 15), 3, 2)).contains("before it was made"), "the future");
-        assert!(violation(read((11, 15), 2, 0)).contains("should be answered"), "another value");
-        assert!(violation(read((11, 15), 4, 2)).contains("never was"));
+        assert!(
+            violation(read((11, 15), 1, 0)).contains("an earlier call had returned"),
+            "a stale read"
+        );
+        assert!(violation(read((12, 15), 3, 2)).contains("before it was invoked"), "the future");
+        assert!(violation(read((11, 15), 2, 0)).contains("should have returned"), "another value");
+        assert!(violation(read((11, 15), 4, 2)).contains("does not exist"));
     }
 
     #[test]
     fn a_stale_read_after_another_read_is_a_violation() {
         let violation = check_calls(vec![read((21, 23), 3, 2), read((24, 26), 2, 1)]);
-        assert!(violation.expect_err("a violation").what.contains("behind one answered"));
+        assert!(violation.expect_err("a violation").what.contains("an earlier call had returned"));
     }
 
     #[test]

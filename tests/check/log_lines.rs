@@ -117,16 +117,16 @@ mod tests {
         let check_line = |level, message: &str, causes: &[Cause]| {
             check_with(&expected, 1, level, (message, &[]), causes)
         };
-        check_line(LogLevel::Info, "anything", &[]).expect("no complaint");
+        check_line(LogLevel::Info, "anything", &[]).expect("not a warning");
         check_line(LogLevel::Warn, "anything", &[Cause::LostBytes]).expect_err("unexpected");
-        check_line(LogLevel::Warn, "peer 2 is gone", &[Cause::LostBytes]).expect("excused");
-        check_line(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("nothing excuses it");
+        check_line(LogLevel::Warn, "peer 2 is gone", &[Cause::LostBytes]).expect("expected");
+        check_line(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("no fault explains it");
         let turned_away = |reason: &str| {
             let fields = [("reason", reason.into())];
             let line = ("refused a peer's connection", &fields[..]);
             check_with(&[], 1, LogLevel::Warn, line, &[Cause::MembershipChange])
         };
-        turned_away("Removed").expect("excused");
+        turned_away("Removed").expect("expected");
         turned_away("Cluster { cluster_id: 3 }").expect_err("no reason");
         check_line(LogLevel::Error, "peer 2 is gone", &[Cause::LostBytes]).expect_err("an error");
     }

@@ -80,7 +80,7 @@ impl Ledger {
     /// The list contains a removed member.
     pub fn assert_current(&self, members: &[Member]) {
         let is_overtaken = self.is_stale(members);
-        assert!(!is_overtaken, "a list that follows a change names who was removed: {members:?}");
+        assert!(!is_overtaken, "the list in a response names a removed member: {members:?}");
     }
 
     /// Checks the final state. `views` are those of the cluster's members, and `others` those of
@@ -90,7 +90,9 @@ impl Ledger {
     /// The views disagree with each other or with the confirmed changes.
     pub fn check(&self, views: &[View], others: &[View]) -> Result<(), Violation> {
         let violation = |what: String| Err(Violation::new(CHECK, what));
-        let Some(first) = views.first() else { return violation("nobody is there".to_string()) };
+        let Some(first) = views.first() else {
+            return violation("no member is running".to_string());
+        };
         for view in views {
             if (&view.voters, &view.learners) != (&first.voters, &first.learners) {
                 return violation(format!("{view:x?} knows other members than {first:x?}"));
@@ -108,7 +110,7 @@ impl Ledger {
             !present.contains(id) && !self.removed.contains(id) && !self.maybe_removed.contains(id)
         };
         if let Some(id) = self.added.iter().find(is_lost) {
-            return violation(format!("nobody removed member {id:x}, and it is not there"));
+            return violation(format!("member {id:x} is missing but was never removed"));
         }
         let strangers = present.difference(&self.added).count();
         if self.unknown_additions < strangers {
@@ -118,7 +120,10 @@ impl Ledger {
             // A removed member can only learn of its removal if it knows a current member.
             let knows = other.voters.iter().chain(&other.learners);
             if let Some(id) = knows.clone().find(|id| present.contains(id)) {
-                return violation(format!("member {:x} was removed, knows {id:x}, runs", other.id));
+                return violation(format!(
+                    "removed member {:x} knows {id:x} and still runs",
+                    other.id
+                ));
             }
         }
         Ok(())
@@ -146,19 +151,19 @@ mod tests {
         let with = |ids: &[u64]| -> Vec<View> { ids.iter().map(|id| view(*id, ids)).collect() };
         ledger().check(&with(&[1, 2, 4]), &[]).expect("the removal of 2 was not made");
         ledger().check(&with(&[1, 4]), &[]).expect("it was made");
-        ledger().check(&with(&[1, 4]), &[view(3, &[2, 3])]).expect("3 knows nobody");
+        ledger().check(&with(&[1, 4]), &[view(3, &[2, 3])]).expect("3 knows no current member");
         let violation = |views: &[View], others: &[View]| {
             ledger().check(views, others).expect_err("it is wrong").what
         };
         assert!(violation(&with(&[1, 3, 4]), &[]).contains("still there"));
-        assert!(violation(&with(&[1]), &[]).contains("nobody removed"));
+        assert!(violation(&with(&[1]), &[]).contains("never removed"));
         assert!(violation(&with(&[1, 4, 5]), &[]).contains("never added"));
         assert!(violation(&with(&[1, 4]), &[view(3, &[1, 3])]).contains("runs"));
         assert!(violation(&[view(1, &[1, 4]), view(4, &[1, 2, 4])], &[]).contains("knows other"));
         assert!(violation(&[view(1, &[1, 4])], &[]).contains("run as such"));
         let mut open = ledger();
         open.on_addition_unknown();
-        open.check(&with(&[1, 4, 5]), &[]).expect("an addition whose outcome was not told");
+        open.check(&with(&[1, 4, 5]), &[]).expect("an addition with an unknown outcome");
         assert!(open.has_unknown_removals());
         open.on_removed(2);
         open.on_removal_unknown(2);

@@ -55,7 +55,7 @@ pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
         Ok(None) => return Ok(false),
         // A power cut tore the very first meta page. The WAL still holds everything.
         Err(corrupt) if corrupt.slots.contains(&SlotState::NeverWritten) => return Ok(false),
-        Err(corrupt) => return Err(violation(format!("no meta page is whole: {corrupt:?}"))),
+        Err(corrupt) => return Err(violation(format!("no meta page is valid: {corrupt:?}"))),
     };
     let interval = meta.interval;
     let engine = Engine::open(pages, &meta)

@@ -98,7 +98,7 @@ impl Checker<'_> {
 
     fn on_created(&mut self, revision: i64) -> Result<(), Violation> {
         if self.store.revision() < revision {
-            return self.violation(format!("created at {revision}, which never was"));
+            return self.violation(format!("created at {revision}, which does not exist"));
         }
         if self.history.start_revision == 0 {
             self.next = revision + 1;
@@ -117,7 +117,7 @@ impl Checker<'_> {
             return self.violation("a message without events".to_string());
         };
         if header < last.mod_revision || self.store.revision() < header {
-            return self.violation(format!("the header says {header} over {last:?}"));
+            return self.violation(format!("the header's revision {header} does not fit {last:?}"));
         }
         let mut rest = &events[..];
         while let Some(first) = rest.first() {
@@ -138,7 +138,7 @@ impl Checker<'_> {
                 });
             if !is_same {
                 let expected = self.expected_events(revision);
-                return self.violation(format!("told {received:?}, which is {expected:?}"));
+                return self.violation(format!("received {received:?}, expected {expected:?}"));
             }
             self.next = revision + 1;
             rest = later;
@@ -164,7 +164,7 @@ impl Checker<'_> {
 
     fn on_progress(&mut self, revision: i64) -> Result<(), Violation> {
         if self.store.revision() < revision {
-            return self.violation(format!("progress at {revision}, which never was"));
+            return self.violation(format!("progress at {revision}, which does not exist"));
         }
         if revision < self.progress || revision < self.next - 1 {
             return self.violation(format!("progress went back to {revision}"));
@@ -287,7 +287,7 @@ mod tests {
         assert!(violation(back).contains("went back"));
         let without = at(3);
         let without = without.iter().map(|event| api::Event { prev_kv: None, ..event }).collect();
-        assert!(violation(vec![events(at(2)), events(without)]).contains("which is"), "prev_kv");
+        assert!(violation(vec![events(at(2)), events(without)]).contains("expected"), "prev_kv");
         let over = vec![events(at(2)), WatchMessage::Canceled(0), events(at(3))];
         assert!(violation(over).contains("after its end"));
         assert!(violation(vec![WatchMessage::Canceled(9)]).contains("canceled by compaction"));

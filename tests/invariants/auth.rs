@@ -24,7 +24,7 @@ fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String 
 fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
     let connection = send(group, slot, token, call, body);
     let response = received(group, slot, connection);
-    assert!(!response.is_empty(), "{call} {body} is not answered");
+    assert!(!response.is_empty(), "{call} {body} got no response");
     response
 }
 

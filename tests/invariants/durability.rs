@@ -42,7 +42,7 @@ fn votes_and_append_responses_wait_for_the_disk() {
     assert!(received.is_empty(), "{received:?}");
     let pre_vote = Body::PreVoteRequest { last: entry_id(9, 9), committed: EntryId::default() };
     let received = other.send_raft(&mut member, 9, pre_vote);
-    assert!(received.is_empty(), "an answer claims a term that is not durable: {received:?}");
+    assert!(received.is_empty(), "a response claims a term that is not durable: {received:?}");
     member.hold_disk(false);
     member.settle();
     let received = other.received(&mut member);
@@ -68,7 +68,7 @@ fn wait_for(member: &mut SimMember, other: &mut Scripted, wanted: fn(&Body) -> b
         }
         member.advance(10_000);
     }
-    panic!("the member never asked");
+    panic!("the member never sent the message");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn messages_of_an_earlier_incarnation_are_dropped() {
     assert!(later.hello.is_some());
     earlier.flush(&mut member);
     member.settle();
-    assert_eq!(member.raft_status().term, Term(0), "what was on its way is thrown away");
+    assert_eq!(member.raft_status().term, Term(0), "messages in flight are dropped");
     assert!(later.received(&mut member).iter().all(|body| !is_vote(body)));
     assert!(!member.is_connected(earlier.connection));
     // An earlier incarnation that reconnects is refused while the later one is connected.
@@ -287,7 +287,11 @@ fn no_commit_index_is_durable_before_its_entries() {
     member.hold_disk(false);
     member.advance(50_000);
     let restarted = start(member.kill(), START_US).raft_status();
-    assert_eq!((restarted.last.term.0, restarted.commit.0), (2, 2), "what covers it tells");
+    assert_eq!(
+        (restarted.last.term.0, restarted.commit.0),
+        (2, 2),
+        "the cover frame has the commit index"
+    );
 }
 
 #[test]

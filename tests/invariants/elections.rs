@@ -85,7 +85,9 @@ fn a_leader_with_a_stuck_disk_transfers_leadership() {
     let new = group.leader().unwrap();
     let mut client = group.connect(new);
     let id = group.send(new, &mut client, &put(b"b"));
-    assert!(group.response(new, &mut client, id).expect("nobody waits for that disk").is_ok());
+    assert!(
+        group.response(new, &mut client, id).expect("no write waits for the stuck disk").is_ok()
+    );
 }
 
 #[test]
@@ -268,5 +270,5 @@ fn a_stopping_leader_retries_a_declined_transfer() {
         }
         other.exchange(&mut member);
     }
-    assert!(1 < attempts, "it was asked {attempts} times");
+    assert!(1 < attempts, "only {attempts} transfer attempts");
 }

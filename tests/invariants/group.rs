@@ -270,7 +270,7 @@ impl Group {
             }
             for (side, lives) in lives.into_iter().enumerate() {
                 if lives {
-                    let member = self.members[wire.slots[side]].as_mut().expect("it lives");
+                    let member = self.members[wire.slots[side]].as_mut().expect("it runs");
                     member.disconnect(wire.ends[side]);
                 }
             }
@@ -295,7 +295,7 @@ impl Group {
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&mut Group) -> bool) -> u64 {
         let begin_us = self.now_us;
         while !holds(self) {
-            assert!(self.now_us < begin_us + 10_000_000, "it never came: {what}");
+            assert!(self.now_us < begin_us + 10_000_000, "timed out waiting until {what}");
             self.advance(SLICE_US);
         }
         self.now_us - begin_us
@@ -313,7 +313,7 @@ impl Group {
     /// Waits for a leader other than `old`.
     pub fn next_leader(&mut self, old: usize) -> usize {
         self.run_until("a new leader", |group| group.leader().is_some_and(|slot| slot != old));
-        self.leader().expect("just seen")
+        self.leader().expect("checked above")
     }
 
     /// A running member other than the leader.
@@ -363,7 +363,7 @@ impl Group {
             }
             self.advance(SLICE_US);
         }
-        panic!("no answer came");
+        panic!("no response arrived");
     }
 
     /// Sends a GET on a new connection and returns the response.

@@ -141,7 +141,7 @@ impl TwoKeyspaces {
     fn run_until(&mut self, what: &str, holds: impl Fn(&mut TwoKeyspaces) -> bool) {
         let until_us = self.default.now_us + 10_000_000;
         while !holds(self) {
-            assert!(self.default.now_us < until_us, "it never came: {what}");
+            assert!(self.default.now_us < until_us, "timed out waiting until {what}");
             self.advance(SLICE_US);
         }
     }
@@ -225,7 +225,7 @@ impl TwoKeyspaces {
                 self.start(slot);
             }
         }
-        self.run_until("somebody leads", |cluster| {
+        self.run_until("both keyspaces have a leader", |cluster| {
             cluster.default.leader().is_some() && cluster.events.leader().is_some()
         });
     }
@@ -291,7 +291,11 @@ fn other_keyspaces_mirror_additions_promotions_and_removals() {
     let id = cluster.add(3, true);
     cluster.advance(SOON_US);
     let leader = cluster.events.leader().unwrap();
-    assert_eq!(members(&mut cluster.events, leader).len(), 3, "nobody has heard of it there");
+    assert_eq!(
+        members(&mut cluster.events, leader).len(),
+        3,
+        "it has not connected in that keyspace"
+    );
     cluster.start(3);
     let is_there = |group: &mut Group| group.member(3).is_serving;
     let is_in_both = |cluster: &mut TwoKeyspaces| {
@@ -302,7 +306,9 @@ fn other_keyspaces_mirror_additions_promotions_and_removals() {
     cluster.change(&ClusterRequest::MemberPromote { id });
     cluster.run_until("it votes there too", |cluster| voters(&mut cluster.events, 3) == 4);
 
-    let gone = (0..3).find(|slot| cluster.events.leader() == Some(*slot)).expect("a founder leads");
+    let gone = (0..3)
+        .find(|slot| cluster.events.leader() == Some(*slot))
+        .expect("an initial member leads");
     cluster.change(&ClusterRequest::MemberRemove { id: id_of(gone) });
     cluster.run_until("it is gone there too", |cluster| voters(&mut cluster.events, 3) == 3);
     for slot in (0..4).filter(|slot| *slot != gone) {
@@ -392,7 +398,7 @@ fn no_member_is_removed_before_all_keyspaces_have_reported() {
     cluster.default.kill(0);
     cluster.events.kill(0);
     cluster.default.start(0);
-    cluster.run_until("somebody leads", |cluster| cluster.default.leader().is_some());
+    cluster.run_until("both keyspaces have a leader", |cluster| cluster.default.leader().is_some());
     cluster.advance(SOON_US);
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
     let refused = cluster.try_to_change(&remove).expect_err("the events may go with it");
@@ -420,7 +426,7 @@ fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
     assert_eq!(voters(&mut cluster.events, 0), 1);
     let mut client = cluster.events.connect(0);
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
-    cluster.events.call(0, &mut client, &put).expect("nobody waits for the new one");
+    cluster.events.call(0, &mut client, &put).expect("writes do not wait for the new member");
     let remove = ClusterRequest::MemberRemove { id: id_of(0) };
     let refused = cluster.try_to_change(&remove).expect_err("the events would go with it");
     assert!(refused.message.contains("not enough started members"), "{refused:?}");
@@ -443,7 +449,7 @@ fn a_removed_member_that_never_joined_a_keyspace_still_exits() {
     cluster.run_until("it serves", |cluster| cluster.default.member(2).is_serving);
     cluster.change(&ClusterRequest::MemberRemove { id });
     cluster.advance(SOON_US);
-    assert!(!cluster.default.member(2).has_exited, "somebody may be about to add it there");
+    assert!(!cluster.default.member(2).has_exited, "that keyspace may be about to add it");
     cluster.advance(4 * SOON_US);
     assert!(cluster.default.member(2).has_exited);
 }

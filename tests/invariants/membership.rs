@@ -83,7 +83,7 @@ fn an_impossible_change_is_refused_at_once_and_blocks_no_write() {
     for number in 0..raft::MEMBERS_COUNT_MAX {
         let url = format!("http://learner-{number}:2380");
         let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
-        group.call(leader, &mut clients[leader], &add).expect("there is room");
+        group.call(leader, &mut clients[leader], &add).expect("below the limit");
     }
     let url = "http://one-too-many:2380";
     let one_more = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![url] };
@@ -96,7 +96,7 @@ fn an_impossible_change_is_refused_at_once_and_blocks_no_write() {
             let change = group.send(slot, client, change);
             let behind = group.send(slot, client, &put(b"a"));
             group.advance(100_000);
-            let refused = group.response(slot, client, change).expect("an answer at once");
+            let refused = group.response(slot, client, change).expect("an immediate response");
             let message = refused.expect_err("it cannot be").message;
             assert!(message.starts_with("etcdserver: ") && message.contains(text), "{message}");
             let written = group.response(slot, client, behind);
@@ -138,9 +138,9 @@ fn removing_the_last_voter_is_refused_and_blocks_no_write() {
     let change = group.send(0, &mut client, &remove);
     let behind = group.send(0, &mut client, &put(b"a"));
     group.advance(100_000);
-    let refused = group.response(0, &mut client, change).expect("an answer at once");
+    let refused = group.response(0, &mut client, change).expect("an immediate response");
     assert_eq!(
-        refused.expect_err("nobody would be left").message,
+        refused.expect_err("no voter would be left").message,
         "etcdserver: re-configuration failed due to not enough started members"
     );
     assert!(group.response(0, &mut client, behind).is_some_and(|written| written.is_ok()));
@@ -326,7 +326,7 @@ fn a_removal_is_announced_only_once_it_is_durable() {
     group.pump();
     assert_eq!(voters(&mut group, follower), 1);
     group.advance(5_000_000);
-    assert!(!group.member(leader).has_exited, "nobody could tell it");
+    assert!(!group.member(leader).has_exited, "no peer could confirm its removal");
     group.lose_power(follower);
     group.start(follower);
     group.run_until("the follower leads alone", |group| {
@@ -390,9 +390,9 @@ fn a_promotion_through_a_follower_is_decided_by_the_leader() {
     let mut client = group.connect(follower);
     let url = url_of(3);
     let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
-    let id = match group.call(follower, &mut client, &add).expect("there is room") {
+    let id = match group.call(follower, &mut client, &add).expect("below the limit") {
         (_, Answer::MemberAdd { id, .. }) => id,
-        other => panic!("nobody was added: {other:?}"),
+        other => panic!("no member was added: {other:?}"),
     };
     let promote = ClusterRequest::MemberPromote { id };
     let refused = group.call(follower, &mut client, &promote).expect_err("it was never started");
@@ -442,7 +442,7 @@ fn a_peer_is_accepted_only_once_its_directory_id_is_durable() {
     assert_eq!(member.raft_status().role, Role::PreCandidate);
     member.hold_disk(true);
     let mut voter = Scripted::dial(&mut member, &hello_of(2));
-    assert_eq!(voter.hello, None, "its birth is on its way to the disk");
+    assert_eq!(voter.hello, None, "its directory ID is not durable yet");
     // The power cut loses the unsynced record, so the member is not bound to that directory ID.
     let mut member = start(member.lose_power(|| false), START_US);
     let mut reborn = hello_of(2);

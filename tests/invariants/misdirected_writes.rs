@@ -114,6 +114,6 @@ fn a_lost_or_misdirected_write_is_reported_and_never_served() {
             }
         }
     }
-    assert!(0 < refused + refused_starts, "damage to what is in use is told");
+    assert!(0 < refused + refused_starts, "corruption of used pages is reported");
     assert!(0 == refused || 0 < served, "{refused} refused, {served} served: the rest is served");
 }

@@ -35,7 +35,7 @@ fn write(group: &mut Group, slot: usize, client: &mut SimClient, requests: &[Req
         client.fetch(group.member(slot));
         let begin_us = group.now_us;
         while client.outcomes.len() < some.len() {
-            assert!(group.now_us < begin_us + 20_000_000, "no answer came");
+            assert!(group.now_us < begin_us + 20_000_000, "no response arrived");
             group.advance(2_000);
             client.fetch(group.member(slot));
         }
@@ -142,7 +142,7 @@ fn assert_equal_pages(group: &mut Group) {
     rest(group);
     for slot in group.slots() {
         let engine = opened(pages(group, slot)).expect("the checkpoint opens");
-        assert!(!breaks_reads(&engine), "no page is broken");
+        assert!(!breaks_reads(&engine), "no page is corrupt");
     }
 }
 
@@ -162,7 +162,7 @@ fn a_read_waits_until_its_page_is_repaired_from_a_peer() {
         assert!(0 < repaired && repaired <= corrupt.len());
         assert_eq!(group.member(slot).warnings.len(), repaired, "one line a page");
         let written = group.member(slot).storage().staging.bytes().len();
-        assert_eq!(written, 0, "nothing is left in the side file");
+        assert_eq!(written, 0, "nothing is left in the staging file");
     }
 }
 
@@ -277,7 +277,7 @@ fn a_start_that_needs_a_corrupt_page_joins_raft_only_after_the_repair() {
     group.isolate(follower, false);
     group.run_until("it serves", |group| group.member(follower).is_serving);
     assert_eq!(repairs(&mut group, follower), needed.len());
-    assert_eq!(group.leader(), Some(leader), "nobody was disturbed");
+    assert_eq!(group.leader(), Some(leader), "the leader did not change");
     assert_reads(&mut group, follower, &model);
     assert_equal_pages(&mut group);
 }
@@ -297,7 +297,7 @@ fn the_start_up_scrub_repairs_pages_that_no_request_reads() {
     let repaired = repairs(&mut group, follower);
     assert!(10 < repaired && repaired <= corrupt.len(), "{repaired} of {}", corrupt.len());
     let engine = opened(pages(&mut group, follower)).expect("the checkpoint opens");
-    engine.verify().expect("no page is broken");
+    engine.verify().expect("no page is corrupt");
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn a_proposal_that_a_snapshot_may_contain_is_not_sent_again() {
     group.kill(old);
     let new = group.next_leader(old);
     let outcome = group.wait(follower, &mut client, id);
-    let failure = outcome.expect_err("nobody here knows what became of it");
+    let failure = outcome.expect_err("the follower cannot know the outcome");
     assert!(failure.message.starts_with("etcdserver: request timed out"), "{}", failure.message);
     assert_eq!(read(&mut group, new, b"a").map(|(version, _)| version), Some(1));
 }
@@ -131,7 +131,7 @@ fn an_entry_of_an_earlier_incarnation_completes_no_request() {
     assert_eq!(group.response(follower, &mut client, id), None);
     group.hold(leader, follower, false);
     let (header, _) = group.wait(follower, &mut client, id).expect("the put succeeds");
-    assert_eq!(header.revision, old + 1, "the answer is that of its own entry");
+    assert_eq!(header.revision, old + 1, "the response is from its own entry");
     assert_eq!(read(&mut group, leader, b"new"), Some((1, old + 1)));
 }
 

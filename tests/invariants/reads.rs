@@ -34,7 +34,7 @@ fn a_read_joins_no_round_that_was_sent_before_it() {
     assert_eq!(
         group.response(leader, &mut client, second),
         None,
-        "those answers are too old for it"
+        "that round is older than the read"
     );
     group.hold_inbound(leader, false);
     group.pump();
@@ -57,7 +57,7 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
         Body::ReadIndexRequest { round } => Some(round),
         _ => None,
     });
-    let round = round.expect("the member asks its leader");
+    let round = round.expect("the member requests a read index");
     // The read index is an entry that never arrives: the leader is gone, and so is the quorum.
     leader.send_raft(&mut member, 1, Body::ReadIndexResponse { round, index: Index(9) });
     linearizable.extend((0..100).map(|_| client.send(&get())));
@@ -74,7 +74,10 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
         client.flush(&mut member);
         member.settle();
         client.fetch(&mut member);
-        assert!(client.outcome(asked).expect("an answer at once").is_ok(), "after {wait_us} us");
+        assert!(
+            client.outcome(asked).expect("an immediate response").is_ok(),
+            "after {wait_us} us"
+        );
     }
     let refused = linearizable.into_iter().map(|id| client.outcome(id).expect("time is over"));
     assert!(refused.into_iter().all(|outcome| outcome.is_err()));
@@ -112,7 +115,7 @@ fn waiting_reads_are_bounded_and_health_reports_the_overload() {
     let health = group.http_get(leader, ListenerKind::Client, "/health");
     assert!(health.contains("RANGE ERROR:etcdserver: too many requests"), "{health}");
     let members = group.http_get(leader, ListenerKind::Peer, "/members");
-    assert!(members.starts_with("HTTP/1.1 200 "), "what this member tells by itself has room");
+    assert!(members.starts_with("HTTP/1.1 200 "), "local reads have reserved capacity");
     group.hold_inbound(leader, false);
     group.advance(1_000_000);
     let health = group.http_get(leader, ListenerKind::Client, "/health?serializable=true");

@@ -104,7 +104,7 @@ fn reseeds_after(storage: &impl Fn(&Storage) -> Storage, crash: Crash) {
     group.kill(leader);
     group.start(leader);
     group.run_until("one of the two leads", |group| group.leader().is_some());
-    let leader = group.leader().expect("just seen");
+    let leader = group.leader().expect("checked above");
     let mut client = group.connect(leader);
     puts(&mut group, leader, &mut client, 70);
     group.start(follower);

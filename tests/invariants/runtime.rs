@@ -181,7 +181,7 @@ fn unread_responses_leave_capacity_for_small_responses_only() {
     stalled.exchange(&mut member);
     let refused = client.call(&mut member, &list(300)).expect_err("900,000 bytes are held");
     assert_eq!(refused.message, "etcdserver: too many requests");
-    client.call(&mut member, &list(10)).expect("a small one has room");
+    client.call(&mut member, &list(10)).expect("a small range fits");
     let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
     client.call(&mut member, &Request::Put(put)).expect("writes are taken");
     member.disconnect(stalled.connection);
@@ -224,7 +224,7 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     let refused = client.call(&mut member, &txn(b"c", 1, 300)).expect_err("900,000 bytes are held");
     assert_eq!(refused.message, "etcdserver: too many requests");
     assert!(!is_there(&mut member, &mut client, b"c"));
-    client.call(&mut member, &txn(b"c", 1, 1)).expect("a single key has room");
+    client.call(&mut member, &txn(b"c", 1, 1)).expect("a single key fits");
     member.disconnect(stalled.connection);
     member.advance(250_000);
     client.call(&mut member, &txn(b"c", 1, 300)).expect("nothing is held any more");

@@ -84,7 +84,7 @@ impl Scripted {
         let connection = member.dialed(dial);
         let mut scripted = Scripted::of(connection, PeerConnection::acceptor(), hello);
         scripted.exchange(member);
-        assert!(scripted.hello.is_some(), "who dials says hello");
+        assert!(scripted.hello.is_some(), "the dialer sends a hello");
         scripted.peer.accept(hello);
         scripted.exchange(member);
         scripted

@@ -195,7 +195,7 @@ fn no_hole_is_punched_during_an_install() {
     assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
     group.advance(1_000_000);
     let disk_ops = &group.member(follower).disk_ops;
-    let begun = disk_ops.iter().rposition(|op| *op == DiskOp::PagesInstall).expect("just seen");
+    let begun = disk_ops.iter().rposition(|op| *op == DiskOp::PagesInstall).expect("checked above");
     let is_hole = |op: &DiskOp| matches!(op, DiskOp::PunchHole { .. });
     assert!(!disk_ops[begun..].iter().any(is_hole), "{:?}", &disk_ops[begun..]);
 }

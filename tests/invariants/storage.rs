@@ -47,7 +47,7 @@ fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     let writes = |member: &SimMember| count(member, |op| *op == DiskOp::WalWrite);
     assert_eq!(writes(&member), 0);
     member.advance(2_000);
-    assert_eq!(writes(&member), 1, "what was acknowledged is told from a torn tail now");
+    assert_eq!(writes(&member), 1, "a cover frame follows the acknowledged write");
     for _ in 0..40 {
         member.advance(10_000);
     }
@@ -210,13 +210,13 @@ fn a_nearly_full_disk_on_any_member_stops_writes_on_all() {
     let follower = (leader + 1) % 3;
     let put = Request::Put(PutRequest { key: b"key-1", value: b"v", ..PutRequest::default() });
     let mut clients: Vec<_> = (0..3).map(|slot| group.connect(slot)).collect();
-    group.call(follower, &mut clients[follower], &put).expect("there is room");
+    group.call(follower, &mut clients[follower], &put).expect("the disk has space");
     group.member(follower).set_disk_full(true);
     group.advance(100_000);
     for (slot, client) in clients.iter_mut().enumerate() {
-        let refused = group.call(slot, client, &put).expect_err("no room");
+        let refused = group.call(slot, client, &put).expect_err("no disk space");
         assert_eq!(refused.message, "etcdserver: mvcc: database space exceeded");
-        group.call(slot, client, &all_keys()).expect("what makes room is done");
+        group.call(slot, client, &all_keys()).expect("deletions are still accepted");
     }
     // Free space alone does not clear the alarm. An operator has to disarm it.
     group.member(follower).set_disk_full(false);
@@ -254,7 +254,7 @@ fn small_unbatched_writes_do_not_fill_the_wal() {
     let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
     let mut most = 0;
     for _ in 0..4_500 {
-        group.call(leader, &mut client, &Request::Put(put)).expect("the log has room");
+        group.call(leader, &mut client, &Request::Put(put)).expect("the WAL is not full");
         group.advance(24_000);
         most = most.max(most_segments(&mut group));
     }
@@ -270,7 +270,7 @@ fn refused_writes_do_not_fill_the_wal_of_a_full_disk() {
     let mut client = group.connect(leader);
     let put = Request::Put(PutRequest { key: b"key", value: b"v", ..PutRequest::default() });
     for _ in 0..100 {
-        group.call(leader, &mut client, &put).expect("there is room");
+        group.call(leader, &mut client, &put).expect("the disk has space");
         group.advance(24_000);
     }
     let before = most_segments(&mut group);
@@ -278,7 +278,7 @@ fn refused_writes_do_not_fill_the_wal_of_a_full_disk() {
     group.advance(100_000);
     let mut most = 0;
     for _ in 0..1_500 {
-        group.call(leader, &mut client, &put).expect_err("no room");
+        group.call(leader, &mut client, &put).expect_err("no disk space");
         group.advance(24_000);
         most = most.max(most_segments(&mut group));
     }
@@ -319,7 +319,8 @@ fn restarts_without_a_quorum_do_not_fill_the_wal() {
 fn sizes(group: &mut Group, slot: usize) -> (u64, u64) {
     let status = group.http_post(slot, "/v3/maintenance/status", "{}");
     let field = |name: &str| {
-        let (_, rest) = status.split_once(&format!("\"{name}\":\"")).expect("it is told");
+        let (_, rest) =
+            status.split_once(&format!("\"{name}\":\"")).expect("it is in the response");
         rest.split('"').next().expect("a number").parse::<u64>().expect("a number")
     };
     (field("dbSize"), field("dbSizeInUse"))

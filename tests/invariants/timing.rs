@@ -101,9 +101,9 @@ fn a_lease_is_revoked_once_however_long_that_takes() {
     group.advance(8_000_000);
     others.iter().for_each(|slot| group.member(*slot).hold_disk(false));
     group.advance(2_000_000);
-    assert!(group.response(leader, &mut client, again).is_some(), "it was told that nobody knows");
+    assert!(group.response(leader, &mut client, again).is_some(), "the grant timed out");
     let ask = Request::LeaseTimeToLive { id: ID, keys: false };
-    let lease = group.call(leader, &mut client, &ask).expect("it is told");
+    let lease = group.call(leader, &mut client, &ask).expect("it is in the response");
     let (_, Answer::LeaseTimeToLive(lease)) = lease else { panic!("{lease:?}") };
     assert!(0 < lease.ttl_s, "{lease:?}");
 }

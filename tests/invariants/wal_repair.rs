@@ -50,7 +50,7 @@ fn loses_entries(group: &mut Group, slot: usize, other: usize) {
     let altered = with_a_gap(group.stored(slot));
     group.restore(slot, altered);
     group.start(slot);
-    group.run_until("its log is whole", |group| {
+    group.run_until("its log is repaired", |group| {
         let applied = [slot, other].map(|slot| group.member(slot).raft_status().applied);
         group.member(slot).is_serving && applied[0] == applied[1]
     });

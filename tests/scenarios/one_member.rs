@@ -97,7 +97,7 @@ fn a_clean_stop_completes_pending_requests() {
     member.shut_down();
     member.settle();
     client.fetch(&mut member);
-    assert!(client.outcome(id).expect("answered before the end").is_ok());
+    assert!(client.outcome(id).expect("completed before the stop").is_ok());
     member.advance(5_000_000);
     assert!(member.is_stopped);
     let (mut member, mut client) = started(member.kill());
@@ -112,7 +112,7 @@ fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
     owner.shut_down();
     for core in [1, 2].map(CoreId) {
         owner.advance(100_000);
-        assert!(!owner.is_stopped, "clients of {core:?} may still ask");
+        assert!(!owner.is_stopped, "clients of {core:?} may still send requests");
         let mut other = Shard::<HeapPages>::without_groups(config.clone().on_core(core));
         let mut fx = Effects::default();
         other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);

@@ -60,7 +60,8 @@ fn a_watch_receives_past_and_new_events() {
     client.call(&mut member, &Request::DeleteRange(gone)).expect("deleted");
     assert_eq!(revisions(&client, live), [7, 9]);
     assert_eq!(revisions(&client, old), [3, 4, 5, 6, 7, 9]);
-    let last = client.watch_updates.iter().rev().find(|(id, _)| *id == live).expect("told");
+    let last =
+        client.watch_updates.iter().rev().find(|(id, _)| *id == live).expect("it received events");
     assert_eq!(last.1, WatchUpdate::Events(vec![(true, b"k9".to_vec(), 9)]));
 }
 

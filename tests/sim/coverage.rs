@@ -66,13 +66,13 @@ const NAMES: &[&str] = &[
     "segments recycled",
     "segments deleted",
     "holes punched",
-    "state transfers begun",
-    "state transfers interrupted",
-    "states installed",
-    "logs mended",
-    "frames rotten",
-    "pages rotten",
-    "pages rotten under a process",
+    "snapshot fetches begun",
+    "snapshot fetches interrupted",
+    "snapshots installed",
+    "logs repaired",
+    "frames corrupted",
+    "pages corrupted",
+    "pages corrupted under a process",
     "stores diverged",
     "re-seeds begun",
     "pages repaired",
@@ -80,8 +80,8 @@ const NAMES: &[&str] = &[
     "writes misdirected",
     "pages unreadable",
     "frames unreadable",
-    "side files unreadable",
-    "starts from another's state",
+    "staging files unreadable",
+    "starts from a snapshot",
     "members lost with their frames",
     "voters added",
     "learners added",
@@ -91,15 +91,15 @@ const NAMES: &[&str] = &[
     "removed processes ended",
     "changes of members refused",
     "directories wiped",
-    "second births refused",
+    "second data directories refused",
     "directories rolled back",
     "clusters forced",
-    "lists asked of peer ports",
+    "peer port queries",
     "messages between cores",
     "calls over gRPC",
     "watches over gRPC",
-    "calls given up",
-    "time limits passed",
+    "calls canceled",
+    "deadlines exceeded",
 ];
 
 /// The value of every counter.
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!((sum.count(Counter::Election), sum.count(Counter::WalRepaired)), (2, 2));
         let text = sum.to_string();
         assert!(
-            text.starts_with("2 elections, 0 ") && text.contains(", 2 logs mended, "),
+            text.starts_with("2 elections, 0 ") && text.contains(", 2 logs repaired, "),
             "{text}"
         );
     }

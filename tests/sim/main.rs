@@ -135,7 +135,7 @@ fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
     let Report { trace_hash, events, calls, revision, starts, compared, .. } = report;
     println!(
         "seed {seed}: {members} members, hash {trace_hash:016x}, {events} events, \
-         {:.1} virtual s, {} of {} calls answered, revision {revision}, {starts} starts, \
+         {:.1} virtual s, {} of {} calls completed, revision {revision}, {starts} starts, \
          {} checkpoints and {} committed entries compared",
         report.virtual_us as f64 / 1e6,
         calls.1,

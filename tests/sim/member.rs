@@ -403,7 +403,7 @@ impl SimMember {
                 return;
             }
         }
-        panic!("the member does not come to rest");
+        panic!("the member never becomes idle");
     }
 
     /// The time until the wake-up that the last step requested.

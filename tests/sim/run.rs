@@ -65,7 +65,7 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
 /// Runs all checks that apply at the end of a run.
 fn check_end(world: &mut World) -> Result<(), Violation> {
     if let Some(slot) = world.left_behind() {
-        let what = format!("member {slot} lacks entries that the most advanced has no more");
+        let what = format!("member {slot} lacks entries that the others have discarded");
         return Err(Violation::new("transfer", what));
     }
     world.check_convergence()?;
@@ -88,11 +88,11 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
 
 fn verify_history(world: &World) -> Result<Replay, Violation> {
     let Program::Watcher(auditor) = &world.clients[0].program else {
-        unreachable!("the first client is the watch of everything")
+        unreachable!("the first client watches all keys")
     };
     let highest = world.history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= highest.unwrap_or_default() {
-        let what = format!("the watch of everything was left alone at {}", auditor.next());
+        let what = format!("the watch on all keys is stuck at revision {}", auditor.next());
         return Err(Violation::new("liveness", what));
     }
     let replayed = durable::replay(&world.history, &auditor.observed_events())?;
@@ -110,7 +110,7 @@ fn verify_watcher(
     }
     if watcher.next() <= replayed.store.revision() {
         let what = format!(
-            "watch {} was left alone at {} of {}",
+            "watch {} is stuck at revision {} of {}",
             watcher.number(),
             watcher.next(),
             replayed.store.revision()
@@ -151,19 +151,19 @@ fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
         match (&call.request, response) {
             (Request::Range(_), Response::Range(_)) => {
                 if *revision != replayed.store.revision() {
-                    return violation(format!("at rest, but {call:?}"));
+                    return violation(format!("the final probe is stale: {call:?}"));
                 }
                 probes += 1;
             }
             (Request::Leases, Response::Leases(ids)) if !ids.is_empty() => {
-                return violation(format!("leases that nobody renews are still there: {ids:?}"));
+                return violation(format!("leases without renewals did not expire: {ids:?}"));
             }
             _ => {}
         }
     }
     let callers = world.clients.iter().filter(|slot| matches!(slot.program, Program::Caller(_)));
     if probes < callers.count() {
-        return violation(format!("only {probes} clients were told everything in the end"));
+        return violation(format!("only {probes} clients completed their final probe"));
     }
     Ok(())
 }

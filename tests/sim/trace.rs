@@ -59,7 +59,8 @@ impl Trace {
         if self.is_printed {
             eprintln!("{seconds:4}.{micros:06} {text}");
         } else {
-            writeln!(self.lines, "{seconds:4}.{micros:06} {text}").expect("memory takes all");
+            writeln!(self.lines, "{seconds:4}.{micros:06} {text}")
+                .expect("writing to a string succeeds");
         }
     }
 

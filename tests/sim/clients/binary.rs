@@ -56,7 +56,7 @@ impl SimClient {
         let mut client =
             SimClient { session, connection, outcomes, watch_updates, versions: Vec::new() };
         client.exchange(member);
-        assert!(client.session.server().is_some(), "the server said hello");
+        assert!(client.session.server().is_some(), "the handshake completed");
         client
     }
 
@@ -89,10 +89,11 @@ impl SimClient {
                 body,
                 ..
             } => {
-                self.versions.push(Versions::decode(body).expect("the server's answers decode").1);
+                self.versions
+                    .push(Versions::decode(body).expect("the server's responses decode").1);
             }
             Message::Response { request_id, opcode, body } => {
-                let response = Answer::decode(opcode, body).expect("the server's answers decode");
+                let response = Answer::decode(opcode, body).expect("the server's responses decode");
                 outcomes.push((request_id, Ok(response)));
             }
             Message::Error { request_id, code, message } => {
@@ -125,7 +126,7 @@ impl SimClient {
     pub fn call(&mut self, member: &mut SimMember, request: &Request<'_>) -> Outcome {
         let id = self.send(request);
         self.exchange(member);
-        self.outcome(id).expect("the member answered")
+        self.outcome(id).expect("the member responded")
     }
 
     /// Grants a watch more flow-control credit.

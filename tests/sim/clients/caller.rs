@@ -84,7 +84,7 @@ impl Caller {
         let number = self.number;
         context
             .trace
-            .log(Level::Calls, context.now_us, || format!("client {number} asks {request:?}"));
+            .log(Level::Calls, context.now_us, || format!("client {number} sends {request:?}"));
         context.history.calls.push(Call {
             connection: self.connection.number,
             invoked_us: context.now_us,
@@ -161,7 +161,7 @@ impl Caller {
                 }
                 let number = self.number;
                 context.trace.log(Level::Calls, context.now_us, || {
-                    format!("client {number} does not know: {failure:?}")
+                    format!("client {number} has an unknown outcome: {failure:?}")
                 });
                 return;
             }
@@ -236,7 +236,7 @@ impl Client for Caller {
             }
             Incoming::Failed { id, failure } => outcomes.push((id, Err(failure))),
             Incoming::Finished => is_over = true,
-            Incoming::Watch(_) => panic!("nobody asked for {incoming:?}"),
+            Incoming::Watch(_) => panic!("unexpected {incoming:?}"),
         });
         for (id, result) in outcomes {
             self.on_outcome(id, result, context);

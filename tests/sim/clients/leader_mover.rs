@@ -57,7 +57,9 @@ impl Client for LeaderMover {
         } else if self.connection.is_open() {
             let target_id = initial_member(context.random_member(&mut self.random)).id;
             let request = ClusterRequest::MoveLeader { target_id };
-            context.trace.log(Level::Faults, context.now_us, || format!("asks for {request:?}"));
+            context
+                .trace
+                .log(Level::Faults, context.now_us, || format!("the operator sends {request:?}"));
             self.connection.protocol().request(&request).expect("it is small");
             self.connection.flush(requests);
             self.draw_next(context.now_us);

@@ -99,7 +99,9 @@ impl Operator {
         context: &mut Context<'_>,
         requests: &mut Vec<WorldRequest>,
     ) {
-        context.trace.log(Level::Faults, context.now_us, || format!("asks for {operation:?}"));
+        context
+            .trace
+            .log(Level::Faults, context.now_us, || format!("the operator sends {operation:?}"));
         let url;
         let request = match operation {
             Operation::List { is_linearizable } => ClusterRequest::MemberList { is_linearizable },
@@ -228,7 +230,7 @@ impl Operator {
             (Operation::Move { .. }, Answer::MoveLeader) => {
                 return self.schedule_next(context.now_us);
             }
-            (operation, response) => panic!("{response:?} does not answer {operation:?}"),
+            (operation, response) => panic!("{response:?} is not a response to {operation:?}"),
         };
         self.ledger.assert_current(&members);
         requests.push(WorldRequest::Enroll(members));
@@ -292,7 +294,9 @@ impl Operator {
     /// no quorum, and then the client ports accept no connections.
     fn begin_peer_query(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         let member = context.random_member(&mut self.random);
-        context.trace.log(Level::Faults, context.now_us, || format!("asks peer port of {member}"));
+        context.trace.log(Level::Faults, context.now_us, || {
+            format!("the operator queries the peer port of member {member}")
+        });
         self.peer_query = Some((Vec::new(), context.now_us));
         requests.push(WorldRequest::Connect(member, ListenerKind::Peer));
     }
@@ -392,7 +396,7 @@ impl Client for Operator {
             Message::Error { request_id: 0, .. } | Message::GoAway { .. } => is_over = true,
             Message::Error { code, message, .. } => results.push(Err(Failure::new(code, message))),
             Message::Reconnect { .. } => {}
-            other => panic!("nobody asked for {other:?}"),
+            other => panic!("unexpected {other:?}"),
         });
         for result in results {
             match result {

@@ -51,7 +51,7 @@ mod tests {
                     {\"id\":9,\"peerURLs\":[\"http://m1:2380\"],\"isLearner\":true}]\n";
         let size = body.len();
         let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {size}\r\n\r\n{body}");
-        let members = members_of(response.as_bytes()).expect("it is whole");
+        let members = members_of(response.as_bytes()).expect("it is complete");
         let parsed: Vec<_> = members.iter().map(|one| (one.id, one.is_learner)).collect();
         assert_eq!(parsed, [(256, false), (9, true)]);
         assert_eq!(members[1].peer_urls, ["http://m1:2380"]);

@@ -221,8 +221,8 @@ impl Protocol for ProtocolSession {
 fn translate(message: Message<'_>, on_incoming: &mut dyn FnMut(Incoming)) {
     match message {
         Message::Response { request_id: id, opcode, body } => {
-            let (header, response) =
-                wire::Answer::decode(opcode, body).expect("answers that verify decode");
+            let (header, response) = wire::Answer::decode(opcode, body)
+                .expect("a response with a valid checksum decodes");
             let response = Response::of(response).expect("only known requests are made");
             on_incoming(Incoming::Done { id, revision: header.revision, response });
         }

@@ -114,7 +114,7 @@ impl Watcher {
         let number = self.number;
         context
             .trace
-            .log(Level::Calls, context.now_us, || format!("watch {number} heard {message:?}"));
+            .log(Level::Calls, context.now_us, || format!("watch {number} received {message:?}"));
         match &message {
             WatchMessage::Created(revision) if self.next == 0 => self.next = revision + 1,
             WatchMessage::Created(_) => {}
@@ -201,7 +201,7 @@ impl Client for Watcher {
         let is_valid = self.connection.feed(bytes, &mut |incoming| match incoming {
             Incoming::Watch(incoming) => messages.push(incoming),
             Incoming::Failed { .. } | Incoming::Finished => is_over = true,
-            Incoming::Done { .. } => panic!("nobody asked for {incoming:?}"),
+            Incoming::Done { .. } => panic!("unexpected {incoming:?}"),
         });
         for message in messages {
             self.on_message(message, context);

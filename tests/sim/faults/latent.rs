@@ -100,7 +100,7 @@ impl World {
         file.break_block(self.random.between(0, count));
         self.coverage.add(Counter::StagingUnreadable);
         self.trace.log(Level::Faults, self.now_us, || {
-            format!("a page of member {slot}'s side file cannot be read")
+            format!("a page of member {slot}'s staging file cannot be read")
         });
         true
     }

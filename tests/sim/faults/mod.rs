@@ -233,7 +233,7 @@ impl World {
             return self.report(Err(Violation::new("world", what)));
         }
         let life = self.members[slot].life;
-        self.trace.log(Level::Faults, now_us, || format!("member {slot} starts life {life}"));
+        self.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {life}"));
         self.wake(slot, now_us + 1);
     }
 

@@ -250,7 +250,7 @@ impl World {
         if self.phase != Phase::Faults {
             return;
         }
-        self.trace.log(Level::Faults, self.now_us, || format!("ambush: {action:?}"));
+        self.trace.log(Level::Faults, self.now_us, || format!("targeted fault: {action:?}"));
         let until = |for_us: u64| self.now_us + for_us;
         match action {
             Action::Partition { member, other, for_us } => self.partition(member, other, for_us),

@@ -70,7 +70,7 @@ impl World {
                 self.start_later(slot);
             }
             Effect::EndProcess => {
-                let what = format!("member {slot} gives up");
+                let what = format!("member {slot} exited without having been removed");
                 self.report(Err(Violation::new("world", what)));
             }
             Effect::Fail { reason }
@@ -154,7 +154,7 @@ impl World {
                 let hole = PageWrite { first: PageNumber(first), bytes: zeros.into() };
                 return self.write_pages(slot, hole);
             }
-            other => unreachable!("{other:?} is not the disk's"),
+            other => unreachable!("{other:?} is not a disk effect"),
         };
         let sync_us = self.sync_us(slot);
         self.queue.push(self.now_us + sync_us, event);
@@ -185,7 +185,7 @@ impl World {
             | Event::MetaSynced { member, life, .. }
             | Event::StagingSynced { member, life, .. }
             | Event::PagesInstalled { member, life } => (*member, *life),
-            other => unreachable!("{other:?} is no completion"),
+            other => unreachable!("{other:?} is not a disk completion"),
         };
         let Some(process) = self.members[slot].alive(life) else { return };
         let synced = match event {
@@ -233,7 +233,7 @@ impl World {
                 self.sync_pages(slot);
                 Input::PagesInstalled
             }
-            other => unreachable!("{other:?} is no completion"),
+            other => unreachable!("{other:?} is not a disk completion"),
         };
         self.deliver(slot, input);
     }
@@ -327,7 +327,7 @@ impl World {
         fields: &[(&'static str, serde_json::Value)],
     ) {
         self.trace.log(Level::Faults, self.now_us, || {
-            format!("member {slot} says {level:?} {message} {fields:?}")
+            format!("member {slot} logs {level:?} {message} {fields:?}")
         });
         self.coverage.on_log(message, fields);
         if message == REMOVED {

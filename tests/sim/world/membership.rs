@@ -109,7 +109,7 @@ impl World {
             name: wiped.name.clone(),
             peer_urls: wiped.peer_urls.clone(),
         };
-        let host = host_of(&wiped.peer_urls[0]).expect("URLs are the world's");
+        let host = host_of(&wiped.peer_urls[0]).expect("the simulator chose the URL");
         let origin = wiped.origin.clone();
         let mut impostor =
             Member::with_empty_disk(&self.plan, self.now_us, own, origin, &mut self.random);
@@ -176,7 +176,7 @@ impl World {
         }
         let status = self.members[slot].raft_status();
         if is_serving || status.is_some_and(|status| status.role == Role::Leader) {
-            let what = format!("member {slot}, wiped, was let in under its old id");
+            let what = format!("member {slot} was wiped and then accepted under its old ID");
             return Err(Violation::new("members", what));
         }
         Ok(())
@@ -205,6 +205,6 @@ impl World {
 
 fn initial_member(member: &api::Member) -> InitialMember {
     let peer_urls = member.peer_urls.clone();
-    let host = host_of(&peer_urls[0]).expect("URLs are the world's");
+    let host = host_of(&peer_urls[0]).expect("the simulator chose the URL");
     InitialMember { id: member.id, name: format!("m{host}"), peer_urls }
 }

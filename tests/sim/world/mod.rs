@@ -243,8 +243,7 @@ impl World {
             }
             Event::PowerCut { member, life } => {
                 if self.members[member].alive(life).is_some() {
-                    self.trace
-                        .log(Level::Faults, at_us, || format!("power of member {member} goes"));
+                    self.trace.log(Level::Faults, at_us, || format!("member {member} loses power"));
                     self.cut_power(member);
                 }
             }

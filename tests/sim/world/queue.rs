@@ -147,7 +147,7 @@ impl Queue {
         }
         let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
-            u32::try_from(self.events.len() - 1).expect("so much does not fit in memory")
+            u32::try_from(self.events.len() - 1).expect("fewer than 2^32 events are queued")
         });
         let empty = self.events[slot as usize].replace(event);
         assert!(empty.is_none(), "the slot was free");
@@ -177,7 +177,7 @@ impl Queue {
         let Reverse(((at_us, _), slot)) = self.heap.pop()?;
         self.free.push(slot);
         let event = self.events[slot as usize].take();
-        Some((at_us, event.expect("a place has something to happen")))
+        Some((at_us, event.expect("a queued position has an event")))
     }
 }
 

@@ -104,7 +104,7 @@ impl SectorFile {
         self.free.clear();
         self.before.clear();
         self.unreadable.clear();
-        assert!(self.sectors == [ZERO_SECTOR], "nobody writes to the zeros");
+        assert!(self.sectors == [ZERO_SECTOR], "the zero sector is never written");
         self
     }
 
@@ -171,7 +171,7 @@ impl SectorFile {
             return ZEROS;
         }
         if let Some(slot) = self.free.pop() {
-            assert!(slot != ZEROS, "the zeros are everybody's");
+            assert!(slot != ZEROS, "the zero sector is never freed");
             self.sectors[slot as usize].copy_from_slice(bytes);
             return slot;
         }

@@ -210,9 +210,13 @@ impl Http2 {
     fn on_frame(&mut self, header: FrameHeader, payload: &[u8], on_event: &mut dyn FnMut(Event)) {
         let id = header.stream.0;
         let is_block = self.block.is_some();
-        assert_eq!(is_block, header.kind == kind::CONTINUATION, "blocks stay whole: {header:?}");
+        assert_eq!(
+            is_block,
+            header.kind == kind::CONTINUATION,
+            "header blocks are not interleaved: {header:?}"
+        );
         assert!(self.is_established || header.kind == kind::SETTINGS, "settings first: {header:?}");
-        assert!(id < self.next_stream, "a stream that nobody opened: {header:?}");
+        assert!(id < self.next_stream, "a stream that was never opened: {header:?}");
         match header.kind {
             kind::DATA => self.on_data(header, payload, on_event),
             kind::HEADERS => {
@@ -220,13 +224,17 @@ impl Http2 {
                 self.on_block(id, header.flags, Vec::new(), header.flags, payload, on_event);
             }
             kind::CONTINUATION => {
-                let (of, flags, block) = self.block.take().expect("just looked");
-                assert_eq!(of, id, "blocks stay whole");
+                let (of, flags, block) = self.block.take().expect("checked above");
+                assert_eq!(of, id, "header blocks are not interleaved");
                 self.on_block(id, flags, block, header.flags, payload, on_event);
             }
             kind::RST_STREAM => {
                 let code = u32::from_be_bytes(payload.try_into().expect("four bytes"));
-                assert_ne!(code, ErrorCode::Protocol as u32, "stream {id} was no fault of ours");
+                assert_ne!(
+                    code,
+                    ErrorCode::Protocol as u32,
+                    "the member reports a protocol error on stream {id}"
+                );
                 if self.streams.remove(&id).is_some() {
                     on_event(Event::Reset(id, code));
                 }
@@ -239,7 +247,7 @@ impl Http2 {
             kind::GOAWAY => {
                 let code = u32::from_be_bytes(payload[4..8].try_into().expect("four bytes"));
                 let text = String::from_utf8_lossy(&payload[8..]);
-                assert_eq!(code, ErrorCode::NoError as u32, "told to go away: {text}");
+                assert_eq!(code, ErrorCode::NoError as u32, "GOAWAY with an error: {text}");
                 on_event(Event::GoAway);
             }
             kind::WINDOW_UPDATE => self.on_window(id, payload),
@@ -248,7 +256,7 @@ impl Http2 {
     }
 
     fn on_data(&mut self, header: FrameHeader, payload: &[u8], on_event: &mut dyn FnMut(Event)) {
-        assert!(!header.has(flag::END_STREAM), "an answer ends with trailers");
+        assert!(!header.has(flag::END_STREAM), "a response ends with trailers");
         let (id, size_bytes) = (header.stream.0, payload.len() as i64);
         self.credit_bytes -= size_bytes;
         assert!(0 <= self.credit_bytes, "more than the connection's window");

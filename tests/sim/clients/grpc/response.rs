@@ -68,7 +68,7 @@ fn lease_response(method: Method, message: &[u8]) -> (i64, Response) {
             let ids = decoded.leases.iter().map(|lease| lease.id).collect();
             (revision(&decoded.header), Response::Leases(ids))
         }
-        other => panic!("nobody calls {other:?}"),
+        other => panic!("{other:?} is never called"),
     }
 }
 
@@ -79,8 +79,12 @@ pub fn watch(message: &[u8]) -> pb::WatchResponse {
 
 /// The revision in a response header.
 pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
-    let header = header.as_ref().expect("every answer has a header");
-    assert_ne!((header.cluster_id, header.member_id), (0, 0), "somebody answers");
+    let header = header.as_ref().expect("every response has a header");
+    assert_ne!(
+        (header.cluster_id, header.member_id),
+        (0, 0),
+        "the header names a cluster and a member"
+    );
     header.revision
 }
 
@@ -119,11 +123,11 @@ fn range(decoded: pb::RangeResponse) -> RangeResponse {
 
 /// The header of an operation within a transaction has a revision but no cluster or member ID.
 fn op_revision(header: &Option<pb::ResponseHeader>) -> i64 {
-    header.as_ref().expect("every answer has a header").revision
+    header.as_ref().expect("every response has a header").revision
 }
 
 fn op(decoded: pb::ResponseOp) -> OpResponse {
-    match decoded.response.expect("an answer of one kind") {
+    match decoded.response.expect("the response is set") {
         OneOp::ResponseRange(decoded) => {
             OpResponse::Range { revision: op_revision(&decoded.header), range: range(decoded) }
         }

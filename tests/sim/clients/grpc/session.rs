@@ -238,7 +238,7 @@ impl Session {
         stream.partial.extend_from_slice(bytes);
         while let Some(stream) = self.streams.get_mut(&id) {
             let Some(prefix) = decode_prefix(&stream.partial) else { return };
-            assert_eq!(prefix.flag, 0, "nobody asked for compression");
+            assert_eq!(prefix.flag, 0, "compression was not requested");
             let end = PREFIX_SIZE_BYTES + prefix.size_bytes;
             if stream.partial.len() < end {
                 return;
@@ -247,14 +247,14 @@ impl Session {
             stream.responses += 1;
             match &mut stream.purpose {
                 Purpose::Call { id, method } => {
-                    assert_eq!(stream.responses, 1, "one call, one answer");
+                    assert_eq!(stream.responses, 1, "a unary call has one response");
                     let (revision, response) = response::response_of(*method, &message);
                     on_incoming(Incoming::Done { id: *id, revision, response });
                 }
                 Purpose::Renewals(ids) => {
                     let (revision, response) =
                         response::response_of(Method::LeaseKeepAlive, &message);
-                    let id = ids.pop_front().expect("an answer for each renewal");
+                    let id = ids.pop_front().expect("each response has a renewal");
                     on_incoming(Incoming::Done { id, revision, response });
                 }
                 Purpose::Watch => self.on_watch(&message, on_incoming),
@@ -270,8 +270,11 @@ impl Session {
             // The watch was refused, so there is nothing to check.
             return on_incoming(Incoming::Finished);
         }
-        assert!(decoded.watch_id == WATCH_ID || is_for_all, "told of another watch: {decoded:?}");
-        assert!(!decoded.fragment, "nobody asked for pieces");
+        assert!(
+            decoded.watch_id == WATCH_ID || is_for_all,
+            "a message for another watch: {decoded:?}"
+        );
+        assert!(!decoded.fragment, "fragments were not requested");
         let events: EventList = decoded.events.iter().map(response::event).collect();
         if decoded.created {
             assert!(events.is_empty(), "a watch begins with nothing");
@@ -304,7 +307,7 @@ impl Session {
             assert_eq!(field("content-type"), Some("application/grpc"));
             return;
         }
-        let code = field("grpc-status").expect("trailers say how it ended");
+        let code = field("grpc-status").expect("trailers have a status");
         let code: u32 = code.parse().expect("a status is a number");
         let message = decode_percents(field("grpc-message").unwrap_or_default());
         let failure = (code != 0).then(|| Failure::new(code, &message));
@@ -314,13 +317,13 @@ impl Session {
     /// Handles the end of a stream.
     fn end(&mut self, id: u32, failure: Option<Failure>, on_incoming: &mut dyn FnMut(Incoming)) {
         let Some(stream) = self.streams.remove(&id) else { return };
-        assert!(failure.is_some() || stream.partial.is_empty(), "an answer was cut off");
+        assert!(failure.is_some() || stream.partial.is_empty(), "a response was truncated");
         match stream.purpose {
             Purpose::Call { id, .. } => match failure {
-                None => assert_eq!(stream.responses, 1, "no answer, and all is well"),
+                None => assert_eq!(stream.responses, 1, "an OK status without a response"),
                 // A member never sends an error status after a response.
                 Some(failure) => {
-                    assert_eq!(stream.responses, 0, "answered, then {failure:?}");
+                    assert_eq!(stream.responses, 0, "a response, then {failure:?}");
                     on_incoming(Incoming::Failed { id, failure });
                 }
             },
@@ -328,9 +331,9 @@ impl Session {
                 if self.renewals == Some(id) {
                     self.renewals = None;
                 }
-                assert!(failure.is_some() || ids.is_empty(), "renewals without an answer");
+                assert!(failure.is_some() || ids.is_empty(), "renewals without a response");
                 for id in ids {
-                    let failure = failure.clone().expect("just looked");
+                    let failure = failure.clone().expect("checked above");
                     on_incoming(Incoming::Failed { id, failure });
                 }
             }

@@ -50,10 +50,10 @@ impl Fixture {
     fn call(&mut self, request: &Request) -> Result<(i64, Response), Failure> {
         let asked = self.session.call(request, None);
         self.exchange();
-        match self.received.pop().expect("the member answers") {
+        match self.received.pop().expect("the member responds") {
             Incoming::Done { id, revision, response } if id == asked => Ok((revision, response)),
             Incoming::Failed { id, failure } if id == asked => Err(failure),
-            other => panic!("asked {request:?}, told {other:?}"),
+            other => panic!("sent {request:?}, received {other:?}"),
         }
     }
 }
@@ -79,7 +79,7 @@ fn calls_succeed_with_all_options_and_window_sizes() {
         let result = fixture.call(&put("a", 3)).expect("it fits");
         assert_eq!(result.0, revision + 1);
         let Response::Put { previous } = &result.1 else { panic!("{result:?}") };
-        let previous = previous.first().expect("it was asked for");
+        let previous = previous.first().expect("it was requested");
         assert_eq!((previous.value.len(), previous.mod_revision), (200_000, revision));
         let range = Range { revision, ..Range::key(b"a") };
         let (_, response) = fixture.call(&Request::Range(range)).expect("it is kept");
@@ -130,10 +130,10 @@ fn a_watch_receives_events_and_progress() {
                     received = Some((revision, events))
                 }
                 Incoming::Done { id: of, .. } => is_done = of == id,
-                other => panic!("told {other:?}"),
+                other => panic!("received {other:?}"),
             }
         }
-        let (revision, events) = received.expect("the change is told");
+        let (revision, events) = received.expect("the watch receives the change");
         assert!(is_done);
         let event = events.event(0);
         assert_eq!((revision, events.len(), event.kv.mod_revision), (from + 1, 1, from + 1));
