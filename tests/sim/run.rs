@@ -5,7 +5,7 @@ use super::clients::watcher::Watcher;
 use super::coverage::Coverage;
 use super::plan::Plan;
 use super::trace::{Level, Trace};
-use super::world::World;
+use super::world::{World, checks};
 use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
 use crate::check::history::Outcome;
@@ -43,11 +43,15 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
     let violation =
         world.run().and_then(|()| check_end(&mut world)).err().map(|violation| Violation {
-            what: format!("{}\nin the end: {}", violation.what, world.describe()),
+            what: format!(
+                "{}\nin the end: {}",
+                violation.what,
+                world.checks.describe(&world.members)
+            ),
             ..violation
         });
     let is_known = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
-    let calls = &world.history.calls;
+    let calls = &world.clients.history.calls;
     Report {
         trace_hash: world.trace.hash(),
         events: world.trace.events(),
@@ -55,7 +59,7 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
         calls: (calls.len(), calls.iter().filter(|call| is_known(&call.outcome)).count()),
         revision: calls.iter().filter_map(|call| call.revision()).max().unwrap_or_default(),
         starts: world.starts,
-        compared: world.compared(),
+        compared: world.checks.compared(),
         coverage: world.coverage,
         lines: world.trace.lines().to_string(),
         violation,
@@ -64,22 +68,21 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
 
 /// Runs all checks that apply at the end of a run.
 fn check_end(world: &mut World) -> Result<(), Violation> {
-    if let Some(slot) = world.left_behind() {
+    if let Some(slot) = world.checks.left_behind(&world.members) {
         let what = format!("member {slot} lacks entries that the others have discarded");
         return Err(Violation::new("transfer", what));
     }
-    world.check_convergence()?;
+    checks::check_convergence(&world.members)?;
     let replayed = verify_history(world)?;
-    let compactions = Compactions::of(&world.history);
-    compaction::check(&world.history, &compactions)?;
+    let compactions = Compactions::of(&world.clients.history);
+    compaction::check(&world.clients.history, &compactions)?;
     if let Some(rate_permille_max) = world.plan.clock_rate_permille_max() {
-        leases::check(&world.history, rate_permille_max)?;
+        leases::check(&world.clients.history, rate_permille_max)?;
     }
-    for slot in &world.clients {
-        let Program::Operator(operator) = &slot.program else { continue };
-        world.check_members(&operator.ledger)?;
+    if let Some(operator) = world.clients.operator_mut() {
+        checks::check_members(&world.members, &operator.ledger)?;
     }
-    for slot in &mut world.clients {
+    for slot in &mut world.clients.slots {
         let Program::Watcher(watcher) = &mut slot.program else { continue };
         verify_watcher(watcher, &replayed, &compactions)?;
     }
@@ -87,16 +90,16 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
 }
 
 fn verify_history(world: &World) -> Result<Replay, Violation> {
-    let Program::Watcher(auditor) = &world.clients[0].program else {
+    let Program::Watcher(auditor) = &world.clients.slots[0].program else {
         unreachable!("the first client watches all keys")
     };
-    let highest = world.history.calls.iter().filter_map(|call| call.revision()).max();
+    let highest = world.clients.history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= highest.unwrap_or_default() {
         let what = format!("the watch on all keys is stuck at revision {}", auditor.next());
         return Err(Violation::new("liveness", what));
     }
-    let replayed = durable::replay(&world.history, &auditor.observed_events())?;
-    linearizable::check(&world.history, &replayed)?;
+    let replayed = durable::replay(&world.clients.history, &auditor.observed_events())?;
+    linearizable::check(&world.clients.history, &replayed)?;
     Ok(replayed)
 }
 
@@ -129,7 +132,7 @@ fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
     let violation = |what: String| Err(Violation::new("liveness", what));
     let calm_us = world.plan.fault_us;
     let quiet_us = calm_us + world.plan.calm_us;
-    let calls = &world.history.calls;
+    let calls = &world.clients.history.calls;
     let is_served = |from_us: u64, to_us: u64| {
         calls.iter().any(|call| {
             from_us <= call.invoked_us && call.invoked_us < to_us && call.revision().is_some()
@@ -161,7 +164,8 @@ fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
             _ => {}
         }
     }
-    let callers = world.clients.iter().filter(|slot| matches!(slot.program, Program::Caller(_)));
+    let callers =
+        world.clients.slots.iter().filter(|slot| matches!(slot.program, Program::Caller(_)));
     if probes < callers.count() {
         return violation(format!("only {probes} clients completed their final probe"));
     }

@@ -1,9 +1,8 @@
-//! Creates the simulated clients of a run, connects them to members, and carries out their requests
-//! to the simulator.
+//! The simulated clients of a run. [`Clients`] creates them from the plan, and holds their timers
+//! and the history of their calls.
 //!
-//! Invariants:
-//! - A client runs only when its timer fires or something happens on its connection.
-//! - A client affects the cluster only through the [`WorldRequest`]s that it returns.
+//! `caller`, `watcher`, `operator` and `leader_mover` are the kinds of client. `binary` is a
+//! separate client for scripted tests.
 
 pub mod binary;
 pub mod caller;
@@ -21,17 +20,17 @@ use grpc::GrpcOptions;
 use leader_mover::LeaderMover;
 use operator::Operator;
 use protocol::ProtocolKind;
-use session::{Client, Context, WorldRequest};
-use shard::input::{ConnectionId, ListenerKind};
+use session::{Client, WorldRequest};
+use shard::input::ListenerKind;
 use watcher::Watcher;
-use workload::Workload;
+use workload::{Seen, Workload};
 
-use super::plan::Plan;
+use super::plan::{FaultKind, Plan};
 use super::random::Random;
-use super::world::World;
-use super::world::network::{End, Host, LinkId};
+use super::world::network::LinkId;
 use super::world::process::initial_member;
-use super::world::queue::Event;
+use super::world::queue::{Event, Queue};
+use crate::check::History;
 use crate::model::watch::WatchSpec;
 
 /// A client and the state of its connection and timer.
@@ -54,110 +53,75 @@ pub enum Program {
     Operator(Box<Operator>),
 }
 
-impl World {
-    fn begin_connect(&mut self, client: usize, member: usize, listener: ListenerKind) {
-        let slot = &mut self.clients[client];
-        slot.attempt += 1;
-        slot.listener = listener;
-        let attempt = slot.attempt;
-        let at_us = self.now_us + 2 * self.network.latency_us();
-        self.queue.push(at_us, Event::ConnectEnds { client, member, attempt });
-    }
-
-    pub(super) fn end_connect(&mut self, client: usize, slot: usize, attempt: u64) {
-        if self.clients[client].attempt != attempt {
-            return;
-        }
-        let process = self.members[slot].process.as_ref();
-        let listener = self.clients[client].listener;
-        if !process.is_some_and(|process| process.is_serving || listener == ListenerKind::Peer) {
-            return self.with_client(client, |program, context, requests| {
-                program.on_broken(context, requests);
-            });
-        }
-        let number = self.next_number;
-        self.next_number += 1;
-        let theirs = self.accept(slot, Some(listener));
-        let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
-        let link = self.register([ours, theirs]);
-        if listener == ListenerKind::Client {
-            // HTTP has no checksums, so it cannot detect bytes dropped from a connection.
-            self.network.make_lossless(link);
-        }
-        self.clients[client].link = Some(link);
-        self.with_client(client, |program, context, requests| {
-            program.on_connected(number, context, requests);
-        });
-    }
-
-    pub(super) fn run_client(&mut self, client: usize) {
-        if self.clients[client].wake_us == Some(self.now_us) {
-            self.clients[client].wake_us = None;
-            self.with_client(client, |program, context, requests| {
-                program.on_wake(context, requests)
-            });
-        }
-    }
-
-    pub(super) fn wake_client(&mut self, client: usize, at_us: u64) {
-        let at_us = at_us.max(self.now_us + 1);
-        let slot = &mut self.clients[client];
-        if slot.wake_us.is_none_or(|wake_us| at_us < wake_us) {
-            slot.wake_us = Some(at_us);
-            self.queue.push(at_us, Event::Client { client });
-        }
-    }
-
-    pub(super) fn with_client(
-        &mut self,
-        client: usize,
-        act: impl FnOnce(&mut dyn Client, &mut Context<'_>, &mut Vec<WorldRequest>),
-    ) {
-        let mut requests = std::mem::take(&mut self.requests);
-        let mut context = Context {
-            now_us: self.now_us,
-            present: &self.present,
-            phase: self.phase,
-            history: &mut self.history,
-            seen: &mut self.seen,
-            trace: &mut self.trace,
-            coverage: &mut self.coverage,
-        };
-        match &mut self.clients[client].program {
-            Program::Caller(caller) => act(&mut **caller, &mut context, &mut requests),
-            Program::Watcher(watcher) => act(&mut **watcher, &mut context, &mut requests),
-            Program::LeaderMover(admin) => act(&mut **admin, &mut context, &mut requests),
-            Program::Operator(operator) => act(&mut **operator, &mut context, &mut requests),
-        }
-        for request in requests.drain(..) {
-            self.handle_request(client, request);
-        }
-        self.requests = requests;
-    }
-
-    fn handle_request(&mut self, client: usize, request: WorldRequest) {
-        match request {
-            WorldRequest::Connect(member, listener) => self.begin_connect(client, member, listener),
-            WorldRequest::Send(bytes) => {
-                if let Some(link) = self.clients[client].link {
-                    self.network.transmit(link, 0, bytes, self.now_us, &mut self.queue);
-                }
-            }
-            WorldRequest::HangUp => {
-                self.clients[client].attempt += 1;
-                if let Some(link) = self.clients[client].link.take() {
-                    let at_us = self.network.last_us(link, 0).max(self.now_us) + 1;
-                    self.queue.push(at_us, Event::Breaks { link });
-                }
-            }
-            WorldRequest::Wake(at_us) => self.wake_client(client, at_us),
-            WorldRequest::Enroll(list) => self.enroll(&list),
-            WorldRequest::Wipe { id, expected } => self.maybe_wipe(client, id, &expected),
+impl Program {
+    pub(super) fn as_client(&mut self) -> &mut dyn Client {
+        match self {
+            Program::Caller(caller) => &mut **caller,
+            Program::Watcher(watcher) => &mut **watcher,
+            Program::LeaderMover(mover) => &mut **mover,
+            Program::Operator(operator) => &mut **operator,
         }
     }
 }
 
-pub(super) fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
+/// All clients of a run, and the state that they share.
+pub struct Clients {
+    /// The clients, by number. The first one watches all keys.
+    pub slots: Vec<ClientSlot>,
+    /// The calls of all clients.
+    pub history: History,
+    pub(super) seen: Seen,
+    /// A buffer, kept to avoid allocations.
+    pub(super) requests: Vec<WorldRequest>,
+    connections: u64,
+}
+
+impl Clients {
+    /// Creates the clients of a plan.
+    pub fn new(plan: &Plan, random: &mut Random) -> Clients {
+        let mut slots = make_clients(plan, random);
+        if plan.has(FaultKind::Divergence) {
+            for slot in &mut slots {
+                if let Program::Watcher(watcher) = &mut slot.program {
+                    watcher.resume_after_cancellation();
+                }
+            }
+        }
+        Clients {
+            slots,
+            history: History::default(),
+            seen: Seen::default(),
+            requests: Vec::new(),
+            connections: 0,
+        }
+    }
+
+    /// The operator, if the plan has membership changes.
+    pub fn operator_mut(&mut self) -> Option<&mut Operator> {
+        self.slots.iter_mut().find_map(|slot| match &mut slot.program {
+            Program::Operator(operator) => Some(&mut **operator),
+            _ => None,
+        })
+    }
+
+    /// Sets a client's timer to `at_us`, unless it is already set to an earlier time.
+    pub(super) fn wake(&mut self, client: usize, at_us: u64, now_us: u64, queue: &mut Queue) {
+        let at_us = at_us.max(now_us + 1);
+        let slot = &mut self.slots[client];
+        if slot.wake_us.is_none_or(|wake_us| at_us < wake_us) {
+            slot.wake_us = Some(at_us);
+            queue.push(at_us, Event::Client { client });
+        }
+    }
+
+    /// A connection number that has not been used in this run.
+    pub(super) fn next_connection_number(&mut self) -> u64 {
+        self.connections += 1;
+        self.connections
+    }
+}
+
+fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     let listener = ListenerKind::Binary;
     let slot = |program| ClientSlot { program, link: None, attempt: 0, listener, wake_us: None };
     // A separate generator, so that the choice of protocol does not change a seed's other draws.

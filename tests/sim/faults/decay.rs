@@ -8,80 +8,53 @@
 
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
-use engine::page::meta::{Meta, choose_meta};
 
-use crate::check::Violation;
 use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
-use crate::sim::world::World;
+use crate::sim::world::{World, lifecycle};
 
 const META_PAGES: u64 = 2;
 /// Position of the system tree among the roots.
 const SYSTEM_TREE: usize = 2;
 
-impl World {
-    /// Flips a bit of a page on the disk and in the running process's mapping.
-    pub(crate) fn rot_live_page(&mut self) {
-        let slot = self.plan.corrupt_member;
-        let member = &mut self.members[slot];
-        let Some(process) = &mut member.process else { return };
-        let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
-        let file = member.disk.pages_mut();
-        let count = file.size_bytes().min(map.bytes().len() as u64) / PAGE_SIZE_BYTES as u64;
-        if count <= META_PAGES {
-            return;
-        }
-        let page = self.random.between(META_PAGES, count);
-        let (byte, bit) = (self.random.slot(PAGE_SIZE_BYTES), self.random.slot(8) as u32);
-        file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
-        map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
-        self.coverage.add(Counter::LivePageCorrupted);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("a bit of page {page} changed under running member {slot}")
-        });
+/// Flips a bit of a page on the disk and in the running process's mapping.
+pub(crate) fn rot_live_page(world: &mut World) {
+    let slot = world.plan.corrupt_member;
+    let member = &mut world.members[slot];
+    let Some(process) = &mut member.process else { return };
+    let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
+    let file = member.disk.pages_mut();
+    let count = file.size_bytes().min(map.bytes().len() as u64) / PAGE_SIZE_BYTES as u64;
+    if count <= META_PAGES {
+        return;
     }
+    let page = world.random.between(META_PAGES, count);
+    let (byte, bit) = (world.random.slot(PAGE_SIZE_BYTES), world.random.slot(8) as u32);
+    file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
+    map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
+    world.coverage.add(Counter::LivePageCorrupted);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("a bit of page {page} changed under running member {slot}")
+    });
+}
 
-    /// Kills the member and turns its newest checkpoint into a different, valid one.
-    pub(crate) fn diverge(&mut self) {
-        let slot = self.plan.corrupt_member;
-        self.kill(slot);
-        let Some(mut meta) = self.newest_meta(slot) else { return };
-        let tree = &mut meta.trees[SYSTEM_TREE];
-        let (root, mut page) = (tree.root.0, vec![0; PAGE_SIZE_BYTES]);
-        let disk = &mut self.members[slot].disk;
-        let is_read = disk.pages_mut().read(root * PAGE_SIZE_BYTES as u64, &mut page).is_ok();
-        if tree.height == 0 || !is_read || checksum(&page) != tree.checksum {
-            return;
-        }
-        header_mut(&mut page).reserved[0] = 1;
-        tree.checksum = checksum_page(&mut page);
-        disk.write_pages(root, &page);
-        disk.write_pages(meta.slot(), &meta.encode());
-        disk.pages_mut().sync();
-        self.coverage.add(Counter::StoreDiverged);
-        self.trace.log(Level::Faults, self.now_us, || format!("member {slot}'s store diverged"));
+/// Kills the member and turns its newest checkpoint into a different, valid one.
+pub(crate) fn diverge(world: &mut World) {
+    let slot = world.plan.corrupt_member;
+    lifecycle::kill(world, slot);
+    let Some(mut meta) = world.members[slot].disk.newest_meta() else { return };
+    let tree = &mut meta.trees[SYSTEM_TREE];
+    let (root, mut page) = (tree.root.0, vec![0; PAGE_SIZE_BYTES]);
+    let disk = &mut world.members[slot].disk;
+    let is_read = disk.pages_mut().read(root * PAGE_SIZE_BYTES as u64, &mut page).is_ok();
+    if tree.height == 0 || !is_read || checksum(&page) != tree.checksum {
+        return;
     }
-
-    /// Checks that members whose newest checkpoints are at the same entry have equal checkpoints.
-    pub(crate) fn check_convergence(&self) -> Result<(), Violation> {
-        let metas: Vec<Meta> =
-            self.present.iter().filter_map(|slot| self.newest_meta(*slot)).collect();
-        let differs = |one: &&Meta| {
-            metas
-                .iter()
-                .any(|it| it.applied_index == one.applied_index && it.encode() != one.encode())
-        };
-        match metas.iter().find(differs) {
-            Some(meta) => {
-                let what = format!("the stores still differ at entry {}", meta.applied_index);
-                Err(Violation::new("replicas", what))
-            }
-            None => Ok(()),
-        }
-    }
-
-    fn newest_meta(&self, slot: usize) -> Option<Meta> {
-        let [first, second] = self.members[slot].disk.meta_slots().map(Option::unwrap_or_default);
-        choose_meta(&first, &second).ok().flatten()
-    }
+    header_mut(&mut page).reserved[0] = 1;
+    tree.checksum = checksum_page(&mut page);
+    disk.write_pages(root, &page);
+    disk.write_pages(meta.slot(), &meta.encode());
+    disk.pages_mut().sync();
+    world.coverage.add(Counter::StoreDiverged);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot}'s store diverged"));
 }

@@ -12,13 +12,15 @@ use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
 use net::peer::Watermark;
 
-use crate::sim::clients::Program;
+use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
+use crate::sim::random::Random;
 use crate::sim::trace::Level;
-use crate::sim::world::World;
+use crate::sim::world::membership::Members;
 use crate::sim::world::process::Standing;
 use crate::sim::world::sectors::Survival;
 use crate::sim::world::storage::DiskImage;
+use crate::sim::world::{World, lifecycle};
 
 /// The default keyspace's group.
 const GROUP: GroupId = GroupId(1);
@@ -41,101 +43,117 @@ fn log_end(disk: &DiskImage) -> LogEnd {
     })
 }
 
-impl World {
-    /// Copies one member's disk or, if a copy exists and the others can detect it, restores that
-    /// copy.
-    pub(crate) fn roll_back(&mut self) {
-        let slot = self.plan.corrupt_member;
-        if self.present.len() < 3 {
-            return;
+/// The copy of a disk that the next rollback restores.
+#[derive(Default)]
+pub struct Rollback {
+    copy: Option<DiskImage>,
+}
+
+impl Rollback {
+    /// Returns the copy to restore, once the other members can detect it. The first call only takes
+    /// the copy.
+    fn next_copy(
+        &mut self,
+        members: &Members,
+        slot: usize,
+        random: &mut Random,
+    ) -> Option<DiskImage> {
+        if members.present().len() < 3 {
+            return None;
         }
-        let Some(copy) = self.copy.take() else {
-            self.copy = Some(self.durable_disk(slot));
-            return;
+        let Some(copy) = &self.copy else {
+            self.copy = Some(durable_disk(&members[slot].disk, random));
+            return None;
         };
-        if !self.can_all_notice(slot, log_end(&copy)) {
-            self.copy = Some(copy);
-            return;
+        if !can_all_notice(members, slot, log_end(copy), random) {
+            return None;
         }
-        self.coverage.add(Counter::RolledBack);
-        self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is rolled back"));
         // An operator may restore the same copy again.
-        self.copy = self.random.chance(300).then(|| copy.clone());
-        let is_silent = self.random.chance(300);
-        self.end_process(slot, is_silent);
-        self.members[slot].disk = copy;
-        self.members[slot].wal_written.clear();
-        self.raft_checker.on_rolled_back(slot as u64);
-        self.start_later(slot);
-        // The entries that the member lost are most at risk while their only other holder is down.
-        let leader = self.present.iter().copied().find(|other| self.members[*other].is_leading);
-        if let Some(leader) = leader.filter(|_| self.random.chance(500)) {
-            self.kill(leader);
+        if random.chance(300) { self.copy.clone() } else { self.copy.take() }
+    }
+}
+
+/// What a power cut would leave of a disk.
+fn durable_disk(disk: &DiskImage, random: &mut Random) -> DiskImage {
+    let mut disk = disk.clone();
+    disk.lose_power(Survival::Nothing, random);
+    disk
+}
+
+/// Whether every other member has a durable watermark for `slot` that is beyond the end of
+/// `copy`.
+fn can_all_notice(members: &Members, slot: usize, copy: LogEnd, random: &mut Random) -> bool {
+    let id = members[slot].config.member_id;
+    members.present().iter().copied().filter(|other| *other != slot).all(|other| {
+        let recovered = recover(&durable_disk(&members[other].disk, random)).ok();
+        let record = recovered.as_ref().and_then(|recovered| recovered.metadata.get(&id));
+        let watermark = record.and_then(|record| record.last_chunk()).map(Watermark::from_bytes);
+        watermark.is_some_and(|seen| copy.term < seen.term || copy.last_index < seen.index)
+    })
+}
+
+/// Copies one member's disk or, if a copy exists and the others can detect it, restores that
+/// copy.
+pub(crate) fn roll_back(world: &mut World) {
+    let slot = world.plan.corrupt_member;
+    let Some(copy) = world.rollback.next_copy(&world.members, slot, &mut world.random) else {
+        return;
+    };
+    world.coverage.add(Counter::RolledBack);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is rolled back"));
+    let is_silent = world.random.chance(300);
+    lifecycle::end_process(world, slot, is_silent);
+    world.members[slot].disk = copy;
+    world.members[slot].wal_written.clear();
+    world.checks.on_rolled_back(slot);
+    lifecycle::start_later(world, slot);
+    // The entries that the member lost are most at risk while their only other holder is down.
+    let leader =
+        world.members.present().iter().copied().find(|other| world.members[*other].is_leading);
+    if let Some(leader) = leader.filter(|_| world.random.chance(500)) {
+        lifecycle::kill(world, leader);
+    }
+}
+
+/// Stops all members permanently, except one that restarts with `--force-new-cluster`.
+pub(crate) fn force_new_cluster(world: &mut World) {
+    let slots: Vec<usize> = (0..world.members.count())
+        .filter(|slot| world.members[*slot].standing == Standing::Present)
+        .collect();
+    let voters = world.members.configuration().map(|configuration| configuration.voters);
+    let rank = |slot: &usize| {
+        let member = &world.members[*slot];
+        let LogEnd { last_term, last_index, .. } = log_end(&member.disk);
+        let is_voter = voters.iter().flatten().any(|id| id.0 == member.config.member_id);
+        (last_term, last_index, !is_voter)
+    };
+    let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
+    world.coverage.add(Counter::Forced);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {chosen} is forced"));
+    for slot in 0..world.members.count() {
+        lifecycle::end_process(world, slot, false);
+        if slot != chosen {
+            world.members.dismiss(slot);
         }
     }
-
-    fn durable_disk(&mut self, slot: usize) -> DiskImage {
-        let mut disk = self.members[slot].disk.clone();
-        disk.lose_power(Survival::Nothing, &mut self.random);
-        disk
+    world.members.set_only_present(chosen);
+    let member = &mut world.members[chosen];
+    member.disk.sync_all();
+    member.is_removed = false;
+    member.config.raft.is_force_new_cluster = true;
+    member.config.epoch += 1;
+    if let Some(operator) = world.clients.operator_mut() {
+        operator.retire(member.config.member_id);
     }
 
-    /// Whether every other member has a durable watermark for `slot` that is beyond the end of
-    /// `copy`.
-    fn can_all_notice(&mut self, slot: usize, copy: LogEnd) -> bool {
-        let id = self.members[slot].config.member_id;
-        self.present.clone().into_iter().filter(|other| *other != slot).all(|other| {
-            let recovered = recover(&self.durable_disk(other)).ok();
-            let note = recovered.as_ref().and_then(|recovered| recovered.metadata.get(&id));
-            let watermark = note.and_then(|note| note.last_chunk()).map(Watermark::from_bytes);
-            watermark.is_some_and(|seen| copy.term < seen.term || copy.last_index < seen.index)
-        })
-    }
+    lifecycle::start_later(world, chosen);
+}
 
-    /// Stops all members permanently, except one that restarts with `--force-new-cluster`.
-    pub(crate) fn force_new_cluster(&mut self) {
-        let slots: Vec<usize> = (0..self.members.len())
-            .filter(|slot| self.members[*slot].standing == Standing::Present)
-            .collect();
-        let voters = self.configuration().map(|configuration| configuration.voters);
-        let rank = |slot: &usize| {
-            let member = &self.members[*slot];
-            let LogEnd { last_term, last_index, .. } = log_end(&member.disk);
-            let is_voter = voters.iter().flatten().any(|id| id.0 == member.config.member_id);
-            (last_term, last_index, !is_voter)
-        };
-        let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
-        self.coverage.add(Counter::Forced);
-        self.trace.log(Level::Faults, self.now_us, || format!("member {chosen} is forced"));
-        for slot in 0..self.members.len() {
-            self.end_process(slot, false);
-            if slot != chosen {
-                self.dismiss(slot);
-            }
-        }
-        let member = &mut self.members[chosen];
-        member.disk.sync_all();
-        member.is_removed = false;
-        member.config.raft.is_force_new_cluster = true;
-        member.config.epoch += 1;
-        for client in &mut self.clients {
-            if let Program::Operator(operator) = &mut client.program {
-                operator.retire(member.config.member_id);
-            }
-        }
-        self.present = vec![chosen];
-        self.start_later(chosen);
-    }
-
-    /// Called when a member starts serving. If it was forced, removes the flag and often restarts
-    /// it.
-    pub(crate) fn on_serving(&mut self, slot: usize) {
-        let was_forced = std::mem::take(&mut self.members[slot].config.raft.is_force_new_cluster);
-        if was_forced
-            && self.phase == crate::sim::clients::session::Phase::Faults
-            && self.random.chance(500)
-        {
-            self.kill(slot);
-        }
+/// Called when a member starts serving. If it was forced, removes the flag and often restarts
+/// it.
+pub(crate) fn on_serving(world: &mut World, slot: usize) {
+    let was_forced = std::mem::take(&mut world.members[slot].config.raft.is_force_new_cluster);
+    if was_forced && world.phase == Phase::Faults && world.random.chance(500) {
+        lifecycle::kill(world, slot);
     }
 }

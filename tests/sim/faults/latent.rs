@@ -18,92 +18,91 @@ use shard::StartError;
 use crate::sim::coverage::Counter;
 use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
-use crate::sim::world::World;
-use crate::sim::world::process::Standing;
+use crate::sim::world::{World, lifecycle};
 
-impl World {
-    /// Makes one block of the corrupt member's disk unreadable.
-    pub(crate) fn break_block(&mut self) {
-        let slot = self.plan.corrupt_member;
-        match self.random.between(0, 100) {
-            // A member that loses its vote stays down, and the simulated operator would not know to
-            // replace it. So WAL blocks fail only in runs without membership changes.
-            0..45 if self.plan.churn.is_none() => self.break_frame(slot),
-            45..60 if self.break_staging(slot) => {}
-            _ => self.break_page(slot),
-        }
-        if self.random.chance(KILLS_PERMILLE) {
-            // Restart the member, so that it reads the block.
-            self.kill(slot);
-        }
+/// Makes one block of the corrupt member's disk unreadable.
+pub(crate) fn break_block(world: &mut World) {
+    let slot = world.plan.corrupt_member;
+    match world.random.between(0, 100) {
+        // A member that loses its vote stays down, and the simulated operator would not know to
+        // replace it. So WAL blocks fail only in runs without membership changes.
+        0..45 if world.plan.churn.is_none() => break_frame(world, slot),
+        45..60 if break_staging(world, slot) => {}
+        _ => break_page(world, slot),
     }
+    if world.random.chance(KILLS_PERMILLE) {
+        // Restart the member, so that it reads the block.
+        lifecycle::kill(world, slot);
+    }
+}
 
-    fn break_page(&mut self, slot: usize) {
-        let file = self.members[slot].disk.pages_mut();
-        let count = file.size_bytes() / PAGE_SIZE_BYTES as u64;
-        if count <= META_PAGES {
-            return;
-        }
-        let page = match self.random.chance(META_PERMILLE) {
-            true => self.random.between(0, META_PAGES),
-            false => self.random.between(META_PAGES, count),
-        };
-        file.break_block(page);
-        let is_met = self.random.chance(500);
-        if is_met && let Some(process) = &mut self.members[slot].process {
-            let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
-            map.make_unreadable(PageNumber(page));
-        }
-        self.coverage.add(Counter::PageUnreadable);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("page {page} of member {slot} cannot be read")
-        });
+fn break_page(world: &mut World, slot: usize) {
+    let file = world.members[slot].disk.pages_mut();
+    let count = file.size_bytes() / PAGE_SIZE_BYTES as u64;
+    if count <= META_PAGES {
+        return;
     }
+    let page = match world.random.chance(META_PERMILLE) {
+        true => world.random.between(0, META_PAGES),
+        false => world.random.between(META_PAGES, count),
+    };
+    file.break_block(page);
+    let is_met = world.random.chance(500);
+    if is_met && let Some(process) = &mut world.members[slot].process {
+        let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
+        map.make_unreadable(PageNumber(page));
+    }
+    world.coverage.add(Counter::PageUnreadable);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("page {page} of member {slot} cannot be read")
+    });
+}
 
-    fn break_frame(&mut self, slot: usize) {
-        let Some(written) = self.take_old_frame(slot) else { return };
-        if written.offset_bytes == 0 && !self.random.chance(HEADS_PERMILLE) {
-            // A member that loses the head of its only segment loses everything, so make this rare.
-            return;
-        }
-        let blocks = written.size_bytes / BLOCK_SIZE_BYTES;
-        let block = written.offset_bytes / BLOCK_SIZE_BYTES + self.random.between(0, blocks);
-        self.members[slot].disk.segment_mut(written.segment).break_block(block);
-        self.coverage.add(Counter::FrameUnreadable);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("block {block} of {:?} of member {slot} cannot be read", written.segment)
-        });
+fn break_frame(world: &mut World, slot: usize) {
+    let member = &mut world.members[slot];
+    let Some(written) = member.wal_written.take_old(&member.disk, &mut world.random) else {
+        return;
+    };
+    if written.offset_bytes == 0 && !world.random.chance(HEADS_PERMILLE) {
+        // A member that loses the head of its only segment loses everything, so make this rare.
+        return;
     }
+    let blocks = written.size_bytes / BLOCK_SIZE_BYTES;
+    let block = written.offset_bytes / BLOCK_SIZE_BYTES + world.random.between(0, blocks);
+    world.members[slot].disk.segment_mut(written.segment).break_block(block);
+    world.coverage.add(Counter::FrameUnreadable);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("block {block} of {:?} of member {slot} cannot be read", written.segment)
+    });
+}
 
-    /// Whether an injected read error explains a refusal to start: both copies of a frame's header
-    /// are unreadable, and no later frame records the member's vote.
-    pub(crate) fn is_expected_refusal(&self, slot: usize, refusal: &StartError) -> bool {
-        let is_lost = matches!(refusal, StartError::WalUnreadable(_));
-        is_lost && self.plan.may_be_corrupt(slot) && self.plan.has(FaultKind::LatentError)
-    }
+/// Whether an injected read error explains a refusal to start: both copies of a frame's header
+/// are unreadable, and no later frame records the member's vote.
+pub(crate) fn is_expected_refusal(world: &World, slot: usize, refusal: &StartError) -> bool {
+    let is_lost = matches!(refusal, StartError::WalUnreadable(_));
+    is_lost && world.plan.may_be_corrupt(slot) && world.plan.has(FaultKind::LatentError)
+}
 
-    /// Leaves a member that refuses to start out of the rest of the run.
-    pub(crate) fn lose_member(&mut self, slot: usize, refusal: &StartError) {
-        self.members[slot].standing = Standing::Gone;
-        self.present.retain(|present| *present != slot);
-        self.coverage.add(Counter::MemberLost);
-        self.trace.log(Level::Faults, self.now_us, || format!("member {slot} is lost: {refusal}"));
-    }
+/// Leaves a member that refuses to start out of the rest of the run.
+pub(crate) fn lose_member(world: &mut World, slot: usize, refusal: &StartError) {
+    world.members.dismiss(slot);
+    world.coverage.add(Counter::MemberLost);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is lost: {refusal}"));
+}
 
-    /// Returns false if the member is not receiving a snapshot.
-    fn break_staging(&mut self, slot: usize) -> bool {
-        let Some(file) = self.members[slot].disk.maybe_staging_mut() else { return false };
-        let count = file.size_bytes() / BLOCK_SIZE_BYTES;
-        if count == 0 {
-            return false;
-        }
-        file.break_block(self.random.between(0, count));
-        self.coverage.add(Counter::StagingUnreadable);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("a page of member {slot}'s staging file cannot be read")
-        });
-        true
+/// Returns false if the member is not receiving a snapshot.
+fn break_staging(world: &mut World, slot: usize) -> bool {
+    let Some(file) = world.members[slot].disk.maybe_staging_mut() else { return false };
+    let count = file.size_bytes() / BLOCK_SIZE_BYTES;
+    if count == 0 {
+        return false;
     }
+    file.break_block(world.random.between(0, count));
+    world.coverage.add(Counter::StagingUnreadable);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("a page of member {slot}'s staging file cannot be read")
+    });
+    true
 }
 
 /// The unit in which a file system reads.

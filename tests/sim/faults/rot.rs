@@ -9,12 +9,16 @@
 //!
 //! Source: docs/design/repair.md.
 
+use std::collections::VecDeque;
+
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::position::SegmentId;
 
 use crate::sim::coverage::Counter;
+use crate::sim::random::Random;
 use crate::sim::trace::Level;
-use crate::sim::world::World;
+use crate::sim::world::storage::DiskImage;
+use crate::sim::world::{World, lifecycle};
 
 /// The number of newest synced WAL writes that are never corrupted.
 const NEWEST_WRITES: usize = 4;
@@ -37,71 +41,82 @@ pub struct SyncedWrite {
     pub size_bytes: u64,
 }
 
-impl World {
-    /// Remembers a synced WAL write as a possible target.
-    pub(crate) fn on_wal_written(&mut self, slot: usize, written: SyncedWrite) {
-        let writes = &mut self.members[slot].wal_written;
-        writes.push_back(written);
-        if WRITES_MAX < writes.len() {
-            writes.pop_front();
+/// A member's most recent synced WAL writes, oldest first: the frames that a fault may hit.
+#[derive(Default)]
+pub struct SyncedWrites {
+    writes: VecDeque<SyncedWrite>,
+}
+
+impl SyncedWrites {
+    /// Remembers a synced write, and forgets the oldest if there are too many.
+    pub fn record(&mut self, write: SyncedWrite) {
+        self.writes.push_back(write);
+        if WRITES_MAX < self.writes.len() {
+            self.writes.pop_front();
         }
     }
 
-    /// Kills the corrupt member's process and flips one bit on its disk.
-    pub(crate) fn rot(&mut self) {
-        let slot = self.plan.corrupt_member;
-        self.kill(slot);
-        match self.random.chance(500) {
-            true => self.rot_wal(slot),
-            false => self.rot_pages(slot),
-        }
+    /// Forgets all writes.
+    pub fn clear(&mut self) {
+        self.writes.clear();
     }
 
-    fn rot_pages(&mut self, slot: usize) {
-        let pages = self.members[slot].disk.pages_mut();
-        let count = pages.size_bytes() / PAGE_SIZE_BYTES as u64;
-        if count <= META_PAGES {
-            return;
-        }
-        let page = match self.random.chance(META_PERMILLE) {
-            true => self.random.between(0, META_PAGES),
-            false => self.random.between(META_PAGES, count),
-        };
-        let offset_bytes =
-            page * PAGE_SIZE_BYTES as u64 + self.random.between(0, PAGE_SIZE_BYTES as u64);
-        pages.flip_bit(offset_bytes, self.random.slot(8) as u32);
-        self.coverage.add(Counter::PageCorrupted);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("a bit of page {page} changed at member {slot}")
-        });
-    }
-
-    /// Picks a WAL frame that has not been hit yet and is not among the newest.
-    pub(crate) fn take_old_frame(&mut self, slot: usize) -> Option<SyncedWrite> {
-        let member = &mut self.members[slot];
-        let sizes = member.disk.segment_sizes();
-        member.wal_written.retain(|written| sizes.iter().any(|(id, _)| *id == written.segment));
-        let count = member.wal_written.len().checked_sub(NEWEST_WRITES)?;
+    /// Picks a frame that is still on `disk`, has not been hit yet and is not among the newest.
+    pub fn take_old(&mut self, disk: &DiskImage, random: &mut Random) -> Option<SyncedWrite> {
+        let sizes = disk.segment_sizes();
+        self.writes.retain(|write| sizes.iter().any(|(id, _)| *id == write.segment));
+        let count = self.writes.len().saturating_sub(NEWEST_WRITES);
         if count == 0 {
             return None;
         }
-        let number = self.random.slot(count);
         // A frame that is hit twice may lose both copies of its header.
-        member.wal_written.remove(number)
+        self.writes.remove(random.slot(count))
     }
+}
 
-    fn rot_wal(&mut self, slot: usize) {
-        let Some(written) = self.take_old_frame(slot) else { return };
-        let reach_bytes = match self.random.chance(700) {
-            true => HEAD_SIZE_BYTES,
-            false => written.size_bytes,
-        };
-        let offset_bytes = written.offset_bytes + self.random.between(0, reach_bytes);
-        let bit = self.random.slot(8) as u32;
-        self.members[slot].disk.segment_mut(written.segment).flip_bit(offset_bytes, bit);
-        self.coverage.add(Counter::FrameCorrupted);
-        self.trace.log(Level::Faults, self.now_us, || {
-            format!("a bit of {:?} at {offset_bytes} changed at member {slot}", written.segment)
-        });
+/// Kills the corrupt member's process and flips one bit on its disk.
+pub(crate) fn flip_bit(world: &mut World) {
+    let slot = world.plan.corrupt_member;
+    lifecycle::kill(world, slot);
+    match world.random.chance(500) {
+        true => rot_wal(world, slot),
+        false => rot_pages(world, slot),
     }
+}
+
+fn rot_pages(world: &mut World, slot: usize) {
+    let pages = world.members[slot].disk.pages_mut();
+    let count = pages.size_bytes() / PAGE_SIZE_BYTES as u64;
+    if count <= META_PAGES {
+        return;
+    }
+    let page = match world.random.chance(META_PERMILLE) {
+        true => world.random.between(0, META_PAGES),
+        false => world.random.between(META_PAGES, count),
+    };
+    let offset_bytes =
+        page * PAGE_SIZE_BYTES as u64 + world.random.between(0, PAGE_SIZE_BYTES as u64);
+    pages.flip_bit(offset_bytes, world.random.slot(8) as u32);
+    world.coverage.add(Counter::PageCorrupted);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("a bit of page {page} changed at member {slot}")
+    });
+}
+
+fn rot_wal(world: &mut World, slot: usize) {
+    let member = &mut world.members[slot];
+    let Some(written) = member.wal_written.take_old(&member.disk, &mut world.random) else {
+        return;
+    };
+    let reach_bytes = match world.random.chance(700) {
+        true => HEAD_SIZE_BYTES,
+        false => written.size_bytes,
+    };
+    let offset_bytes = written.offset_bytes + world.random.between(0, reach_bytes);
+    let bit = world.random.slot(8) as u32;
+    world.members[slot].disk.segment_mut(written.segment).flip_bit(offset_bytes, bit);
+    world.coverage.add(Counter::FrameCorrupted);
+    world.trace.log(Level::Faults, world.now_us, || {
+        format!("a bit of {:?} at {offset_bytes} changed at member {slot}", written.segment)
+    });
 }

@@ -14,8 +14,8 @@ use shard::call::Message;
 use shard::effect::Effects;
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 
-use super::World;
 use super::queue::Event;
+use super::{World, effects};
 use crate::check::bounds::Bound;
 use crate::sim::coverage::Counter;
 
@@ -61,171 +61,176 @@ struct Channel {
     last_us: u64,
 }
 
-impl World {
-    pub(crate) fn step(&mut self, slot: usize, life: u64, number: usize) {
-        let now_us = self.now_us;
-        let member = &mut self.members[slot];
-        let local_us = member.clock.local_us(now_us);
-        let clock = member.clock;
-        let Some(process) = member.alive(life) else { return };
-        let paused_until_us = process.paused_until_us;
-        let core = &mut process.cores[number];
-        if core.step_us != Some(now_us) {
-            return;
-        }
-        core.step_us = None;
-        if now_us < paused_until_us {
-            return self.wake_core(slot, number, paused_until_us);
-        }
-        core.effects.begin_step();
-        let inputs = core.inputs.len();
-        core.shard.step(local_us, &mut core.inputs, &mut core.effects);
-        assert!(core.inputs.is_empty(), "a step takes all inputs");
-        // Recycle receive buffers as send buffers. The real driver supplies buffers that it has
-        // sent.
-        for mut bytes in core.effects.spent_inputs.drain(..) {
-            if core.effects.spare_outputs.len() < EMPTIED_MAX {
-                bytes.clear();
-                core.effects.spare_outputs.push(bytes);
-            }
-        }
-        let mut effects = std::mem::take(&mut core.effects.list);
-        let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
-        let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
-        core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
-        let consecutive_steps = core.consecutive_steps;
-        let who = (number as u64) << 48 | (slot as u64) << 32;
-        let place = who | (inputs as u64) << 16 | effects.len() as u64;
-        self.trace.mix(now_us, 1, place, &[]);
-        self.check_bound(slot, Bound::Effects, effects.len());
-        self.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
-        for effect in effects.drain(..) {
-            self.submit(slot, life, number, effect);
-        }
-        if let Some(process) = self.members[slot].alive(life) {
-            process.cores[number].effects.list = effects;
-        }
-        if steps_again {
-            self.wake_core(slot, number, now_us + STEP_US);
-        }
-        if let Some(wake_us) = wake_us {
-            self.wake_core(slot, number, wake_us.max(now_us + STEP_US));
+/// Steps a core, if this is still its scheduled time, and performs the effects.
+pub(crate) fn step(world: &mut World, slot: usize, life: u64, number: usize) {
+    let now_us = world.now_us;
+    let member = &mut world.members[slot];
+    let local_us = member.clock.local_us(now_us);
+    let clock = member.clock;
+    let Some(process) = member.alive(life) else { return };
+    let paused_until_us = process.paused_until_us;
+    let core = &mut process.cores[number];
+    if core.step_us != Some(now_us) {
+        return;
+    }
+    core.step_us = None;
+    if now_us < paused_until_us {
+        return wake_core(world, slot, number, paused_until_us);
+    }
+    core.effects.begin_step();
+    let inputs = core.inputs.len();
+    core.shard.step(local_us, &mut core.inputs, &mut core.effects);
+    assert!(core.inputs.is_empty(), "a step takes all inputs");
+    // Recycle receive buffers as send buffers. The real driver supplies buffers that it has
+    // sent.
+    for mut bytes in core.effects.spent_inputs.drain(..) {
+        if core.effects.spare_outputs.len() < EMPTIED_MAX {
+            bytes.clear();
+            core.effects.spare_outputs.push(bytes);
         }
     }
+    let mut effects = std::mem::take(&mut core.effects.list);
+    let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
+    let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
+    core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
+    let consecutive_steps = core.consecutive_steps;
+    let who = (number as u64) << 48 | (slot as u64) << 32;
+    let place = who | (inputs as u64) << 16 | effects.len() as u64;
+    world.trace.mix(now_us, 1, place, &[]);
+    world.checks.check_bound(slot, Bound::Effects, effects.len());
+    world.checks.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
+    for effect in effects.drain(..) {
+        effects::submit(world, slot, life, number, effect);
+    }
+    if let Some(process) = world.members[slot].alive(life) {
+        process.cores[number].effects.list = effects;
+    }
+    if steps_again {
+        wake_core(world, slot, number, now_us + STEP_US);
+    }
+    if let Some(wake_us) = wake_us {
+        wake_core(world, slot, number, wake_us.max(now_us + STEP_US));
+    }
+}
 
-    /// Schedules a step of every core of a process at `at_us` or earlier.
-    pub(crate) fn wake(&mut self, slot: usize, at_us: u64) {
-        let cores = self.members[slot].process.as_ref().map_or(0, |process| process.cores.len());
-        (0..cores).for_each(|core| self.wake_core(slot, core, at_us));
-    }
+/// Schedules a step of every core of a process at `at_us` or earlier.
+pub(crate) fn wake(world: &mut World, slot: usize, at_us: u64) {
+    let cores = world.members[slot].process.as_ref().map_or(0, |process| process.cores.len());
+    (0..cores).for_each(|core| wake_core(world, slot, core, at_us));
+}
 
-    fn wake_core(&mut self, slot: usize, number: usize, at_us: u64) {
-        let life = self.members[slot].life;
-        let Some(process) = &mut self.members[slot].process else { return };
-        let core = &mut process.cores[number];
-        if core.step_us.is_none_or(|step_us| at_us < step_us) {
-            core.step_us = Some(at_us);
-            self.queue.push(at_us, Event::Step { member: slot, life, core: number });
+fn wake_core(world: &mut World, slot: usize, number: usize, at_us: u64) {
+    let life = world.members[slot].life;
+    let Some(process) = &mut world.members[slot].process else { return };
+    let core = &mut process.cores[number];
+    if core.step_us.is_none_or(|step_us| at_us < step_us) {
+        core.step_us = Some(at_us);
+        world.queue.push(at_us, Event::Step { member: slot, life, core: number });
+    }
+}
+
+/// Delivers an input to the right core: the one with the connection, all of them for a
+/// shutdown, and otherwise the one that owns the Raft group.
+pub(crate) fn deliver(world: &mut World, slot: usize, input: Input) {
+    let Some(process) = &world.members[slot].process else { return };
+    let count = process.cores.len();
+    match input {
+        Input::ShutdownRequested => {
+            (0..count)
+                .for_each(|core| deliver_to_core(world, slot, core, Input::ShutdownRequested));
         }
-    }
-
-    /// Delivers an input to the right core: the one with the connection, all of them for a
-    /// shutdown, and otherwise the one that owns the Raft group.
-    pub(crate) fn deliver(&mut self, slot: usize, input: Input) {
-        let Some(process) = &self.members[slot].process else { return };
-        let count = process.cores.len();
-        match input {
-            Input::ShutdownRequested => {
-                (0..count)
-                    .for_each(|core| self.deliver_to_core(slot, core, Input::ShutdownRequested));
-            }
-            Input::Accepted { connection, .. }
-            | Input::Received { connection, .. }
-            | Input::Transmitted { connection, .. }
-            | Input::Closed { connection } => {
-                self.deliver_to_core(slot, core_of(connection, count), input);
-            }
-            other => self.deliver_to_core(slot, OWNER, other),
+        Input::Accepted { connection, .. }
+        | Input::Received { connection, .. }
+        | Input::Transmitted { connection, .. }
+        | Input::Closed { connection } => {
+            deliver_to_core(world, slot, core_of(connection, count), input);
         }
+        other => deliver_to_core(world, slot, OWNER, other),
     }
+}
 
-    /// Delivers an input to one core, and schedules its step.
-    pub(crate) fn deliver_to_core(&mut self, slot: usize, core: usize, input: Input) {
-        let Some(process) = &mut self.members[slot].process else { return };
-        process.cores[core].inputs.push(input);
-        let delay_us = self.random.between(1, STEP_US);
-        self.wake_core(slot, core, self.now_us + delay_us);
-    }
+/// Delivers an input to one core, and schedules its step.
+pub(crate) fn deliver_to_core(world: &mut World, slot: usize, core: usize, input: Input) {
+    let Some(process) = &mut world.members[slot].process else { return };
+    process.cores[core].inputs.push(input);
+    let delay_us = world.random.between(1, STEP_US);
+    wake_core(world, slot, core, world.now_us + delay_us);
+}
 
-    /// Reports that a socket accepted bytes. As in the real driver, the core normally learns this
-    /// at its next step, and is woken only if it may be waiting to send more.
-    pub(crate) fn deliver_transmitted(
-        &mut self,
-        slot: usize,
-        connection: ConnectionId,
-        size_bytes: usize,
-        was_blocked: bool,
-    ) {
-        let Some(process) = &mut self.members[slot].process else { return };
-        let core = core_of(connection, process.cores.len());
-        process.cores[core].inputs.push(Input::Transmitted { connection, size_bytes });
-        if was_blocked || DEFERRED_BYTES_MAX <= size_bytes {
-            let delay_us = self.random.between(1, STEP_US);
-            self.wake_core(slot, core, self.now_us + delay_us);
-        }
+/// Reports that a socket accepted bytes. As in the real driver, the core normally learns this
+/// at its next step, and is woken only if it may be waiting to send more.
+pub(crate) fn deliver_transmitted(
+    world: &mut World,
+    slot: usize,
+    connection: ConnectionId,
+    size_bytes: usize,
+    was_blocked: bool,
+) {
+    let Some(process) = &mut world.members[slot].process else { return };
+    let core = core_of(connection, process.cores.len());
+    process.cores[core].inputs.push(Input::Transmitted { connection, size_bytes });
+    if was_blocked || DEFERRED_BYTES_MAX <= size_bytes {
+        let delay_us = world.random.between(1, STEP_US);
+        wake_core(world, slot, core, world.now_us + delay_us);
     }
+}
 
-    pub(crate) fn deliver_if_alive(&mut self, slot: usize, life: u64, input: Input) {
-        if self.members[slot].alive(life).is_some() {
-            self.deliver(slot, input);
-        }
+/// Like `deliver`, but drops the input if the process numbered `life` has ended.
+pub(crate) fn deliver_if_alive(world: &mut World, slot: usize, life: u64, input: Input) {
+    if world.members[slot].alive(life).is_some() {
+        deliver(world, slot, input);
     }
+}
 
-    /// Allocates the ID of a new connection. A client connection may be assigned to any core.
-    pub(crate) fn next_connection(
-        &mut self,
-        slot: usize,
-        listener: Option<ListenerKind>,
-    ) -> ConnectionId {
-        let process = self.members[slot].process.as_mut().expect("the caller saw it");
-        let number = process.next_connection;
-        process.next_connection += 1;
-        let count = process.cores.len();
-        let is_client = matches!(
-            listener,
-            Some(ListenerKind::Client | ListenerKind::Binary | ListenerKind::Metrics)
-        );
-        let core = if is_client && 1 < count { self.random.slot(count) } else { OWNER };
-        ConnectionId(number * count as u64 + core as u64)
-    }
+/// Allocates the ID of a new connection. A client connection may be assigned to any core.
+pub(crate) fn next_connection(
+    world: &mut World,
+    slot: usize,
+    listener: Option<ListenerKind>,
+) -> ConnectionId {
+    let process = world.members[slot].process.as_mut().expect("the caller saw it");
+    let number = process.next_connection;
+    process.next_connection += 1;
+    let count = process.cores.len();
+    let is_client = matches!(
+        listener,
+        Some(ListenerKind::Client | ListenerKind::Binary | ListenerKind::Metrics)
+    );
+    let core = if is_client && 1 < count { world.random.slot(count) } else { OWNER };
+    ConnectionId(number * count as u64 + core as u64)
+}
 
-    /// Sends a message from one core to another.
-    pub(crate) fn forward(&mut self, slot: usize, from: usize, to: CoreId, message: Box<Message>) {
-        self.coverage.add(Counter::CrossCoreMessage);
-        let delay_us = match self.random.chance(BUSY_PERMILLE) {
-            true => self.random.between(1, BUSY_US_MAX),
-            false => self.random.between(1, STEP_US),
-        };
-        let (now_us, life) = (self.now_us, self.members[slot].life);
-        let to = usize::from(to.0);
-        let process = self.process_mut(slot);
-        assert!(from != to && to < process.cores.len());
-        let channel = process.mesh.channels.entry((from, to)).or_default();
-        channel.messages.push_back(message);
-        channel.last_us = channel.last_us.max(now_us + delay_us);
-        let at_us = channel.last_us;
-        self.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
-    }
+/// Sends a message from one core to another.
+pub(crate) fn forward(
+    world: &mut World,
+    slot: usize,
+    from: usize,
+    to: CoreId,
+    message: Box<Message>,
+) {
+    world.coverage.add(Counter::CrossCoreMessage);
+    let delay_us = match world.random.chance(BUSY_PERMILLE) {
+        true => world.random.between(1, BUSY_US_MAX),
+        false => world.random.between(1, STEP_US),
+    };
+    let (now_us, life) = (world.now_us, world.members[slot].life);
+    let to = usize::from(to.0);
+    let process = world.members[slot].process_mut();
+    assert!(from != to && to < process.cores.len());
+    let channel = process.mesh.channels.entry((from, to)).or_default();
+    channel.messages.push_back(message);
+    channel.last_us = channel.last_us.max(now_us + delay_us);
+    let at_us = channel.last_us;
+    world.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
+}
 
-    /// Delivers the oldest message in flight between two cores.
-    pub(crate) fn end_forward(&mut self, slot: usize, life: u64, from: usize, to: usize) {
-        let Some(process) = self.members[slot].alive(life) else { return };
-        let channel = process.mesh.channels.get_mut(&(from, to));
-        let message =
-            channel.and_then(|channel| channel.messages.pop_front()).expect("it was sent");
-        let from = CoreId(from as u16);
-        self.deliver_to_core(slot, to, Input::Forwarded { from, message });
-    }
+/// Delivers the oldest message in flight between two cores.
+pub(crate) fn end_forward(world: &mut World, slot: usize, life: u64, from: usize, to: usize) {
+    let Some(process) = world.members[slot].alive(life) else { return };
+    let channel = process.mesh.channels.get_mut(&(from, to));
+    let message = channel.and_then(|channel| channel.messages.pop_front()).expect("it was sent");
+    let from = CoreId(from as u16);
+    deliver_to_core(world, slot, to, Input::Forwarded { from, message });
 }
 
 fn core_of(connection: ConnectionId, count: usize) -> usize {

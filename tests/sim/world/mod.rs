@@ -1,46 +1,48 @@
 //! The simulated cluster: [`World`] holds the members, network, disks and clients of a run, and its
 //! event loop drives them.
 //!
-//! The submodules implement the parts as functions on the world. `cores` steps the shards,
-//! `effects` and `disk_io` perform what they request, `links` moves bytes, `lifecycle` starts and
-//! ends processes, and `checks` runs the checkers that observe a run in progress.
+//! Each kind of event is handled by functions in a submodule. `cores` steps the shards, `effects`
+//! and `disk_io` perform what the shards request, `links` moves bytes, `client_io` runs the
+//! clients, and `lifecycle` starts and ends processes. Faults are injected by `sim::faults`.
 //!
 //! Invariants:
 //! - All events come from one queue, in its order, and nothing else advances time.
 //! - All randomness comes from the plan's seed, so a run is a function of the code and the plan.
 
+pub mod checks;
+mod client_io;
 pub mod clock;
 pub mod cores;
 pub mod disk;
-pub(crate) mod effects;
-pub(crate) mod membership;
+mod disk_io;
+mod effects;
+pub(crate) mod lifecycle;
+pub(crate) mod links;
+pub mod membership;
 pub mod network;
 pub mod process;
 pub mod queue;
 pub mod sectors;
 pub mod storage;
 
-use std::collections::BTreeMap;
-
-use network::{Arrival, End, Host, LinkId, Network};
-use process::Member;
+use checks::Checks;
+use membership::Members;
+use network::{Arrival, Network};
+use process::Standing;
 use queue::{Event, Queue};
-use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
+use shard::input::{DialFailure, Input};
 
-use super::clients::session::{Phase, WorldRequest};
-use super::clients::workload::Seen;
-use super::clients::{ClientSlot, Program, make_clients};
+use super::clients::Clients;
+use super::clients::session::Phase;
 use super::coverage::Coverage;
-use super::faults::targeted::Trigger;
-use super::plan::{FaultKind, Plan};
+use super::faults;
+use super::faults::disaster::Rollback;
+use super::faults::targeted;
+use super::faults::targeted::TargetedFaults;
+use super::plan::Plan;
 use super::random::Random;
 use super::trace::{Level, Trace};
-use crate::check::bounds::{self, Bound};
-use crate::check::log_lines::Cause;
-use crate::check::raft_log::RaftChecker;
-use crate::check::replicas::Checkpoints;
-use crate::check::trees::Trees;
-use crate::check::{History, Violation};
+use crate::check::Violation;
 
 /// The whole state of one simulator run.
 pub struct World {
@@ -48,42 +50,25 @@ pub struct World {
     pub plan: Plan,
     /// The simulated time, in microseconds since the run began.
     pub now_us: u64,
+    pub(super) phase: Phase,
+    is_over: bool,
+    pub(super) random: Random,
     pub(super) queue: Queue,
     pub(super) network: Network,
-    /// Every member that the run has had. A member's index here is called its slot.
-    pub members: Vec<Member>,
-    /// The slots that clients may connect to. At the end, those in the final configuration.
-    pub present: Vec<usize>,
-    /// The clients.
-    pub clients: Vec<ClientSlot>,
-    /// The calls of all clients.
-    pub history: History,
-    pub(super) seen: Seen,
-    /// The hash and the log lines.
-    pub trace: Trace,
-    pub(super) phase: Phase,
-    pub(super) random: Random,
-    pub(super) violation: Option<Violation>,
-    pub(super) checkpoints: Checkpoints,
-    pub(super) raft_checker: RaftChecker,
-    /// The first and last index of each member's log when its disk was last read.
-    pub(super) log_ends: BTreeMap<usize, (u64, u64)>,
-    pub(super) causes: Vec<Cause>,
-    /// The targeted fault that is waiting for a role change.
-    pub(super) trigger: Trigger,
-    /// The copy of a disk that the next rollback restores.
-    pub(super) copy: Option<storage::DiskImage>,
-    pub(super) next_number: u64,
-    /// A buffer, kept to avoid allocations.
-    pub(super) requests: Vec<WorldRequest>,
     /// A buffer, kept to avoid allocations.
     arrivals: Vec<Arrival>,
-    is_over: bool,
+    /// The members, with their disks and processes.
+    pub members: Members,
+    /// The clients and the history of their calls.
+    pub clients: Clients,
+    pub(super) targeted: TargetedFaults,
+    pub(super) rollback: Rollback,
+    /// The checkers that observe the run.
+    pub checks: Checks,
+    /// The hash and the log lines.
+    pub trace: Trace,
     /// The coverage counters.
     pub coverage: Coverage,
-    /// The newest interval whose trees were checked.
-    pub(super) verified_interval: u64,
-    pub(super) trees: Trees,
     /// The number of process starts.
     pub starts: u64,
 }
@@ -92,72 +77,36 @@ impl World {
     /// Creates the world and schedules its first events.
     pub fn new(plan: Plan, trace: Trace) -> World {
         let mut random = Random::new(plan.seed);
-        let members: Vec<Member> =
-            (0..plan.members).map(|slot| Member::new(&plan, slot, &mut random)).collect();
+        let members = Members::new(&plan, &mut random);
         let network = Network::new(plan.conditions.clone(), random.fork());
-        let mut clients = make_clients(&plan, &mut random);
-        let mut causes = Vec::new();
-        if plan.has(FaultKind::Divergence) {
-            causes.push(Cause::Divergence);
-            for client in &mut clients {
-                if let Program::Watcher(watcher) = &mut client.program {
-                    watcher.resume_after_cancellation();
-                }
-            }
-        }
-        if 0 < plan.conditions.excise_per_million {
-            causes.push(Cause::LostBytes);
-        }
-        if plan.has_corruption() {
-            causes.push(Cause::Rot);
-        }
-        if plan.churn.is_some() {
-            causes.push(Cause::MembershipChange);
-        }
-        if plan.has(FaultKind::Rollback) || plan.has_corruption() {
-            causes.push(Cause::LostState);
-        }
-        if plan.has(FaultKind::Force) {
-            causes.push(Cause::ForcedCluster);
-        }
+        let clients = Clients::new(&plan, &mut random);
         let mut world = World {
             now_us: 0,
+            phase: Phase::Faults,
+            is_over: false,
+            random,
             queue: Queue::default(),
             network,
-            present: (0..plan.members).collect(),
+            arrivals: Vec::new(),
             members,
             clients,
-            history: History::default(),
-            seen: Seen::default(),
+            targeted: TargetedFaults::default(),
+            rollback: Rollback::default(),
+            checks: Checks::new(&plan),
             trace,
-            phase: Phase::Faults,
-            random,
-            violation: None,
-            checkpoints: Checkpoints::default(),
-            raft_checker: RaftChecker::default(),
-            log_ends: BTreeMap::new(),
-            causes,
-            trigger: Trigger::None,
-            copy: None,
-            next_number: 1,
-            requests: Vec::new(),
-            arrivals: Vec::new(),
-            is_over: false,
             coverage: Coverage::default(),
-            verified_interval: 0,
-            trees: Trees::default(),
             starts: 0,
             plan,
         };
-        for member in 0..world.members.len() {
+        for member in 0..world.members.count() {
             let at_us = world.random.between(0, 200_000);
             world.queue.push(at_us, Event::Starts { member });
         }
-        for client in 0..world.clients.len() {
-            world.wake_client(client, 1);
+        for client in 0..world.clients.slots.len() {
+            world.clients.wake(client, 1, 0, &mut world.queue);
         }
         for kind in 0..world.plan.faults.len() {
-            world.schedule_fault(kind);
+            faults::schedule(&mut world, kind);
         }
         world.queue.push(world.plan.fault_us, Event::Phase);
         world
@@ -173,247 +122,50 @@ impl World {
             assert!(self.now_us <= at_us, "time does not go back");
             self.now_us = at_us;
             self.dispatch(at_us, event);
-            if let Some(violation) = self.violation.take() {
+            if let Some(violation) = self.checks.take_violation() {
                 return Err(violation);
             }
         }
         self.check_disks()
     }
 
-    /// Describes every member's Raft state, for a failure report.
-    pub fn describe(&self) -> String {
-        let describe = |(slot, member): (usize, &Member)| {
-            let status = member.raft_status();
-            let Some(status) = status else { return format!("member {slot} does not run") };
-            format!(
-                "member {slot} is {:?} of term {}, leader {:x}, log {} to {}, commit {}, \
-                 applied {}, on disk {:?}, knows {:x?}",
-                status.role,
-                status.term.0,
-                status.leader.map_or(0, |leader| leader.0),
-                status.first.0,
-                status.last.index.0,
-                status.commit.0,
-                status.applied.0,
-                self.log_ends.get(&slot),
-                status.peers.iter().map(|peer| (peer.id.0, peer.matched.0)).collect::<Vec<_>>()
-            )
-        };
-        let described: Vec<String> = self.members.iter().enumerate().map(describe).collect();
-        described.join("; ")
-    }
-
-    /// A member whose log ends before the most advanced member's log begins, if there is one.
-    pub fn left_behind(&self) -> Option<usize> {
-        let (first, _) = self.log_ends.values().max_by_key(|(_, last)| *last)?;
-        let is_behind = |(slot, (_, last)): &(&usize, &(u64, u64))| {
-            self.present.contains(slot) && last + 1 < *first
-        };
-        self.log_ends.iter().find(is_behind).map(|(slot, _)| *slot)
-    }
-
-    /// The numbers of checkpoints and of committed entries that were compared between members.
-    pub fn compared(&self) -> (usize, usize) {
-        (self.checkpoints.count(), self.raft_checker.committed_count())
-    }
-
     fn dispatch(&mut self, at_us: u64, event: Event) {
         match event {
-            Event::Step { member, life, core } => self.step(member, life, core),
+            Event::Step { member, life, core } => cores::step(self, member, life, core),
             Event::Forwarded { member, life, from, to } => {
-                self.end_forward(member, life, from, to);
+                cores::end_forward(self, member, life, from, to);
             }
-            Event::Arrives { link, from_end } => self.arrive(link, from_end),
-            Event::Breaks { link } => self.break_link(link),
+            Event::Arrives { link, from_end } => links::arrive(self, link, from_end),
+            Event::Breaks { link } => links::break_link(self, link),
             Event::CloseEnds { link, end } => {
                 if self.network.is_closing(link, end) {
-                    self.break_link(link);
+                    links::break_link(self, link);
                 }
             }
             Event::DialEnds { member, life, dial, url } => {
-                self.end_dial(member, life, dial, &url);
+                links::end_dial(self, member, life, dial, &url);
             }
             Event::DialFails { member, life, dial } => {
                 let failure = DialFailure::Unreachable;
-                self.deliver_if_alive(member, life, Input::DialFailed { dial, failure });
+                cores::deliver_if_alive(self, member, life, Input::DialFailed { dial, failure });
             }
-            Event::Client { client } => self.run_client(client),
+            Event::Client { client } => client_io::on_timer(self, client),
             Event::ConnectEnds { client, member, attempt } => {
-                self.end_connect(client, member, attempt);
+                client_io::end_connect(self, client, member, attempt);
             }
             Event::PowerCut { member, life } => {
                 if self.members[member].alive(life).is_some() {
                     self.trace.log(Level::Faults, at_us, || format!("member {member} loses power"));
-                    self.cut_power(member);
+                    lifecycle::cut_power(self, member);
                 }
             }
-            Event::Starts { member } => self.start(member),
-            Event::Fault { kind } => self.inject(kind),
+            Event::Starts { member } => lifecycle::start(self, member),
+            Event::Fault { kind } => faults::inject(self, kind),
             Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
-            Event::Targeted { action } => self.apply(action),
+            Event::Targeted { action } => targeted::apply(self, action),
             Event::Phase => self.change_phase(),
-            completion => self.complete(completion),
+            completion => disk_io::complete(self, completion),
         }
-    }
-
-    pub(super) fn report(&mut self, result: Result<(), Violation>) {
-        if let Err(violation) = result
-            && self.violation.is_none()
-        {
-            self.violation = Some(violation);
-        }
-    }
-
-    pub(super) fn check_bound(&mut self, slot: usize, bound: Bound, value: usize) {
-        self.report(bounds::check(slot as u64, bound, value));
-    }
-
-    fn arrive(&mut self, link: LinkId, from_end: usize) {
-        let Some(ends) = self.network.ends(link) else { return };
-        let now_us = self.now_us;
-        let mut arrivals = std::mem::take(&mut self.arrivals);
-        let queue = &mut self.queue;
-        let taken = self.network.arrive(link, from_end, now_us, &mut arrivals, queue);
-        if let (Host::Member(slot), true) = (ends[from_end].host, 0 < taken) {
-            self.on_taken(slot, link, from_end, ends[from_end].connection, taken);
-        }
-        for arrival in arrivals.drain(..) {
-            self.trace.mix(now_us, 2, link.0 << 1 | from_end as u64, &arrival.bytes);
-            if self.network.is_closing(link, 1 - from_end) {
-                continue;
-            }
-            match arrival.end.host {
-                Host::Member(slot) => {
-                    let connection = arrival.end.connection;
-                    if self.has_link(slot, connection, link) {
-                        let bytes = arrival.bytes;
-                        self.deliver(slot, Input::Received { connection, bytes });
-                    }
-                }
-                Host::Client(client) if self.clients[client].link == Some(link) => {
-                    self.with_client(client, |program, context, requests| {
-                        program.on_bytes(&arrival.bytes, context, requests);
-                    });
-                }
-                Host::Client(_) => {}
-            }
-        }
-        self.arrivals = arrivals;
-    }
-
-    /// Called when a member's socket accepts bytes that had been waiting.
-    fn on_taken(
-        &mut self,
-        slot: usize,
-        link: LinkId,
-        end: usize,
-        connection: ConnectionId,
-        size_bytes: usize,
-    ) {
-        if self.has_link(slot, connection, link) {
-            self.deliver_transmitted(slot, connection, size_bytes, true);
-        }
-        if self.network.is_closing(link, end) && self.network.unsent_bytes(link, end) == 0 {
-            let at_us = self.network.last_us(link, end).max(self.now_us) + 1;
-            self.queue.push(at_us, Event::Breaks { link });
-        }
-    }
-
-    /// Reschedules the end of closing connections, whose last bytes arrive sooner once the network
-    /// faults are removed.
-    pub(super) fn hurry_closes(&mut self) {
-        for link in self.network.links() {
-            let Some(ends) = self.network.ends(link) else { continue };
-            for (number, end) in ends.iter().enumerate() {
-                let is_closed = match end.host {
-                    Host::Member(_) => {
-                        self.network.is_closing(link, number)
-                            && self.network.unsent_bytes(link, number) == 0
-                    }
-                    Host::Client(client) => self.clients[client].link != Some(link),
-                };
-                if is_closed {
-                    let at_us = self.network.last_us(link, number).max(self.now_us) + 1;
-                    self.queue.push(at_us, Event::Breaks { link });
-                }
-            }
-        }
-    }
-
-    fn has_link(&self, slot: usize, connection: ConnectionId, link: LinkId) -> bool {
-        let process = self.members[slot].process.as_ref();
-        let known = process.and_then(|process| process.links.get(&connection));
-        known.is_some_and(|(known, _)| *known == link)
-    }
-
-    /// Breaks a connection and notifies both ends.
-    pub(super) fn break_link(&mut self, link: LinkId) {
-        let Some(ends) = self.network.remove(link) else { return };
-        self.trace.mix(self.now_us, 3, link.0, &[]);
-        for end in ends {
-            match end.host {
-                Host::Member(slot) => {
-                    if self.has_link(slot, end.connection, link) {
-                        let process = self.members[slot].process.as_mut().expect("it has the link");
-                        process.links.remove(&end.connection);
-                        self.deliver(slot, Input::Closed { connection: end.connection });
-                    }
-                }
-                Host::Client(client) if self.clients[client].link == Some(link) => {
-                    self.clients[client].link = None;
-                    self.with_client(client, |program, context, requests| {
-                        program.on_broken(context, requests);
-                    });
-                }
-                Host::Client(_) => {}
-            }
-        }
-    }
-
-    /// Creates a member's end of a new connection. A dialed connection has no listener.
-    pub(super) fn accept(&mut self, slot: usize, listener: Option<ListenerKind>) -> End {
-        let connection = self.next_connection(slot, listener);
-        if let Some(listener) = listener {
-            self.deliver(slot, Input::Accepted { connection, listener });
-        }
-        End { host: Host::Member(slot), connection }
-    }
-
-    pub(super) fn register(&mut self, ends: [End; 2]) -> LinkId {
-        let link = self.network.connect(ends);
-        for (number, end) in ends.iter().enumerate() {
-            if let Host::Member(slot) = end.host {
-                let process = self.members[slot].process.as_mut().expect("it has just accepted");
-                process.links.insert(end.connection, (link, number));
-            }
-        }
-        link
-    }
-
-    fn end_dial(&mut self, slot: usize, life: u64, dial: shard::input::DialId, url: &str) {
-        if self.members[slot].alive(life).is_none() {
-            return;
-        }
-        let Some(target) = self.slot_at(url) else {
-            let failure = DialFailure::Unreachable;
-            return self.deliver(slot, Input::DialFailed { dial, failure });
-        };
-        let (from, to) = (Host::Member(slot), Host::Member(target));
-        let is_silent = self.network.is_cut(from, to)
-            || self.network.is_cut(to, from)
-            || !self.members[target].has_power;
-        if is_silent {
-            let at_us = self.now_us + shard::limits::DIAL_TIMEOUT_US / 2;
-            return self.queue.push(at_us, Event::DialFails { member: slot, life, dial });
-        }
-        if self.members[target].process.is_none() {
-            let failure = DialFailure::Refused;
-            return self.deliver(slot, Input::DialFailed { dial, failure });
-        }
-        let theirs = self.accept(target, Some(ListenerKind::Peer));
-        let ours = self.accept(slot, None);
-        self.register([ours, theirs]);
-        self.deliver(slot, Input::Dialed { dial, connection: ours.connection });
     }
 
     fn change_phase(&mut self) {
@@ -430,12 +182,26 @@ impl World {
         self.phase = next;
         self.trace.log(Level::Faults, self.now_us, || format!("now {next:?}"));
         if next == Phase::Calm {
-            self.end_faults();
+            faults::end(self);
         }
         if next == Phase::Quiet {
-            self.settle_members();
+            self.members.retain_configured();
         }
         self.queue.push(self.now_us + for_us, Event::Phase);
+    }
+
+    /// Checks the contents of all disks at the end of a run.
+    fn check_disks(&mut self) -> Result<(), Violation> {
+        (0..self.members.count()).try_for_each(|slot| {
+            if self.members[slot].standing == Standing::Gone {
+                return Ok(());
+            }
+            let disk = &self.members[slot].disk;
+            if !self.plan.may_be_corrupt(slot) {
+                self.checks.check_trees(slot, disk)?;
+            }
+            self.checks.check_log(slot, disk, &mut self.trace, self.now_us)
+        })
     }
 }
 

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use engine::page::checkpoint::PageWrite;
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use shard::config::{
     ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
@@ -15,8 +17,8 @@ use super::clock::Clock;
 use super::cores::{Core, Mesh};
 use super::network::LinkId;
 use super::storage::DiskImage;
-use crate::sim::faults::misdirected::{MisdirectNext, MisdirectedWrite};
-use crate::sim::faults::rot::SyncedWrite;
+use crate::sim::faults::misdirected::Misdirection;
+use crate::sim::faults::rot::SyncedWrites;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
@@ -58,15 +60,13 @@ pub struct Member {
     /// Like `slow_disk`, but only for the WAL, which may be on a disk of its own.
     pub slow_wal: (u64, u64),
     /// The most recent synced WAL writes, oldest first.
-    pub wal_written: VecDeque<SyncedWrite>,
+    pub wal_written: SyncedWrites,
     /// The disk is full until this time.
     pub full_until_us: u64,
     /// The next write or sync fails.
     pub is_disk_failing: bool,
-    /// Which upcoming page write will be lost or misdirected.
-    pub misdirect_next: MisdirectNext,
-    /// Unsynced page writes that will be lost or misdirected at the next sync.
-    pub misdirected: Vec<MisdirectedWrite>,
+    /// The page writes that will be lost or misdirected.
+    pub misdirection: Misdirection,
     /// The power is cut while the next WAL write is in flight.
     pub loses_power_in_next_write: bool,
     /// The power is cut during the write that follows the next segment head.
@@ -126,11 +126,10 @@ impl Member {
             has_power: true,
             slow_disk: (0, 0),
             slow_wal: (0, 0),
-            wal_written: VecDeque::new(),
+            wal_written: SyncedWrites::default(),
             full_until_us: 0,
             is_disk_failing: false,
-            misdirect_next: MisdirectNext::None,
-            misdirected: Vec::new(),
+            misdirection: Misdirection::default(),
             loses_power_in_next_write: false,
             loses_power_after_segment_head: false,
         }
@@ -146,7 +145,7 @@ impl Member {
         self.is_leading = false;
         self.has_power = true;
         self.is_disk_failing = false;
-        self.misdirected.clear();
+        self.misdirection.clear_pending();
         self.loses_power_in_next_write = false;
         self.loses_power_after_segment_head = false;
         self.disk.sync_all();
@@ -173,6 +172,27 @@ impl Member {
     /// The Raft status of the running process.
     pub fn raft_status(&self) -> Option<raft::Status> {
         self.process.as_ref()?.cores[0].shard.raft_status()
+    }
+
+    /// The running process.
+    ///
+    /// # Panics
+    /// No process is running.
+    pub fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the member is running")
+    }
+
+    /// Makes pages visible in the running process's mapping of the page file.
+    pub fn write_map(&mut self, write: &PageWrite) {
+        let map = self.process_mut().cores[0].shard.page_map_mut();
+        map.expect("the member has a group").write(write);
+    }
+
+    /// Called after a write to the page file: updates the mapping, and may mark the write as lost.
+    pub fn on_pages_written(&mut self, write: &PageWrite, random: &mut Random) {
+        self.write_map(write);
+        let file_pages = self.disk.pages_mut().size_bytes() / PAGE_SIZE_BYTES as u64;
+        self.misdirection.on_write(write, file_pages, random);
     }
 
     /// The running process, if it is the one numbered `life`.

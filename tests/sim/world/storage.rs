@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::meta::{Meta, choose_meta};
 use engine::snapshot::manifest::Manifest;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
@@ -117,6 +118,13 @@ impl DiskImage {
             let read = self.pages.read(slot * PAGE_SIZE_BYTES as u64, &mut page);
             read.is_ok().then_some(page)
         })
+    }
+
+    /// The meta page of the newest valid checkpoint, if there is one.
+    pub fn newest_meta(&self) -> Option<Meta> {
+        let [first, second] =
+            self.meta_slots().map(|page| page.unwrap_or_else(|| vec![0; PAGE_SIZE_BYTES]));
+        choose_meta(&first, &second).ok().flatten()
     }
 
     /// The staging file, created on first use.

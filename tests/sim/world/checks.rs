@@ -1,0 +1,273 @@
+//! Feeds the checkers that observe a run in progress (limits, log lines, Raft safety and
+//! checkpoints), and keeps the first violation that they find. Also checks the members' final
+//! state.
+//!
+//! The checkers that need the whole history of calls are run by `sim::run`.
+
+use std::collections::BTreeMap;
+
+use engine::page::meta::Meta;
+use engine::wal::position::GroupId;
+use engine::wal::recovery::recover;
+use raft::Role;
+use shard::effect::LogLevel;
+
+use super::membership::Members;
+use super::process::Standing;
+use super::process::Member;
+use super::storage::DiskImage;
+use crate::check::bounds::Bound;
+use crate::check::log_lines::Cause;
+use crate::check::members::{Ledger, View};
+use crate::check::raft_log::{DiskEntry, DiskLog, RaftChecker};
+use crate::check::replicas::Checkpoints;
+use crate::check::trees::Trees;
+use crate::check::{Violation, bounds, log_lines};
+use crate::sim::plan::{FaultKind, Plan};
+use crate::sim::trace::{Level, Trace};
+
+/// The state of the checkers that observe a run in progress.
+#[derive(Default)]
+pub struct Checks {
+    violation: Option<Violation>,
+    /// The faults of this run that explain some warnings.
+    causes: Vec<Cause>,
+    checkpoints: Checkpoints,
+    raft_checker: RaftChecker,
+    /// The first and last index of each member's log when its disk was last read.
+    log_ends: BTreeMap<usize, (u64, u64)>,
+    trees: Trees,
+    /// The newest interval whose trees were checked.
+    verified_interval: u64,
+}
+
+impl Checks {
+    /// The checkers for a run of `plan`.
+    pub fn new(plan: &Plan) -> Checks {
+        let causes = [
+            (Cause::Divergence, plan.has(FaultKind::Divergence)),
+            (Cause::LostBytes, 0 < plan.conditions.excise_per_million),
+            (Cause::Rot, plan.has_corruption()),
+            (Cause::MembershipChange, plan.churn.is_some()),
+            (Cause::LostState, plan.has(FaultKind::Rollback) || plan.has_corruption()),
+            (Cause::ForcedCluster, plan.has(FaultKind::Force)),
+        ];
+        let causes =
+            causes.into_iter().filter_map(|(cause, is_planned)| is_planned.then_some(cause));
+        Checks { causes: causes.collect(), ..Checks::default() }
+    }
+
+    /// Records a violation, unless an earlier one is recorded.
+    pub fn report(&mut self, result: Result<(), Violation>) {
+        if let Err(violation) = result
+            && self.violation.is_none()
+        {
+            self.violation = Some(violation);
+        }
+    }
+
+    /// Checks that a quantity is within its limit.
+    pub fn check_bound(&mut self, slot: usize, bound: Bound, value: usize) {
+        self.report(bounds::check(slot as u64, bound, value));
+    }
+
+    /// Takes the recorded violation, if there is one.
+    pub fn take_violation(&mut self) -> Option<Violation> {
+        self.violation.take()
+    }
+
+    /// From now on accepts the warnings that `cause` explains.
+    pub fn expect_warnings(&mut self, cause: Cause) {
+        self.causes.push(cause);
+    }
+
+    /// Checks that a member's log line is not an unexplained warning.
+    pub fn on_log_line(
+        &mut self,
+        slot: usize,
+        level: LogLevel,
+        message: &str,
+        fields: &[(&'static str, serde_json::Value)],
+    ) {
+        self.report(log_lines::check(slot as u64, level, message, fields, &self.causes));
+    }
+
+    /// Checks that a member may serve clients.
+    pub fn on_serving(&mut self, members: &Members, slot: usize) {
+        self.report(check_impostor(members, slot, true));
+    }
+
+    /// Checks election safety and leader completeness after a member's role changed.
+    pub fn on_role_changed(&mut self, members: &Members, changed: usize) {
+        self.report(check_impostor(members, changed, false));
+        for slot in 0..members.count() {
+            let Some(status) = members[slot].raft_status() else { continue };
+            let checked = self.raft_checker.on_status(
+                slot as u64,
+                status.term.0,
+                status.commit.0,
+                (slot == changed && status.role == Role::Leader).then_some(status.last.index.0),
+            );
+            self.report(checked);
+        }
+    }
+
+    /// Forgets a member's term and vote, because its disk was restored from an older copy.
+    pub fn on_rolled_back(&mut self, slot: usize) {
+        self.raft_checker.on_rolled_back(slot as u64);
+    }
+
+    /// Compares a meta page that a member writes with those of the other members.
+    pub fn on_meta_page(&mut self, slot: usize, interval: u64, meta_slot: u64, bytes: &[u8]) {
+        let checked = self.checkpoints.on_meta_page(slot as u64, interval, meta_slot, bytes);
+        self.report(checked);
+    }
+
+    /// Checks the trees of a checkpoint that has become durable. One member per interval is enough,
+    /// because the others must write the same meta page.
+    pub fn on_checkpoint(&mut self, slot: usize, interval: u64, disk: &DiskImage) {
+        if self.verified_interval < interval {
+            self.verified_interval = interval;
+            let checked = self.check_trees(slot, disk);
+            self.report(checked);
+        }
+    }
+
+    /// Checks that a member's page file is well-formed.
+    pub fn check_trees(&mut self, slot: usize, disk: &DiskImage) -> Result<(), Violation> {
+        self.trees.on_pages(slot as u64, |pages| disk.map_pages_to(pages))
+    }
+
+    /// Reads a member's WAL and checks it against Raft's safety properties.
+    pub fn check_log(
+        &mut self,
+        slot: usize,
+        disk: &DiskImage,
+        trace: &mut Trace,
+        now_us: u64,
+    ) -> Result<(), Violation> {
+        let Ok(mut recovered) = recover(disk) else { return Ok(()) };
+        if !recovered.gaps.is_empty() {
+            let (gaps, segments) = (&recovered.gaps, &recovered.segments);
+            trace.log(Level::Faults, now_us, || {
+                format!("the log of member {slot} has {gaps:?} in {segments:?}")
+            });
+        }
+        let Some(group) = recovered.groups.get_mut(&GroupId(1)) else { return Ok(()) };
+        if group.state.is_corrupt || !group.missing.is_empty() {
+            // The member will repair its log from the others.
+            return Ok(());
+        }
+        let state = group.state.hard_state;
+        // Everything in a checkpoint was committed, whatever the hard state says.
+        let applied = disk.newest_meta().map_or(0, |meta| meta.applied_index);
+        let entries = group.entries.iter().map(|entry| DiskEntry {
+            index: entry.index,
+            term: entry.term,
+            kind: entry.kind,
+            data: entry.data.to_vec(),
+        });
+        let log = DiskLog {
+            term: state.term,
+            vote: state.vote,
+            commit: state.commit.max(applied),
+            entries: entries.collect(),
+        };
+        let first = log.entries.first().map_or(applied + 1, |entry| entry.index);
+        let last = log.entries.last().map_or(applied, |entry| entry.index.max(applied));
+        self.log_ends.insert(slot, (first, last));
+        self.raft_checker.on_disk(slot as u64, &log)
+    }
+
+    /// A member whose log ends before the most advanced member's log begins, if there is one.
+    pub fn left_behind(&self, members: &Members) -> Option<usize> {
+        let (first, _) = self.log_ends.values().max_by_key(|(_, last)| *last)?;
+        let is_behind = |(slot, (_, last)): &(&usize, &(u64, u64))| {
+            members.present().contains(slot) && last + 1 < *first
+        };
+        self.log_ends.iter().find(is_behind).map(|(slot, _)| *slot)
+    }
+
+    /// The numbers of checkpoints and of committed entries that were compared between members.
+    pub fn compared(&self) -> (usize, usize) {
+        (self.checkpoints.count(), self.raft_checker.committed_count())
+    }
+
+    /// Describes every member's Raft state, for a failure report.
+    pub fn describe(&self, members: &Members) -> String {
+        let describe = |(slot, member): (usize, &Member)| {
+            let status = member.raft_status();
+            let Some(status) = status else { return format!("member {slot} does not run") };
+            format!(
+                "member {slot} is {:?} of term {}, leader {:x}, log {} to {}, commit {}, \
+             applied {}, on disk {:?}, knows {:x?}",
+                status.role,
+                status.term.0,
+                status.leader.map_or(0, |leader| leader.0),
+                status.first.0,
+                status.last.index.0,
+                status.commit.0,
+                status.applied.0,
+                self.log_ends.get(&slot),
+                status.peers.iter().map(|peer| (peer.id.0, peer.matched.0)).collect::<Vec<_>>()
+            )
+        };
+        let described: Vec<String> = members.iter().enumerate().map(describe).collect();
+        described.join("; ")
+    }
+}
+
+/// Checks that a process started in a wiped directory is not accepted by the cluster.
+///
+/// # Errors
+/// It leads or serves clients.
+fn check_impostor(members: &Members, slot: usize, is_serving: bool) -> Result<(), Violation> {
+    if members[slot].standing != Standing::Impostor {
+        return Ok(());
+    }
+    let status = members[slot].raft_status();
+    if is_serving || status.is_some_and(|status| status.role == Role::Leader) {
+        let what = format!("member {slot} was wiped and then accepted under its old ID");
+        return Err(Violation::new("members", what));
+    }
+    Ok(())
+}
+
+/// Checks the membership at the end of a run.
+///
+/// # Errors
+/// See `check::members`.
+pub fn check_members(members: &Members, ledger: &Ledger) -> Result<(), Violation> {
+    let view = |slot: usize| {
+        let member = &members[slot];
+        let status = member.raft_status()?;
+        Some(View {
+            id: member.config.member_id,
+            voters: status.configuration.voters.iter().map(|voter| voter.0).collect(),
+            learners: status.configuration.learners.iter().map(|member| member.0).collect(),
+        })
+    };
+    let views: Vec<View> = members.present().iter().filter_map(|slot| view(*slot)).collect();
+    let others = (0..members.count()).filter(|slot| !members.present().contains(slot));
+    let others: Vec<View> = others.filter_map(view).collect();
+    ledger.check(&views, &others)
+}
+
+/// Checks that members whose newest checkpoints are at the same entry have equal checkpoints.
+///
+/// # Errors
+/// Two of them differ.
+pub fn check_convergence(members: &Members) -> Result<(), Violation> {
+    let metas: Vec<Meta> =
+        members.present().iter().filter_map(|slot| members[*slot].disk.newest_meta()).collect();
+    let differs = |one: &&Meta| {
+        metas.iter().any(|it| it.applied_index == one.applied_index && it.encode() != one.encode())
+    };
+    match metas.iter().find(differs) {
+        Some(meta) => {
+            let what = format!("the stores still differ at entry {}", meta.applied_index);
+            Err(Violation::new("replicas", what))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,87 @@
+//! Starts and ends the processes of simulated members.
+//!
+//! A process that ends is started again after a random delay, unless its member is permanently
+//! gone. What its disk keeps depends on whether it was killed or lost power.
+
+use super::network::Host;
+use super::process::Standing;
+use super::queue::Event;
+use super::sectors::Survival;
+use super::{World, cores};
+use crate::check::Violation;
+use crate::sim::clients::session::Phase;
+use crate::sim::coverage::Counter;
+use crate::sim::faults::latent;
+use crate::sim::trace::Level;
+
+/// Starts the member's process, unless it is running or permanently gone.
+pub(crate) fn start(world: &mut World, slot: usize) {
+    let member = &world.members[slot];
+    if member.process.is_some() || member.standing == Standing::Gone {
+        return;
+    }
+    let checked = world.checks.check_log(slot, &member.disk, &mut world.trace, world.now_us);
+    world.checks.report(checked);
+    let seed = world.random.bits();
+    let (now_us, member) = (world.now_us, &mut world.members[slot]);
+    world.starts += 1;
+    if let Err(refusal) = member.start(now_us, seed) {
+        if latent::is_expected_refusal(world, slot, &refusal) {
+            return latent::lose_member(world, slot, &refusal);
+        }
+        let what = format!("member {slot} does not start: {refusal}");
+        return world.checks.report(Err(Violation::new("world", what)));
+    }
+    let life = world.members[slot].life;
+    world.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {life}"));
+    cores::wake(world, slot, now_us + 1);
+}
+
+/// Schedules a restart of the member after a random delay.
+pub(crate) fn start_later(world: &mut World, slot: usize) {
+    // A clean stop may finish after the fault phase. The member then restarts promptly.
+    let is_soon = world.random.chance(800) || Phase::Faults < world.phase;
+    let after_us = match is_soon {
+        true => world.random.between(20_000, 1_000_000),
+        false => world.random.between(1_000_000, 6_000_000),
+    };
+    world.queue.push(world.now_us + after_us, Event::Starts { member: slot });
+}
+
+/// Kills the process. Completed writes stay readable, and a WAL write in flight may be partial.
+pub(crate) fn kill(world: &mut World, slot: usize) {
+    let Some(process) = &mut world.members[slot].process else { return };
+    world.coverage.add(Counter::Kill);
+    let in_flight: Vec<_> = process.wal_in_flight.iter().map(|write| write.segment).collect();
+    let permille = *world.random.pick(&[0, 500, 1_000]);
+    for segment in in_flight {
+        let file = world.members[slot].disk.segment_mut(segment);
+        file.lose_power(Survival::Each { permille }, &mut world.random);
+    }
+    end_process(world, slot, false);
+    start_later(world, slot);
+}
+
+/// Cuts a member's power, and schedules its restart.
+pub(crate) fn cut_power(world: &mut World, slot: usize) {
+    let survival = *world.random.pick(&world.plan.survivals);
+    world.coverage.add(Counter::PowerCut);
+    end_process(world, slot, true);
+    world.members[slot].disk.lose_power(survival, &mut world.random);
+    start_later(world, slot);
+}
+
+/// Ends a process and breaks its connections. If `is_silent`, the other ends notice only after
+/// a timeout.
+pub(crate) fn end_process(world: &mut World, slot: usize, is_silent: bool) {
+    let member = &mut world.members[slot];
+    member.has_power = !is_silent;
+    member.process = None;
+    for link in world.network.links_of(Host::Member(slot)) {
+        let after_us = match is_silent {
+            true => world.random.between(50_000, 4_000_000),
+            false => world.network.latency_us(),
+        };
+        world.queue.push(world.now_us + after_us, Event::Breaks { link });
+    }
+}
