@@ -2,22 +2,17 @@
 
 /// A sequence of pseudo-random numbers.
 #[derive(Clone, Debug)]
-pub struct Random {
-    state: u64,
-}
+pub struct Random(api::random::Random);
 
 impl Random {
     /// The sequence of a seed.
     pub fn new(seed: u64) -> Random {
-        Random { state: seed }
+        Random(api::random::Random::new(seed))
     }
 
     /// The next 64 bits.
     pub fn bits(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.bits()
     }
 
     /// Splits off an independent generator, which later draws from this one do not affect.
@@ -28,7 +23,7 @@ impl Random {
     /// A number in `from..to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         assert!(from < to);
-        from + self.bits() % (to - from)
+        from + self.0.below(to - from)
     }
 
     /// An index in `0..to`.
@@ -38,7 +33,7 @@ impl Random {
 
     /// True with a probability of `permille` in a thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
-        self.bits() % 1_000 < permille
+        self.0.below(1_000) < permille
     }
 
     /// A random element of `among`.
