@@ -9,7 +9,7 @@ use super::random::Random;
 
 /// The area that a seed concentrates on. Focused runs are shorter and have more of the faults and
 /// calls that their area needs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Focus {
     /// No focus: every setting is random
     #[default]
@@ -34,26 +34,6 @@ pub enum Focus {
     Members,
     /// Data directories restored from copies, and forced clusters
     Recovery,
-}
-
-impl Focus {
-    /// By its name on a command line.
-    pub fn of_name(name: &str) -> Option<Focus> {
-        match name {
-            "swarm" => Some(Focus::Swarm),
-            "duels" => Some(Focus::Duels),
-            "power" => Some(Focus::Power),
-            "leases" => Some(Focus::Leases),
-            "watches" => Some(Focus::Watches),
-            "rot" => Some(Focus::Rot),
-            "disk" => Some(Focus::Disk),
-            "decay" => Some(Focus::Decay),
-            "divergence" => Some(Focus::Divergence),
-            "members" => Some(Focus::Members),
-            "recovery" => Some(Focus::Recovery),
-            _ => None,
-        }
-    }
 }
 
 impl Plan {

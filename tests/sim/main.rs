@@ -2,28 +2,55 @@
 //! passed. `sim --help` lists the options.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use clap::Parser;
 use tests::sim::coverage::Coverage;
 use tests::sim::focus::Focus;
 use tests::sim::plan::Plan;
 use tests::sim::run::{Report, run};
 use tests::sim::trace::Level;
 
-/// What the command line says.
-#[derive(Clone, Debug)]
+/// Runs a simulated corestone cluster under random faults, and checks what its clients see.
+///
+/// A seed determines a whole run, so a failure can be replayed. The first seed that fails is
+/// printed with the command that replays it, and the exit status is 1.
+#[derive(Debug, Parser)]
+#[command(name = "sim")]
 struct Options {
-    seeds: std::ops::Range<u64>,
+    /// Run only this seed, and print its summary and trace
+    #[arg(long, value_name = "N", conflicts_with = "seeds")]
+    seed: Option<u64>,
+    /// Run the seeds from A up to, but not including, B
+    #[arg(long, value_name = "A..B", default_value = "0..100", value_parser = parse_seeds)]
+    seeds: Range<u64>,
+    /// Keep running consecutive seeds, from the first one selected, for this many hours
+    #[arg(long, value_name = "H")]
     hours: Option<f64>,
+    /// Number of initial members [default: 1, 3 or 5, depending on the seed]
+    #[arg(long, value_name = "M")]
     members: Option<usize>,
+    /// Number of seeds to run in parallel [default: one per core]
+    #[arg(long, value_name = "T")]
     threads: Option<usize>,
+    /// How much of a single seed's run to print
+    #[arg(long = "trace", value_enum, default_value_t)]
     level: Level,
+    /// Continue with the remaining seeds after one fails
+    #[arg(long = "keep-going")]
     is_keeping_going: bool,
+    /// Ignore violations from the checker with this name, such as "liveness"
+    #[arg(long, value_name = "CHECK")]
     except: Option<String>,
+    /// Benchmark the simulator: run one simulated minute of load without faults
+    #[arg(long = "steady")]
     is_steady: bool,
+    /// Bias the runs towards one area
+    #[arg(long, value_enum, default_value_t)]
     focus: Focus,
 }
 
@@ -46,13 +73,13 @@ thread_local! {
 }
 
 fn main() -> ExitCode {
-    let options = match parse(std::env::args().skip(1)) {
-        Ok(options) => options,
-        Err(message) => {
-            eprintln!("{message}");
-            return ExitCode::from(2);
-        }
-    };
+    let mut options = Options::parse();
+    if let Some(seed) = options.seed {
+        options.seeds = seed..seed + 1;
+    }
+    if options.hours.is_some() {
+        options.seeds.end = u64::MAX;
+    }
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         usual(panic);
@@ -181,63 +208,12 @@ fn cpu_s() -> f64 {
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
-    let mut options = Options {
-        seeds: 0..100,
-        hours: None,
-        members: None,
-        threads: None,
-        level: Level::Silent,
-        is_keeping_going: false,
-        except: None,
-        is_steady: false,
-        focus: Focus::default(),
-    };
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text} is no number"));
-        match word.as_str() {
-            "--seed" => {
-                let seed = number(&value()?)?;
-                options.seeds = seed..seed + 1;
-            }
-            "--seeds" => {
-                let text = value()?;
-                let (from, to) = text.split_once("..").ok_or("--seeds is A..B")?;
-                options.seeds = number(from)?..number(to)?;
-            }
-            "--hours" => {
-                let text = value()?;
-                let hours = text.parse().map_err(|_| format!("{text} is no number"))?;
-                options.hours = Some(hours);
-                options.seeds.end = u64::MAX;
-            }
-            "--members" => options.members = Some(number(&value()?)? as usize),
-            "--threads" => options.threads = Some(number(&value()?)? as usize),
-            "--trace" => {
-                options.level = match value()?.as_str() {
-                    "none" => Level::Silent,
-                    "faults" => Level::Faults,
-                    "calls" => Level::Calls,
-                    "all" => Level::All,
-                    other => return Err(format!("{other} is no level")),
-                }
-            }
-            "--keep-going" => options.is_keeping_going = true,
-            "--except" => options.except = Some(value()?),
-            "--steady" => options.is_steady = true,
-            "--focus" => {
-                let name = value()?;
-                let focus = Focus::of_name(&name);
-                options.focus = focus.ok_or_else(|| format!("{name} is no focus"))?;
-            }
-            other => {
-                return Err(format!("{other} is not known; see the head of tests/sim/main.rs"));
-            }
-        }
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let (from, to) = text.split_once("..").ok_or("expected a range such as 0..100")?;
+    let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
+    let seeds = number(from)?..number(to)?;
+    if seeds.is_empty() {
+        return Err("the range is empty".to_string());
     }
-    if options.seeds.is_empty() {
-        return Err("there are no seeds".to_string());
-    }
-    Ok(options)
+    Ok(seeds)
 }

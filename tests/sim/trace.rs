@@ -9,10 +9,11 @@ use std::fmt::Write as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How much of a run is logged. Each level includes the ones before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Level {
     /// Nothing
     #[default]
+    #[value(name = "none")]
     Silent,
     /// Faults, process starts and the members' own log lines
     Faults,
