@@ -1,126 +1,61 @@
-//! Checks the list of invariants in README.md: every invariant names at least one test, and every
-//! test that it names exists.
+//! Checks the list of invariants in README.md: every invariant names a test, every test that it
+//! names exists, and every test in this directory is named.
 
 use std::fs;
 use std::path::Path;
 
-const LAWS: &str = include_str!("../../docs/laws.md");
+const README: &str = include_str!("README.md");
 
-/// The pages, their sections, and how many rules each has.
-const PAGES: [(&str, &[(&str, usize)]); 3] = [
-    (
-        "Replication",
-        &[
-            ("leaves", 5),
-            ("reads", 3),
-            ("proposals", 4),
-            ("elections", 3),
-            ("membership", 6),
-            ("damage", 3),
-            ("cores", 1),
-        ],
-    ),
-    (
-        "Storage",
-        &[
-            ("wal", 8),
-            ("pages", 8),
-            ("map", 4),
-            ("versions", 6),
-            ("long", 4),
-            ("transfer", 2),
-            ("simulator", 1),
-        ],
-    ),
-    (
-        "Runtime",
-        &[("step", 2), ("cores", 3), ("uring", 2), ("portable", 3), ("memory", 2), ("standing", 4)],
-    ),
-];
+/// Finding fewer tests than this means that `listed_tests` no longer understands the page.
+const LISTED_TESTS_MIN: usize = 80;
 
-/// Fewer would mean that the search below no longer finds the names.
-const NAMES_COUNT_MIN: usize = 80;
+/// The (file, test) pairs in `text`. The test `*` stands for all tests of the file.
+fn listed_tests(text: &str) -> Vec<(&str, &str)> {
+    let pairs = text.split('`').filter_map(|quoted| quoted.split_once("::"));
+    pairs.filter(|(file, _)| file.ends_with(".rs")).collect()
+}
 
-/// The lines of a page: (rule, tests).
-fn lines(page: &str) -> Vec<(&'static str, &'static str)> {
-    let start = LAWS.find(&format!("\n## {page}\n")).expect("the page is there");
-    let page = LAWS[start + 4..].split("\n## ").next().unwrap_or_default();
-    let cells = page.lines().filter(|line| line.starts_with("| ")).skip(1);
-    let cells = cells.map(|line| {
-        let cells: Vec<&str> = line.split(" | ").collect();
-        let [rule, _, tests] = cells[..] else { panic!("not three cells: {line}") };
-        (rule.trim_start_matches("| "), tests.trim_end_matches(" |"))
-    });
-    cells.collect()
+/// The names of the tests in a file, whose path is relative to the repository's root. A suite that
+/// runs against several programs or drivers lists its tests in a macro, so all its functions count.
+fn tests_in(file: &str) -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let text = fs::read_to_string(root.join(file)).unwrap_or_default();
+    let has_test_macro = text.contains("macro_rules!") && text.contains("#[test]");
+    let is_suite = has_test_macro || text.contains("\non_both_drivers! {");
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
+    let tests = lines.windows(2).filter(|pair| is_suite || pair[0] == "#[test]");
+    let names = tests.filter_map(|pair| pair[1].strip_prefix("fn ")?.split('(').next());
+    names.map(str::to_string).collect()
 }
 
 #[test]
-fn every_rule_has_one_line_with_tests_or_a_reason() {
-    for (page, sections) in PAGES {
-        let lines = lines(page);
-        let rules = sections.iter().flat_map(|(section, count)| {
-            (1..=*count).map(move |number| format!("{section} {number}"))
-        });
-        let rules: Vec<String> = rules.collect();
-        let listed: Vec<&str> = lines.iter().map(|(rule, _)| *rule).collect();
-        assert_eq!(listed, rules, "{page}");
-        for (rule, tests) in lines {
-            let reasons = ["not built yet: ", "decided: ", "measured, not tested: "];
-            let has_reason = reasons.iter().any(|reason| tests.starts_with(reason));
-            assert!(tests.contains("::") || has_reason, "{page} {rule}: {tests}");
-        }
+fn every_invariant_names_a_test() {
+    for invariant in README.split("\n- ").skip(1) {
+        assert!(!listed_tests(invariant).is_empty(), "no test is named for: {invariant}");
     }
-}
-
-/// Whether a file has a test of that name, or of that beginning if it ends in a star. Suites that
-/// run on several programs list their tests in a macro.
-fn has_test(file: &str, name: &str) -> bool {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let Ok(text) = fs::read_to_string(root.join(file)) else { return false };
-    let wanted = match name.strip_suffix('*') {
-        Some(beginning) => format!("fn {beginning}"),
-        None => format!("fn {name}("),
-    };
-    let is_list = text.contains("macro_rules!") && text.contains("#[test]");
-    let is_suite = is_list || text.contains("\non_both_drivers! {");
-    let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let places = lines.iter().enumerate().filter(|(_, line)| line.starts_with(&wanted));
-    let mut places = places.map(|(number, _)| number);
-    places.any(|number| is_suite || number.checked_sub(1).is_some_and(|it| lines[it] == "#[test]"))
 }
 
 #[test]
 fn every_test_that_is_named_exists() {
-    let named = LAWS.split('`').filter_map(|quoted| quoted.split_once("::"));
-    let named: Vec<_> = named.filter(|(file, _)| file.ends_with(".rs")).collect();
-    assert!(NAMES_COUNT_MIN <= named.len(), "only {} names were found", named.len());
-    let missing: Vec<_> = named.iter().filter(|(file, name)| !has_test(file, name)).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+    let listed = listed_tests(README);
+    assert!(LISTED_TESTS_MIN <= listed.len(), "only {} tests were found", listed.len());
+    let exists = |file, name| tests_in(file).iter().any(|test| name == "*" || test == name);
+    let missing: Vec<_> = listed.iter().filter(|(file, name)| !exists(file, *name)).collect();
+    assert!(missing.is_empty(), "tests/invariants/README.md names unknown tests: {missing:#?}");
 }
 
 #[test]
 fn every_test_here_is_named() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("invariants");
-    for file in fs::read_dir(folder).expect("it is there") {
-        let path = file.expect("it is there").path();
-        let text = fs::read_to_string(&path).expect("it is text");
-        let file = path.file_name().and_then(|name| name.to_str()).expect("it has a name");
-        for line in text.lines().map(str::trim) {
-            let Some(name) = line.strip_prefix("fn ").and_then(|rest| rest.split('(').next())
-            else {
-                continue;
-            };
-            let pages = ["replication_", "storage_", "runtime_"];
-            if !pages.iter().any(|page| name.starts_with(page)) {
-                continue;
-            }
-            let is_named = LAWS.split('`').any(|quoted| {
-                let Some((known, named)) = quoted.split_once("::") else { return false };
-                let covers = |beginning: &str| name.starts_with(beginning);
-                known == format!("tests/invariants/{file}")
-                    && (named == name || named.strip_suffix('*').is_some_and(covers))
-            });
-            assert!(is_named, "{file}: {name}");
+    let listed = listed_tests(README);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("invariants");
+    for entry in fs::read_dir(directory).unwrap() {
+        let file = format!("tests/invariants/{}", entry.unwrap().file_name().display());
+        if file == file!() || listed.contains(&(&file, "*")) {
+            continue;
+        }
+        for test in tests_in(&file) {
+            let is_listed = listed.contains(&(&file, &test));
+            assert!(is_listed, "add {file}::{test} to tests/invariants/README.md");
         }
     }
 }
