@@ -314,7 +314,7 @@ fn a_leader_that_removed_itself_runs_until_another_member_knows() {
     group.run_until("the follower leads alone", |group| {
         group.leader() == Some(follower) && voters(group, follower).len() == 1
     });
-    group.run_until("who was removed ends", |group| group.member(leader).has_exited);
+    group.run_until("the removed member exits", |group| group.member(leader).has_exited);
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn a_removal_is_announced_only_once_it_is_durable() {
     group.run_until("the follower leads alone", |group| {
         group.leader() == Some(follower) && voters(group, follower) == 1
     });
-    group.run_until("who was removed ends", |group| group.member(leader).has_exited);
+    group.run_until("the removed member exits", |group| group.member(leader).has_exited);
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_connected_member_is_not_removed_while_another_is_down() {
     let leader = group.leader().expect("two of three have one");
     let other = (0..3).find(|slot| ![away, leader].contains(slot)).expect("three");
     assert_eq!(refusal(&mut group, &remove(other)).as_deref(), Some(UNHEALTHY));
-    assert_eq!(refusal(&mut group, &remove(away)), None, "who is away may go");
+    assert_eq!(refusal(&mut group, &remove(away)), None, "a member that is down may be removed");
 }
 
 /// Tools that retry an addition after a lost response rely on etcd's "already exists" error.

@@ -13,8 +13,8 @@ use raft::Role;
 use shard::effect::LogLevel;
 
 use super::membership::Members;
-use super::process::Standing;
 use super::process::Member;
+use super::process::Standing;
 use super::storage::DiskImage;
 use crate::check::bounds::Bound;
 use crate::check::log_lines::Cause;

@@ -62,12 +62,12 @@ struct Channel {
 }
 
 /// Steps a core, if this is still its scheduled time, and performs the effects.
-pub(crate) fn step(world: &mut World, slot: usize, life: u64, number: usize) {
+pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usize) {
     let now_us = world.now_us;
     let member = &mut world.members[slot];
     let local_us = member.clock.local_us(now_us);
     let clock = member.clock;
-    let Some(process) = member.alive(life) else { return };
+    let Some(process) = member.alive(generation) else { return };
     let paused_until_us = process.paused_until_us;
     let core = &mut process.cores[number];
     if core.step_us != Some(now_us) {
@@ -94,15 +94,15 @@ pub(crate) fn step(world: &mut World, slot: usize, life: u64, number: usize) {
     let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
     core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
     let consecutive_steps = core.consecutive_steps;
-    let who = (number as u64) << 48 | (slot as u64) << 32;
-    let place = who | (inputs as u64) << 16 | effects.len() as u64;
-    world.trace.mix(now_us, 1, place, &[]);
+    let core_id = (number as u64) << 48 | (slot as u64) << 32;
+    let summary = core_id | (inputs as u64) << 16 | effects.len() as u64;
+    world.trace.mix(now_us, 1, summary, &[]);
     world.checks.check_bound(slot, Bound::Effects, effects.len());
     world.checks.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
     for effect in effects.drain(..) {
-        effects::submit(world, slot, life, number, effect);
+        effects::submit(world, slot, generation, number, effect);
     }
-    if let Some(process) = world.members[slot].alive(life) {
+    if let Some(process) = world.members[slot].alive(generation) {
         process.cores[number].effects.list = effects;
     }
     if steps_again {
@@ -120,12 +120,12 @@ pub(crate) fn wake(world: &mut World, slot: usize, at_us: u64) {
 }
 
 fn wake_core(world: &mut World, slot: usize, number: usize, at_us: u64) {
-    let life = world.members[slot].life;
+    let generation = world.members[slot].generation;
     let Some(process) = &mut world.members[slot].process else { return };
     let core = &mut process.cores[number];
     if core.step_us.is_none_or(|step_us| at_us < step_us) {
         core.step_us = Some(at_us);
-        world.queue.push(at_us, Event::Step { member: slot, life, core: number });
+        world.queue.push(at_us, Event::Step { member: slot, generation, core: number });
     }
 }
 
@@ -175,9 +175,9 @@ pub(crate) fn deliver_transmitted(
     }
 }
 
-/// Like `deliver`, but drops the input if the process numbered `life` has ended.
-pub(crate) fn deliver_if_alive(world: &mut World, slot: usize, life: u64, input: Input) {
-    if world.members[slot].alive(life).is_some() {
+/// Like `deliver`, but drops the input if the process numbered `generation` has ended.
+pub(crate) fn deliver_if_alive(world: &mut World, slot: usize, generation: u64, input: Input) {
+    if world.members[slot].alive(generation).is_some() {
         deliver(world, slot, input);
     }
 }
@@ -213,7 +213,7 @@ pub(crate) fn forward(
         true => world.random.between(1, BUSY_US_MAX),
         false => world.random.between(1, STEP_US),
     };
-    let (now_us, life) = (world.now_us, world.members[slot].life);
+    let (now_us, generation) = (world.now_us, world.members[slot].generation);
     let to = usize::from(to.0);
     let process = world.members[slot].process_mut();
     assert!(from != to && to < process.cores.len());
@@ -221,12 +221,12 @@ pub(crate) fn forward(
     channel.messages.push_back(message);
     channel.last_us = channel.last_us.max(now_us + delay_us);
     let at_us = channel.last_us;
-    world.queue.push(at_us, Event::Forwarded { member: slot, life, from, to });
+    world.queue.push(at_us, Event::Forwarded { member: slot, generation, from, to });
 }
 
 /// Delivers the oldest message in flight between two cores.
-pub(crate) fn end_forward(world: &mut World, slot: usize, life: u64, from: usize, to: usize) {
-    let Some(process) = world.members[slot].alive(life) else { return };
+pub(crate) fn end_forward(world: &mut World, slot: usize, generation: u64, from: usize, to: usize) {
+    let Some(process) = world.members[slot].alive(generation) else { return };
     let channel = process.mesh.channels.get_mut(&(from, to));
     let message = channel.and_then(|channel| channel.messages.pop_front()).expect("it was sent");
     let from = CoreId(from as u16);

@@ -23,7 +23,7 @@ use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
 
 /// Starts a disk effect, and schedules its completion if it has one.
-pub(crate) fn submit(world: &mut World, slot: usize, life: u64, effect: Effect) {
+pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, effect: Effect) {
     if world.members[slot].is_disk_failing {
         return fail_disk(world, slot, effect);
     }
@@ -34,7 +34,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, effect: Effect) 
     let member = slot;
     let disk = &mut world.members[slot].disk;
     let event = match effect {
-        Effect::WalWrite(write) => return write_wal(world, slot, life, write),
+        Effect::WalWrite(write) => return write_wal(world, slot, generation, write),
         Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
             let fresh_size_bytes = match origin {
                 SegmentOrigin::Fresh => size_bytes,
@@ -44,7 +44,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, effect: Effect) 
                     0
                 }
             };
-            Event::SegmentReady { member, life, segment, fresh_size_bytes }
+            Event::SegmentReady { member, generation, segment, fresh_size_bytes }
         }
         Effect::WalSegmentDelete { segment } => {
             world.coverage.add(Counter::SegmentDeleted);
@@ -53,20 +53,20 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, effect: Effect) 
         Effect::PageWrite { first, bytes } => {
             return write_pages(world, slot, PageWrite { first: PageNumber(first), bytes });
         }
-        Effect::PageSync { interval } => Event::PagesSynced { member, life, interval },
+        Effect::PageSync { interval } => Event::PagesSynced { member, generation, interval },
         Effect::MetaWrite { interval, slot: place, bytes } => {
             // Stores that are made to diverge are compared only at the end.
             if !world.plan.has(FaultKind::Divergence) {
                 world.checks.on_meta_page(slot, interval, place, &bytes);
             }
             write_pages(world, slot, PageWrite { first: PageNumber(place), bytes });
-            Event::MetaSynced { member, life, interval }
+            Event::MetaSynced { member, generation, interval }
         }
         Effect::StagingWrite { first, bytes, .. } => {
             return disk.staging_mut().write(first * PAGE_SIZE_BYTES as u64, &bytes);
         }
         Effect::CheckInstallSpace { .. } => return,
-        Effect::StagingSync { number } => Event::StagingSynced { member, life, number },
+        Effect::StagingSync { number } => Event::StagingSynced { member, generation, number },
         Effect::PagesInstall { runs, .. } => {
             let Ok(writes) = disk.install(&runs) else {
                 let effect = Effect::PagesInstall { runs, checkpoint_pages: None };
@@ -75,8 +75,8 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, effect: Effect) 
             for write in writes {
                 world.members[slot].on_pages_written(&write, &mut world.random);
             }
-            maybe_cut_power_during_install(world, slot, life);
-            Event::PagesInstalled { member, life }
+            maybe_cut_power_during_install(world, slot, generation);
+            Event::PagesInstalled { member, generation }
         }
         Effect::StagingDiscard => return disk.discard_staging(),
         Effect::PunchHole { first, pages } => {
@@ -108,16 +108,16 @@ fn needs_space(world: &mut World, slot: usize, effect: &Effect) -> bool {
 
 /// Completes a disk operation and reports it to the process.
 pub(crate) fn complete(world: &mut World, event: Event) {
-    let (slot, life) = match &event {
-        Event::WalSynced { member, life }
-        | Event::SegmentReady { member, life, .. }
-        | Event::PagesSynced { member, life, .. }
-        | Event::MetaSynced { member, life, .. }
-        | Event::StagingSynced { member, life, .. }
-        | Event::PagesInstalled { member, life } => (*member, *life),
+    let (slot, generation) = match &event {
+        Event::WalSynced { member, generation }
+        | Event::SegmentReady { member, generation, .. }
+        | Event::PagesSynced { member, generation, .. }
+        | Event::MetaSynced { member, generation, .. }
+        | Event::StagingSynced { member, generation, .. }
+        | Event::PagesInstalled { member, generation } => (*member, *generation),
         other => unreachable!("{other:?} is not a disk completion"),
     };
-    let Some(process) = world.members[slot].alive(life) else { return };
+    let Some(process) = world.members[slot].alive(generation) else { return };
     let synced = match event {
         Event::WalSynced { .. } => process.wal_in_flight.pop_front(),
         _ => None,
@@ -169,16 +169,16 @@ pub(crate) fn complete(world: &mut World, event: Event) {
 }
 
 /// Sometimes cuts the power during a snapshot install, which overwrites live pages.
-fn maybe_cut_power_during_install(world: &mut World, slot: usize, life: u64) {
+fn maybe_cut_power_during_install(world: &mut World, slot: usize, generation: u64) {
     let may_fall = world.phase == Phase::Faults && world.plan.has(FaultKind::PowerCut);
     if may_fall && world.random.chance(INSTALL_POWER_CUT_PERMILLE) {
         let (_, most_us) = world.plan.sync_us;
         let at_us = world.now_us + world.random.between(0, 2 * most_us);
-        world.queue.push(at_us, Event::PowerCut { member: slot, life });
+        world.queue.push(at_us, Event::PowerCut { member: slot, generation });
     }
 }
 
-fn write_wal(world: &mut World, slot: usize, life: u64, write: WalWrite) {
+fn write_wal(world: &mut World, slot: usize, generation: u64, write: WalWrite) {
     let member = &mut world.members[slot];
     let is_head = write.offset_bytes == 0;
     let file = member.disk.segment_mut(write.segment);
@@ -193,12 +193,12 @@ fn write_wal(world: &mut World, slot: usize, life: u64, write: WalWrite) {
     let sync_us = sync_us(world, slot) + extra_us;
     if std::mem::take(&mut world.members[slot].loses_power_in_next_write) {
         let at_us = world.now_us + world.random.between(0, sync_us.max(1));
-        world.queue.push(at_us, Event::PowerCut { member: slot, life });
+        world.queue.push(at_us, Event::PowerCut { member: slot, generation });
     }
     if is_head && std::mem::take(&mut world.members[slot].loses_power_after_segment_head) {
         world.members[slot].loses_power_in_next_write = true;
     }
-    let synced = Event::WalSynced { member: slot, life };
+    let synced = Event::WalSynced { member: slot, generation };
     world.queue.push(world.now_us + sync_us, synced);
 }
 

@@ -13,8 +13,8 @@ use crate::sim::member::password_outcome;
 use crate::sim::trace::Level;
 
 /// Performs one effect of a step.
-pub(crate) fn submit(world: &mut World, slot: usize, life: u64, core: usize, effect: Effect) {
-    if world.members[slot].alive(life).is_none() {
+pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usize, effect: Effect) {
+    if world.members[slot].alive(generation).is_none() {
         // An earlier effect of the step ended the process.
         return;
     }
@@ -25,7 +25,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, core: usize, eff
         Effect::Close { connection } => links::close(world, slot, connection),
         Effect::Dial { dial, url } => {
             let at_us = world.now_us + 2 * world.network.latency_us();
-            let ends = Event::DialEnds { member: slot, life, dial, url };
+            let ends = Event::DialEnds { member: slot, generation, dial, url };
             world.queue.push(at_us, ends);
         }
         Effect::Log { level, message, fields, .. } => log(world, slot, level, &message, &fields),
@@ -75,7 +75,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, life: u64, core: usize, eff
             world.checks.report(Err(Violation::new("world", what)));
         }
         Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
-        disk => disk_io::submit(world, slot, life, disk),
+        disk => disk_io::submit(world, slot, generation, disk),
     }
 }
 

@@ -32,8 +32,8 @@ pub(crate) fn start(world: &mut World, slot: usize) {
         let what = format!("member {slot} does not start: {refusal}");
         return world.checks.report(Err(Violation::new("world", what)));
     }
-    let life = world.members[slot].life;
-    world.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {life}"));
+    let generation = world.members[slot].generation;
+    world.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {generation}"));
     cores::wake(world, slot, now_us + 1);
 }
 

@@ -172,11 +172,11 @@ pub(crate) fn register(world: &mut World, ends: [End; 2]) -> LinkId {
 pub(crate) fn end_dial(
     world: &mut World,
     slot: usize,
-    life: u64,
+    generation: u64,
     dial: shard::input::DialId,
     url: &str,
 ) {
-    if world.members[slot].alive(life).is_none() {
+    if world.members[slot].alive(generation).is_none() {
         return;
     }
     let Some(target) = world.members.slot_at(url) else {
@@ -189,7 +189,7 @@ pub(crate) fn end_dial(
         || !world.members[target].has_power;
     if is_silent {
         let at_us = world.now_us + shard::limits::DIAL_TIMEOUT_US / 2;
-        return world.queue.push(at_us, Event::DialFails { member: slot, life, dial });
+        return world.queue.push(at_us, Event::DialFails { member: slot, generation, dial });
     }
     if world.members[target].process.is_none() {
         let failure = DialFailure::Refused;

@@ -131,9 +131,9 @@ impl World {
 
     fn dispatch(&mut self, at_us: u64, event: Event) {
         match event {
-            Event::Step { member, life, core } => cores::step(self, member, life, core),
-            Event::Forwarded { member, life, from, to } => {
-                cores::end_forward(self, member, life, from, to);
+            Event::Step { member, generation, core } => cores::step(self, member, generation, core),
+            Event::Forwarded { member, generation, from, to } => {
+                cores::end_forward(self, member, generation, from, to);
             }
             Event::Arrives { link, from_end } => links::arrive(self, link, from_end),
             Event::Breaks { link } => links::break_link(self, link),
@@ -142,19 +142,24 @@ impl World {
                     links::break_link(self, link);
                 }
             }
-            Event::DialEnds { member, life, dial, url } => {
-                links::end_dial(self, member, life, dial, &url);
+            Event::DialEnds { member, generation, dial, url } => {
+                links::end_dial(self, member, generation, dial, &url);
             }
-            Event::DialFails { member, life, dial } => {
+            Event::DialFails { member, generation, dial } => {
                 let failure = DialFailure::Unreachable;
-                cores::deliver_if_alive(self, member, life, Input::DialFailed { dial, failure });
+                cores::deliver_if_alive(
+                    self,
+                    member,
+                    generation,
+                    Input::DialFailed { dial, failure },
+                );
             }
             Event::Client { client } => client_io::on_timer(self, client),
             Event::ConnectEnds { client, member, attempt } => {
                 client_io::end_connect(self, client, member, attempt);
             }
-            Event::PowerCut { member, life } => {
-                if self.members[member].alive(life).is_some() {
+            Event::PowerCut { member, generation } => {
+                if self.members[member].alive(generation).is_some() {
                     self.trace.log(Level::Faults, at_us, || format!("member {member} loses power"));
                     lifecycle::cut_power(self, member);
                 }

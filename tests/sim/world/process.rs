@@ -52,7 +52,7 @@ pub struct Member {
     pub process: Option<Process>,
     /// The number of processes started so far. Events carry it, so that those of an earlier process
     /// are dropped.
-    pub life: u64,
+    pub generation: u64,
     /// Without power, dials to the member time out instead of being refused.
     pub has_power: bool,
     /// (extra latency of every sync, time at which that ends).
@@ -122,7 +122,7 @@ impl Member {
             disk: DiskImage::default(),
             clock: Clock::new(now_us, random.between(1, 1 << 40), rate),
             process: None,
-            life: 0,
+            generation: 0,
             has_power: true,
             slow_disk: (0, 0),
             slow_wal: (0, 0),
@@ -141,7 +141,7 @@ impl Member {
     /// The shard refuses to start.
     pub fn start(&mut self, now_us: u64, seed: u64) -> Result<(), StartError> {
         assert!(self.process.is_none());
-        self.life += 1;
+        self.generation += 1;
         self.is_leading = false;
         self.has_power = true;
         self.is_disk_failing = false;
@@ -195,9 +195,9 @@ impl Member {
         self.misdirection.on_write(write, file_pages, random);
     }
 
-    /// The running process, if it is the one numbered `life`.
-    pub fn alive(&mut self, life: u64) -> Option<&mut Process> {
-        if self.life != life {
+    /// The running process, if it is the one numbered `generation`.
+    pub fn alive(&mut self, generation: u64) -> Option<&mut Process> {
+        if self.generation != generation {
             return None;
         }
         self.process.as_mut()

@@ -13,61 +13,61 @@ use shard::input::DialId;
 use super::network::LinkId;
 use crate::sim::faults::targeted::Action;
 
-/// A scheduled event. One that carries a `life` is ignored if that process has ended.
+/// A scheduled event. One with a `generation` is ignored if that process has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Event {
     Step {
         member: usize,
-        life: u64,
+        generation: u64,
         core: usize,
     },
     /// The oldest message from one core to another arrives.
     Forwarded {
         member: usize,
-        life: u64,
+        generation: u64,
         from: usize,
         to: usize,
     },
     WalSynced {
         member: usize,
-        life: u64,
+        generation: u64,
     },
     /// `fresh_size_bytes` is 0 for a file that was renamed.
     SegmentReady {
         member: usize,
-        life: u64,
+        generation: u64,
         segment: SegmentId,
         fresh_size_bytes: u64,
     },
     PagesSynced {
         member: usize,
-        life: u64,
+        generation: u64,
         interval: u64,
     },
     MetaSynced {
         member: usize,
-        life: u64,
+        generation: u64,
         interval: u64,
     },
     StagingSynced {
         member: usize,
-        life: u64,
+        generation: u64,
         number: u64,
     },
     PagesInstalled {
         member: usize,
-        life: u64,
+        generation: u64,
     },
     DialEnds {
         member: usize,
-        life: u64,
+        generation: u64,
         dial: DialId,
         url: String,
     },
     DialFails {
         member: usize,
-        life: u64,
+        generation: u64,
         dial: DialId,
     },
     /// Bytes of one direction of a link may have arrived.
@@ -94,7 +94,7 @@ pub enum Event {
     },
     PowerCut {
         member: usize,
-        life: u64,
+        generation: u64,
     },
     Starts {
         member: usize,
@@ -133,7 +133,7 @@ pub struct Queue {
 #[derive(Clone, Copy, Debug)]
 struct CoreOf {
     member: usize,
-    life: u64,
+    generation: u64,
     core: usize,
 }
 
@@ -142,8 +142,8 @@ impl Queue {
     pub fn push(&mut self, at_us: u64, event: Event) {
         self.pushed += 1;
         let position = (at_us, self.pushed);
-        if let Event::Step { member, life, core } = event {
-            return self.push_step(position, CoreOf { member, life, core });
+        if let Event::Step { member, generation, core } = event {
+            return self.push_step(position, CoreOf { member, generation, core });
         }
         let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
@@ -171,8 +171,8 @@ impl Queue {
         if let Some((number, (position, _))) = step
             && first.is_none_or(|first| *position < first)
         {
-            let ((at_us, _), CoreOf { member, life, core }) = self.steps.swap_remove(number);
-            return Some((at_us, Event::Step { member, life, core }));
+            let ((at_us, _), CoreOf { member, generation, core }) = self.steps.swap_remove(number);
+            return Some((at_us, Event::Step { member, generation, core }));
         }
         let Reverse(((at_us, _), slot)) = self.heap.pop()?;
         self.free.push(slot);
@@ -200,7 +200,7 @@ mod tests {
     fn steps_are_ordered_with_other_events_and_unique_per_core() {
         let mut queue = Queue::default();
         let client = |client| Event::Client { client };
-        let step = |member, life, core| Event::Step { member, life, core };
+        let step = |member, generation, core| Event::Step { member, generation, core };
         queue.push(5, step(0, 1, 0));
         queue.push(5, client(1));
         queue.push(9, step(1, 1, 0));
