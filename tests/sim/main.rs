@@ -182,8 +182,8 @@ fn command(seed: u64, members: usize, focus: Focus) -> String {
         focus => format!(" --focus {focus:?}").to_lowercase(),
     };
     format!(
-        "cargo run --release -p corestone-tests --bin sim -- --seed {seed} --members {members}{focus} \
-         --trace faults"
+        "cargo run --release -p corestone-tests --bin sim -- --seed {seed} \
+         --members {members}{focus} --trace faults"
     )
 }
 

@@ -57,7 +57,7 @@ impl Misdirection {
         self.next = if is_meta { MisdirectNext::MetaPage } else { MisdirectNext::AnyPage };
     }
 
-    /// Called for each write to a file of `file_pages` pages. Records a fault if the write was marked.
+    /// Called for each write to a file of `file_pages` pages. Records a fault if it was marked.
     pub fn on_write(&mut self, write: &PageWrite, file_pages: u64, random: &mut Random) {
         match self.next {
             MisdirectNext::AnyPage => {}

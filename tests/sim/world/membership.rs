@@ -89,7 +89,8 @@ impl Members {
     /// The slot of member `id`, if the invariants in the module header allow wiping it.
     fn wipeable(&self, id: u64, expected: &[u64]) -> Option<usize> {
         let slot = self.all.iter().rposition(|member| member.config.member_id == id)?;
-        if matches!(&self.all[slot].config.origin, MemberOrigin::Initial { members } if members.len() < 2)
+        if let MemberOrigin::Initial { members } = &self.all[slot].config.origin
+            && members.len() < 2
         {
             // With no peers in its flags it would bootstrap a cluster of its own, as etcd does.
             return None;
