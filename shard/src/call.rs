@@ -1,8 +1,12 @@
-//! What cores of one member say to each other, and the front of a core to its own replica: calls
-//! to the owner of a group, answers and watch events back. To the driver a message is opaque.
+//! The messages between the session layer and the replica, and between the cores of a member. Calls
+//! go to the core that owns the keyspace, and responses and watch events come back. The driver
+//! carries these messages without interpreting them.
 //!
-//! Invariants: a call names where its answer goes; every call but the watch and stream notices gets
-//! exactly one answer; progress travels behind the events it covers, in the same queue.
+//! Invariants:
+//! - Every call carries the [`Origin`] to which its response is sent.
+//! - Every call gets exactly one response, except the calls that manage watches or abandon other
+//!   calls.
+//! - A progress notice follows the events that it covers, in the same queue.
 
 mod auth;
 
@@ -17,45 +21,50 @@ use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::input::{ConnectionId, CoreId};
 
-/// One message between a front and a replica.
+/// A message between a session layer and a replica, or between two cores.
 #[derive(Debug)]
 pub enum Message {
-    /// To the owner of the group: do something.
+    /// A request to the core that owns the keyspace.
     Call(Origin, Call),
-    /// Back to the front: what came of it.
+    /// The response to a call.
     Response(CallResponse),
-    /// The same of a put that has nothing to tell but its revision.
+    /// The compact response to a put that returns only its revision.
     Put(PutAck),
-    /// Back to the front: events of watches.
+    /// Watch events for a session layer.
     Events(Box<WatchBatch>),
-    /// Back to the front: something about a watch that is not an event.
+    /// A watch notification other than events, for a session layer.
     Watch(WatchNotice),
-    /// To every other front: what is known of the leader has changed.
+    /// The leader state has changed. The owner sends this to the other cores of its keyspace.
     Leader(LeaderState),
-    /// To the same fronts, once: the budget that they share with the owner of their keyspace.
+    /// The keyspace's shared memory budget. The owner sends this once to the other cores of its
+    /// keyspace.
     Budget(MemoryBudget),
-    /// From the owner of the default keyspace to those of the others: its members may be others now.
+    /// The default keyspace's members may have changed. Its owner sends this to the owners of the
+    /// named keyspaces.
     MembersChanged {
-        /// This one is none of them any more.
+        /// Whether this member was removed.
         is_removed: bool,
         /// The default keyspace's cluster version.
         cluster_version: ClusterVersion,
     },
-    /// From the owner of the default keyspace to those of the others: authentication was turned on or off.
+    /// Authentication was turned on or off in the default keyspace. Its owner sends this to the
+    /// owners of the named keyspaces.
     DefaultAuth {
-        /// It is on.
+        /// Whether authentication is now on.
         is_enabled: bool,
     },
-    /// Back to the owner of the default keyspace: the members of another one, by its core.
+    /// A named keyspace's core and member IDs, sent to the owner of the default keyspace.
     KeyspaceMembers(CoreId, Vec<u64>),
-    /// The same way: this member is no longer needed by that group either.
+    /// The named keyspace on this core no longer needs this removed member. Sent to the owner of
+    /// the default keyspace.
     LeftGroup(CoreId),
-    /// The same way, the last word of a core without a keyspace: it asks for nothing more.
+    /// A core without a keyspace has stopped and will make no more calls. Sent to the owner of the
+    /// default keyspace.
     Stopped,
 }
 
 impl Message {
-    /// An answer on its way to the front.
+    /// Builds the response message for `outcome`, in the compact form if possible.
     #[inline]
     pub fn response(origin: Origin, raft_term: u64, outcome: Outcome) -> Message {
         match outcome {
@@ -72,154 +81,158 @@ impl Message {
     }
 }
 
-/// A message is copied a few times on its way; a larger one would take a call for each.
+/// A message is moved several times on its way. Above this size each move would call `memcpy`.
 const MESSAGE_SIZE_BYTES_MAX: usize = 128;
 const _: () = assert!(size_of::<Message>() <= MESSAGE_SIZE_BYTES_MAX);
 
-/// What the owner of the keyspace knows of the leader.
+/// What the keyspace's owner knows about the leader and the replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderState {
-    /// Whether one is known.
+    /// Whether a leader is known.
     pub has_leader: bool,
-    /// Raft term.
+    /// The Raft term.
     pub raft_term: u64,
-    /// Store revision at the time.
+    /// The store's revision when this was sent.
     pub revision: i64,
     /// The keyspace's cluster version.
     pub cluster_version: ClusterVersion,
-    /// This member is a learner: it answers little.
+    /// Whether this member is a learner, which serves only a few kinds of calls.
     pub is_learner: bool,
 }
 
-/// Where an answer goes.
+/// Identifies the request that a response belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     /// The core that holds the connection.
     pub core: CoreId,
     /// The connection.
     pub connection: ConnectionId,
-    /// HTTP/2 stream, or request id of the binary protocol.
+    /// The HTTP/2 stream ID, or the request ID in the binary protocol or HTTP/1.
     pub stream: u64,
 }
 
-/// What a front asks of a replica.
+/// A request from the session layer to a replica.
 #[derive(Debug)]
 pub enum Call {
-    /// Replicate this encoded command; its proposal id is stamped by the replica.
+    /// Replicate and apply a command. The replica fills in its proposal ID.
     Propose {
-        /// Bytes of `engine::command`, with an empty proposal id.
+        /// The command in `engine::command` encoding, with an empty proposal ID.
         command: BytesMut,
-        /// What the proposal is, for quota and waiting rules.
+        /// Determines the quota check and when the response is sent.
         class: ProposalClass,
     },
-    /// A range read.
+    /// Read a range of keys.
     Range(OwnedRange),
-    /// A transaction without writes: an encoded `Txn` command, read only.
+    /// Run a read-only transaction.
     ReadTxn {
-        /// Bytes of `engine::command`.
+        /// A `Txn` command in `engine::command` encoding.
         command: Vec<u8>,
-        /// All its ranges are serializable.
+        /// Whether all its ranges are serializable.
         serializable: bool,
     },
-    /// A keep-alive of a lease.
+    /// Renew a lease.
     LeaseKeepAlive {
         /// The lease.
         id: i64,
     },
-    /// Remaining time of a lease.
+    /// Get a lease's remaining time.
     LeaseTimeToLive {
         /// The lease.
         id: i64,
-        /// List its keys.
+        /// Whether to list the attached keys.
         keys: bool,
     },
-    /// All leases.
+    /// List all leases.
     LeaseLeases,
-    /// Status of this member.
+    /// Get this member's status.
     Status,
-    /// Give free space back. Freed pages are reused and free runs given back as it goes, so that nothing is to
-    /// be done.
+    /// Defragment the store. This does nothing, because free pages are reused and free runs are
+    /// returned to the file system continuously.
     Defragment,
-    /// About older versions of the whole cluster: what it comes to, for who may ask.
+    /// etcd's `Downgrade`. The session layer has already determined the result, and the replica
+    /// only authorizes the caller.
     Downgrade(Result<(), Unavailable>),
-    /// Something about users and roles, other than changes without a password.
+    /// Read users or roles, or perform an operation that involves a password. Other auth changes
+    /// are proposals.
     Auth(AuthCall),
-    /// A call of somebody who says who it is.
+    /// A call together with the caller's credentials.
     Claimed(Claim, Box<Call>),
-    /// Hash of the whole state.
+    /// Hash the entire store.
     Hash,
-    /// Hash of the key-value history up to a revision; 0 is the newest.
+    /// Hash the key-value history up to a revision.
     HashKv {
-        /// Main revision.
+        /// The revision, or 0 for the latest.
         revision: i64,
     },
-    /// The next piece of a backup, or the first one.
+    /// Get the first or next piece of a backup.
     Backup,
-    /// Alarms that are up.
+    /// List the active alarms.
     AlarmList {
-        /// Only these; `None` is all.
+        /// The type to list, or `None` for all types.
         alarm: Option<AlarmType>,
     },
-    /// The member list.
+    /// List the members.
     MemberList {
-        /// A local, possibly stale one will do.
+        /// Whether a local, possibly stale list is acceptable.
         serializable: bool,
     },
-    /// Change who belongs to the cluster.
+    /// Change the cluster's membership.
     MemberChange(MemberChange),
     /// Switch to the newest cluster version.
     ClusterUpgrade,
-    /// Hand leadership over; for the leader.
+    /// Transfer leadership. Only the leader accepts this.
     MoveLeader {
-        /// To this member.
+        /// The ID of the new leader.
         target: u64,
     },
-    /// How is this member: alarms, leader, and whether a read works.
+    /// Check this member's health: its alarms, whether it has a leader, and whether a read
+    /// succeeds.
     Health {
-        /// A local read is enough, no leader needed.
+        /// Whether a local read is enough, so that no leader is needed.
         serializable: bool,
-        /// No read is tried without a leader that is needed, nor with one of these alarms up: it is told at
-        /// once. `None`: a read is tried whatever there is.
+        /// If set, the read is skipped when one of these alarms is active or a needed leader is
+        /// missing. If `None`, the read is always tried.
         skip_read_on: Option<Vec<AlarmType>>,
     },
-    /// Watch a range. Answered by `WatchNotice::Created` or `Refused`.
+    /// Create a watch. The result is a [`WatchNotice`]: `Created` or one of the refusals.
     WatchCreate(WatchCreate),
-    /// End a watch. Answered by `WatchNotice::Canceled` if it was there.
+    /// Cancel a watch. If it exists, the result is a `Canceled` notice.
     WatchCancel {
-        /// Id within the stream.
+        /// The watch's ID within its stream.
         watch_id: i64,
     },
-    /// A progress notice for the whole stream, if all its watches are synced.
+    /// Request a progress notice for the stream, which is sent if all its watches are synced.
     WatchProgress {
-        /// If they are not, tell it later; else the stream has to ask again.
+        /// Whether to send the notice later if they are not. Otherwise the client must request it
+        /// again.
         waits: bool,
     },
-    /// The stream took this many bytes: it may be sent as many again.
+    /// Flow control: the stream has consumed events and may be sent as many bytes again.
     WatchCredit {
-        /// Bytes.
+        /// The number of bytes consumed.
         size_bytes: usize,
     },
-    /// The stream is gone with all its watches.
+    /// The stream has closed, so all its watches end.
     WatchStreamClosed,
-    /// The caller is gone: an answer is no longer wanted (a hint: one may still come).
+    /// The caller no longer wants its response. This is a hint, and the response may still be sent.
     Abandon,
-    /// The same of all calls of its connection.
+    /// Abandon all calls of the connection.
     AbandonAll,
 }
 
 /// What the caller of a [`Call`] waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// A write of the log, which others may share.
+    /// A WAL write, which it may share with other calls.
     Write,
-    /// Something that could be told at once.
+    /// A response that needs no WAL write.
     Response,
-    /// Nothing.
+    /// Nothing, because the call has no response.
     Nothing,
 }
 
 impl Call {
-    /// The call, and who says that it makes it.
+    /// Separates the caller's credentials from the call.
     pub fn split_claim(self) -> (Claim, Call) {
         match self {
             Call::Claimed(claim, call) => (claim, *call),
@@ -227,7 +240,7 @@ impl Call {
         }
     }
 
-    /// What its caller waits for.
+    /// What the caller waits for.
     #[inline]
     pub(crate) fn need(&self) -> Need {
         match self {
@@ -241,7 +254,7 @@ impl Call {
         }
     }
 
-    /// Whether it gets one answer of its own; what concerns watches is told by notices.
+    /// Whether the call gets exactly one response. Watch calls get notices instead.
     pub fn has_response(&self) -> bool {
         if let Call::Claimed(_, call) = self {
             return call.has_response();
@@ -259,40 +272,40 @@ impl Call {
     }
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// One more.
+    /// Add a member.
     Add {
-        /// Where it is reached by the others.
+        /// The new member's peer URLs.
         peer_urls: Vec<String>,
-        /// It does not vote.
+        /// Whether it joins as a learner.
         is_learner: bool,
     },
-    /// One less.
+    /// Remove a member.
     Remove {
-        /// Which one.
+        /// The member's ID.
         id: u64,
     },
-    /// One is reached elsewhere.
+    /// Change a member's peer URLs.
     Update {
-        /// Which one.
+        /// The member's ID.
         id: u64,
-        /// Where.
+        /// The new URLs.
         peer_urls: Vec<String>,
     },
-    /// A learner becomes a voter.
+    /// Promote a learner to a voter.
     Promote {
-        /// Which one.
+        /// The learner's ID.
         id: u64,
     },
 }
 
-/// Which change of the members it was.
+/// The kind of membership change that a response reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum MemberChangeKind {
-    /// The id was given here.
+    /// A member was added, with the ID that this member chose for it.
     Added {
         id: u64,
     },
@@ -301,26 +314,26 @@ pub enum MemberChangeKind {
     Promoted,
 }
 
-/// What a proposal is, as far as admission cares.
+/// The properties of a proposal that decide whether it is admitted and how its response is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalClass {
-    /// Grows the store by about this much: refused above the quota.
+    /// A write that grows the store. It is refused if it would exceed the quota.
     Write {
-        /// Cost as etcd counts it.
+        /// The expected growth, estimated as etcd does.
         cost_bytes: u64,
     },
-    /// Never refused for space.
+    /// Any other command. The quota does not apply.
     Other,
-    /// A compaction whose answer waits until old versions are removed.
+    /// A compaction whose response waits until the old versions are removed.
     PhysicalCompaction,
-    /// A change of the members, answered by `MembersChanged`.
+    /// A membership change. Its outcome is `MembersChanged`.
     Members(MemberChangeKind),
-    /// A switch of the cluster version, answered by `Upgraded`.
+    /// A cluster version upgrade. Its outcome is `Upgraded`.
     ClusterUpgrade,
 }
 
 impl Call {
-    /// Whether a learner does it.
+    /// Whether a learner serves this call.
     pub fn is_served_by_learners(&self) -> bool {
         match self {
             Call::Claimed(_, call) => call.is_served_by_learners(),
@@ -343,13 +356,13 @@ impl Call {
 /// A range request that owns its keys.
 #[derive(Clone, Debug, Default)]
 pub struct OwnedRange {
-    /// Key, then range end, in one buffer.
+    /// The key followed by the range end.
     keys: Vec<u8>,
     key_size_bytes: usize,
     options: RangeOptions,
 }
 
-/// The fields of [`api::RangeRequest`] without its keys, which would be two empty slices here.
+/// The fields of [`api::RangeRequest`] other than its keys.
 #[derive(Clone, Copy, Debug, Default)]
 struct RangeOptions {
     limit: i64,
@@ -387,7 +400,7 @@ impl OwnedRange {
         OwnedRange { keys, key_size_bytes: request.key.len(), options }
     }
 
-    /// The request again.
+    /// Borrows the request.
     pub fn request(&self) -> api::RangeRequest<'_> {
         let (key, range_end) = self.keys.split_at(self.key_size_bytes);
         api::RangeRequest {
@@ -407,71 +420,71 @@ impl OwnedRange {
         }
     }
 
-    /// Whether a local, possibly stale answer is wanted.
+    /// Whether a local, possibly stale read is acceptable.
     pub fn is_serializable(&self) -> bool {
         self.options.serializable
     }
 }
 
-/// A watch to create.
+/// The parameters of a new watch.
 #[derive(Clone, Debug, Default)]
 pub struct WatchCreate {
-    /// First key; never empty.
+    /// The first key, never empty.
     pub key: Vec<u8>,
-    /// etcd's range end.
+    /// The end of the range, with etcd's conventions.
     pub range_end: Vec<u8>,
-    /// 0 is from the next revision on.
+    /// The first revision to report, or 0 to start at the next one.
     pub start_revision: i64,
-    /// 0 lets the owner of the stream choose.
+    /// The watch's ID within its stream, or 0 to let the replica choose.
     pub watch_id: i64,
-    /// Periodic notices when idle.
+    /// Whether to send periodic progress notices while the watch is idle.
     pub progress_notify: bool,
-    /// Drop put events.
+    /// Whether to filter out put events.
     pub no_put: bool,
-    /// Drop delete events.
+    /// Whether to filter out delete events.
     pub no_delete: bool,
-    /// Fill in the state before.
+    /// Whether events include the previous key-value.
     pub prev_kv: bool,
-    /// Split big responses.
+    /// Whether large responses are split into fragments.
     pub fragment: bool,
-    /// Its stream can send events that were encoded once for many watches.
+    /// Whether the stream can send events that were encoded once for many watches.
     pub shares_events: bool,
 }
 
-/// Where the answers to other members' questions go: the connection is theirs, the stream their
-/// number of the question.
+/// The `core` in the origin of a call forwarded by another member. The origin's `connection` is
+/// then the peer connection, and its `stream` is that member's request number.
 pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
 
-/// Where the answers to a replica's own questions to another keyspace go: to no connection.
+/// The `connection` in the origin of a call that a replica itself makes to another keyspace.
 pub const REPLICA_ITSELF: ConnectionId = ConnectionId(u64::MAX);
 
-/// What came of a call.
+/// The response to a call.
 #[derive(Debug)]
 pub struct CallResponse {
-    /// Where it goes.
+    /// The request that this responds to.
     pub origin: Origin,
-    /// Raft term of the answering member.
+    /// The responding member's Raft term.
     pub raft_term: u64,
-    /// What.
+    /// The result.
     pub outcome: Outcome,
-    /// For the memory of `outcome`.
+    /// The memory budget held for `outcome`.
     pub charge: Charge,
 }
 
-/// The answer to a put that did not ask for what was there before. Nearly all answers are these: they are
-/// small, and nothing of them has to be let go of.
+/// The response to a put that returns no previous key-value. It is the most common response, so it
+/// is small and needs no destructor.
 #[derive(Clone, Copy, Debug)]
 pub struct PutAck {
-    /// Where it goes.
+    /// The request that this responds to.
     pub origin: Origin,
-    /// Raft term of the answering member.
+    /// The responding member's Raft term.
     pub raft_term: u64,
-    /// Of the put.
+    /// The revision of the put.
     pub revision: i64,
 }
 
 impl From<PutAck> for CallResponse {
-    /// For who makes no difference between answers.
+    /// Converts to the general form, for code without a fast path for puts.
     fn from(answer: PutAck) -> CallResponse {
         let PutAck { origin, raft_term, revision } = answer;
         let put = api::PutResponse { revision, ..api::PutResponse::default() };
@@ -480,22 +493,22 @@ impl From<PutAck> for CallResponse {
     }
 }
 
-/// The kinds of answers.
+/// The result of a call.
 #[derive(Debug)]
 pub enum Outcome {
     /// A command was applied.
     Applied(api::Response),
-    /// A range was read, or refused.
+    /// The result of a range read.
     Range(Result<api::RangeResponse, api::Reject>),
-    /// A read-only transaction was read, or refused.
+    /// The result of a read-only transaction.
     ReadTxn(Result<api::TxnResponse, api::Reject>),
-    /// A keep-alive: the new TTL, 0 for an unknown lease.
+    /// The result of a lease renewal.
     LeaseKeepAlive {
         /// Store revision before the renewal.
         revision: i64,
         /// The lease.
         id: i64,
-        /// Seconds.
+        /// The new TTL in seconds, or 0 if the lease does not exist.
         ttl_s: i64,
     },
     /// Remaining time of a lease.
@@ -504,56 +517,56 @@ pub enum Outcome {
     LeaseLeases {
         /// Store revision.
         revision: i64,
-        /// Ids.
+        /// The lease IDs.
         ids: Vec<i64>,
     },
-    /// Status.
+    /// This member's status.
     Status(Box<Status>),
-    /// Something about users and roles.
+    /// The result of an [`AuthCall`].
     Auth(AuthResponse),
-    /// Who calls may not have this.
+    /// Authentication or authorization failed.
     Refused(api::Reject),
-    /// Hash of everything.
+    /// The hash of the entire store.
     Hash {
         /// Store revision.
         revision: i64,
         /// The hash.
         hash: u32,
     },
-    /// Hash of the history.
+    /// The hash of the key-value history.
     HashKv(Result<HashKv, api::Reject>),
     /// A piece of a backup.
     Backup(Result<BackupPiece, api::Reject>),
-    /// Alarms that are up.
+    /// The active alarms.
     AlarmList {
         /// Store revision.
         revision: i64,
-        /// Member and alarm.
+        /// Pairs of member ID and alarm type.
         alarms: Vec<(u64, AlarmType)>,
     },
-    /// Members.
+    /// The member list.
     MemberList(Vec<Member>),
-    /// The members after a change.
+    /// A membership change was applied.
     MembersChanged {
-        /// What changed.
+        /// The kind of change.
         kind: MemberChangeKind,
-        /// All of them.
+        /// All members after the change.
         members: Vec<Member>,
     },
-    /// It was done, and there is no more to tell.
+    /// The call succeeded and returns nothing.
     Done,
-    /// The cluster has this version now.
+    /// The cluster was upgraded to this version.
     Upgraded(ClusterVersion),
-    /// No downgrade is under way.
+    /// No downgrade is in progress.
     NoDowngrade,
-    /// How the member is.
+    /// The result of a health check.
     Health(HealthReport),
-    /// Not done, and the store knows no more: etcd's errors for that.
+    /// The call failed for a reason other than the store's contents.
     Failed(Unavailable),
 }
 
 impl Outcome {
-    /// The memory of the parts that grow with the stored data.
+    /// The memory used by the parts that grow with the stored data.
     pub fn size(&self) -> ResponseSize {
         match self {
             Outcome::Range(Ok(range)) => range.kvs.size(),
@@ -571,9 +584,10 @@ impl Outcome {
     }
 }
 
-/// What a lease takes in a list of all.
+/// The memory charged per lease in a list of all leases.
 const LISTED_LEASE_SIZE_BYTES: usize = 12;
-/// What a key takes in the list of a lease besides its bytes: its `Vec` and its allocation.
+/// The memory charged per key in a lease's key list, besides the key itself: its `Vec` and the
+/// allocator's overhead.
 const LISTED_KEY_OVERHEAD_BYTES: usize = 48;
 
 impl LeaseTimeToLive {
@@ -584,7 +598,7 @@ impl LeaseTimeToLive {
 }
 
 impl Unavailable {
-    /// The error for a write that was applied and whose response has no room.
+    /// The error for a write that was applied but whose response does not fit in the memory budget.
     pub fn for_lost_response(response: &api::Response) -> Unavailable {
         match response {
             api::Response::Txn(_) => Unavailable::ResponseLost,
@@ -593,12 +607,12 @@ impl Unavailable {
     }
 }
 
-/// Why a call was not done, or nobody knows whether it was.
+/// Why a call failed, or why its result is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unavailable {
-    /// More in flight than the bounds allow; nothing was done.
+    /// Too many calls are in flight. This one had no effect.
     TooManyRequests,
-    /// Not done in time; a write may still happen.
+    /// The call timed out. A write may still be applied.
     TimedOut,
     /// No leader is known.
     NoLeader,
@@ -606,60 +620,60 @@ pub enum Unavailable {
     LeaderChanged,
     /// The member is stopping.
     Stopped,
-    /// The quota is used up.
+    /// The storage quota is exhausted.
     NoSpace,
-    /// A page that the answer needs is broken.
+    /// The call needs a page that is corrupt.
     Corrupt,
-    /// The answer is larger than what a core may hold for answers.
+    /// The response is larger than the memory budget for responses.
     ResponseTooLarge,
-    /// It is done, and there is no room for what it has read.
+    /// A transaction was applied, but there is no memory for what it read.
     ResponseLost,
-    /// A put or deletion is done, and there is no room for the key-values that it replaced.
+    /// A put or delete was applied, but there is no memory for the previous key-values.
     PrevKvLost,
-    /// The leader that had it is not the leader any more, and the next one did not find it.
+    /// The leader that accepted the proposal lost leadership, and the new leader does not have it.
     LeaderFailed,
-    /// Only the leader does this.
+    /// Only the leader serves this call.
     NotLeader,
-    /// The member that was to lead cannot.
+    /// The target of a leadership transfer is not a voter.
     BadTransferee,
-    /// The leadership was not handed over in time.
+    /// The leadership transfer timed out.
     TransferTimedOut,
-    /// The change of members would leave too few that ever started.
+    /// The membership change would leave too few started members for a quorum.
     NotEnoughStarted,
-    /// The change of members would leave too few that can be reached.
+    /// The membership change would leave too few reachable members for a quorum.
     Unhealthy,
-    /// No more learners are allowed.
+    /// The cluster has the maximum number of learners.
     TooManyLearners,
-    /// A member is reached there already.
+    /// Another member already has one of these peer URLs.
     PeerUrlExists,
-    /// More members than a group may have.
+    /// The cluster has the maximum number of members.
     TooManyMembers,
-    /// No member has the id.
+    /// No member has this ID.
     MemberNotFound,
     /// A learner to be promoted has not caught up.
     LearnerNotReady,
-    /// A learner does not do this.
+    /// A learner does not serve this call.
     Learner,
-    /// Members are changed through the default keyspace; the others follow.
+    /// Only the default keyspace serves this call. The named keyspaces mirror its membership.
     NotDefaultKeyspace,
-    /// The password is longer than its hash can tell apart.
+    /// The password is too long for bcrypt.
     PasswordTooLong,
-    /// This member can read signed tokens, but make none.
+    /// This member can verify signed tokens but has no key to sign them.
     TokensReadOnly,
-    /// What the cluster was to be downgraded to is no version.
+    /// The downgrade target is not a version number.
     BadDowngradeVersion,
-    /// It is none that could read the data.
+    /// The downgrade target could not read this member's data.
     BadDowngradeTarget,
     /// The request needs a cluster version that the cluster has not switched to.
     ClusterVersionTooOld,
-    /// The cluster version cannot be raised while this member is not connected.
+    /// The cluster version cannot be raised while a member is disconnected.
     UpgradeMemberUnreachable {
-        /// Its id.
+        /// The disconnected member.
         member_id: u64,
     },
-    /// Nor while this member runs an older release.
+    /// The cluster version cannot be raised while a member runs an older release.
     UpgradeMemberTooOld {
-        /// Its id.
+        /// The member with the older release.
         member_id: u64,
     },
 }
@@ -675,7 +689,7 @@ pub struct LeaseTimeToLive {
     pub keys: Vec<Vec<u8>>,
 }
 
-/// Figures of this member, as etcd's Status.
+/// This member's status, as in etcd's `Status` response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Status {
@@ -690,7 +704,7 @@ pub struct Status {
     pub is_learner: bool,
 }
 
-/// Hash of the history.
+/// The hash of the key-value history, as in etcd's `HashKV` response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct HashKv {
@@ -703,62 +717,63 @@ pub struct HashKv {
 /// A piece of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupPiece {
-    /// Bytes of the file.
+    /// The next bytes of the backup file.
     pub bytes: Vec<u8>,
-    /// How many follow.
+    /// The number of bytes that follow this piece.
     pub remaining_bytes: u64,
-    /// With the last piece: the sum over the file.
+    /// The checksum of the entire file. Only the last piece has it.
     pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
 }
 
-/// How a member is, for /health, /livez and /readyz.
+/// A member's health, for `/health`, `/livez` and `/readyz`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthReport {
-    /// Alarms that are up, in the order of etcd's numbers.
+    /// The active alarms, ordered by their numbers in etcd.
     pub alarms: Vec<AlarmType>,
     /// Whether a leader is known.
     pub has_leader: bool,
-    /// The member is a learner.
+    /// Whether this member is a learner.
     pub is_learner: bool,
-    /// Why the read that was asked for failed.
+    /// Why the test read failed, if it did.
     pub read_failure: Option<Unavailable>,
 }
 
-/// Events for watches of one core: they cross once, with the list of who gets which.
+/// Events for the watches on one core. Each event is sent once, with a list of the watches that
+/// receive it.
 #[derive(Debug, Default)]
 pub struct WatchBatch {
-    /// Raft term, for headers.
+    /// The Raft term for response headers.
     pub raft_term: u64,
-    /// Revision for headers: the store's when these events were read.
+    /// The revision for response headers, which is the store's revision when the events were read.
     pub header_revision: i64,
     /// The events, shared with the batches of other cores.
     pub events: Arc<EventList>,
-    /// For the events, and for the copies that the deliveries will make of them.
+    /// The memory budget held for the events and for the copies that the deliveries will make.
     pub charge: Charge,
-    /// Slots of events. Neighbouring deliveries of the same events share theirs.
+    /// Indexes into `events`. Adjacent deliveries with the same events share one run of indexes.
     pub slots: Vec<u32>,
-    /// Who gets what.
+    /// The events that each watch receives.
     pub deliveries: Vec<WatchDelivery>,
 }
 
 /// One watch's share of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchDelivery {
-    /// Where the stream is.
+    /// The watch's stream.
     pub origin: Origin,
-    /// Id within the stream.
+    /// The watch's ID within its stream.
     pub watch_id: i64,
-    /// First of its entries in `slots`.
+    /// The start of this delivery's run in [`WatchBatch::slots`].
     pub slots_start: u32,
-    /// How many.
+    /// The length of the run.
     pub slots_count: u32,
-    /// What it takes of the stream's credit, to be given back by `WatchCredit`.
+    /// The stream credit that this delivery uses. `WatchCredit` returns it.
     pub size_bytes: usize,
-    /// Fill in previous states.
+    /// Whether events include the previous key-value.
     pub prev_kv: bool,
-    /// Split if big.
+    /// Whether a large response is split into fragments.
     pub fragment: bool,
-    /// The stream must send the shared encoding of the events: no copy of its own is charged.
+    /// The stream must send the shared encoding of the events, because no private copy is charged.
     pub is_shared: bool,
 }
 
@@ -771,25 +786,25 @@ impl WatchDelivery {
     }
 }
 
-/// What a watch stream is told besides events.
+/// A notification on a watch stream, other than events.
 #[derive(Debug)]
 pub struct WatchNotice {
     /// The stream.
     pub origin: Origin,
-    /// Id within the stream; -1 for the whole stream or a refused watch.
+    /// The watch's ID within its stream, or -1 for the entire stream or a refused watch.
     pub watch_id: i64,
-    /// Raft term, for the header.
+    /// The Raft term for the response header.
     pub raft_term: u64,
-    /// Revision for the header.
+    /// The revision for the response header.
     pub revision: i64,
-    /// What.
+    /// What happened.
     pub kind: WatchNoticeKind,
 }
 
 /// The kinds of notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchNoticeKind {
-    /// The watch is there; nothing of it came before.
+    /// The watch was created. This precedes all its events.
     Created,
     /// Not created: the id is taken.
     RefusedDuplicateId,
@@ -797,23 +812,23 @@ pub enum WatchNoticeKind {
     RefusedNegativeStart,
     /// Not created: the range holds no key.
     RefusedEmptyRange,
-    /// Ended by the client.
+    /// The client canceled the watch.
     Canceled,
-    /// As above, after compaction had ended it.
+    /// The client canceled a watch that a compaction had already ended.
     CanceledCompacted,
-    /// Ended because its next revision was compacted.
+    /// The watch ended because its next revision was compacted.
     Compacted {
-        /// Smallest revision still watchable.
+        /// The oldest revision that can still be watched.
         compact_revision: i64,
-        /// That revision is not compacted, but its events exceed the memory for them.
+        /// Set if the revision was not compacted, but its events exceed the memory budget.
         is_too_large: bool,
     },
     /// Everything up to the header's revision was delivered.
     Progress,
-    /// No more watches fit on this member or stream.
+    /// Not created: the member or the stream has too many watches.
     RefusedTooMany,
-    /// Not created: the member was removed, and hears of no more changes.
+    /// Not created: this member was removed and receives no more changes.
     RefusedStopped,
-    /// Not created: who asked may not read this.
+    /// Not created: the caller may not read the range.
     RefusedAuth(api::Reject),
 }

@@ -1,29 +1,31 @@
-//! What fronts and replicas say to each other about callers, users and roles.
+//! The authentication types that the session layer and the replica exchange: a caller's
+//! credentials, and the calls and responses about users and roles.
 //!
-//! Invariant: a password or a token is never printed.
+//! Invariants:
+//! - `Debug` output never contains a password, a password hash or a token.
 
 use std::sync::Arc;
 
 use api::Access;
 use engine::auth::KeyRange;
 
-/// Who somebody says it is.
+/// The credentials that a caller presents. The replica verifies them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Claim {
-    /// It did not say.
+    /// The caller presented no credentials.
     Anonymous,
-    /// The user of this token, which all calls of a stream share: it may be long.
+    /// An auth token. It may be long, so all calls of a stream share one copy.
     Token(Arc<[u8]>),
-    /// The user that its certificate names.
+    /// The user named in the client's TLS certificate.
     Certified(Arc<str>),
-    /// The user whose password it gave, on the same connection.
+    /// The user that logged in earlier on this connection.
     LoggedIn(Arc<Login>),
-    /// Another member, by the peers' port.
+    /// Another member, or a status request that needs no credentials.
     Member,
 }
 
 impl std::fmt::Debug for Claim {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Claim::Anonymous => f.write_str("Nobody"),
@@ -36,84 +38,84 @@ impl std::fmt::Debug for Claim {
 }
 
 impl Claim {
-    /// Of somebody who sent a token; it may be empty.
+    /// The claim for a request's token. An empty token is anonymous.
     pub fn from_token(token: &[u8]) -> Claim {
         if token.is_empty() { Claim::Anonymous } else { Claim::Token(token.into()) }
     }
 
-    /// Whether it is of somebody who did not say.
+    /// Whether the caller presented no credentials.
     pub fn is_anonymous(&self) -> bool {
         matches!(self, Claim::Anonymous)
     }
 }
 
-/// A user that gave its password: known by it until it has another one.
+/// A successful login. It stays valid until the user's password changes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
-    /// The user.
+    /// The user name.
     pub name: Arc<str>,
-    /// Of the password that was given.
+    /// The stored hash that the password matched.
     pub password_hash: String,
 }
 
 impl std::fmt::Debug for Login {
-    /// Without the hash.
+    /// Omits the hash.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Login").field(&self.name).finish()
     }
 }
 
-/// Questions about users and roles, and what comes with a password.
+/// A call that reads users or roles, or that involves a password.
 #[derive(Clone, PartialEq, Eq)]
 pub enum AuthCall {
-    /// Whether authentication is on.
+    /// Get whether authentication is on.
     Status,
-    /// All users.
+    /// List all users.
     UserList,
-    /// Roles of a user.
+    /// List a user's roles.
     UserGet {
-        /// Which one.
+        /// The user name.
         name: String,
     },
-    /// All roles.
+    /// List all roles.
     RoleList,
-    /// Permissions of a role.
+    /// List a role's permissions.
     RoleGet {
-        /// Which one.
+        /// The role name.
         role: String,
     },
-    /// A token for a password.
+    /// Exchange a password for a token.
     Authenticate {
-        /// Of the user.
+        /// The user name.
         name: String,
-        /// As typed.
+        /// The password in plain text.
         password: String,
     },
-    /// The same, for a connection that speaks for the user from then on.
+    /// Check a password, so that the connection acts as the user from then on.
     Login {
-        /// The user.
+        /// The user name.
         name: String,
-        /// As typed.
+        /// The password in plain text.
         password: String,
     },
-    /// A user more.
+    /// Add a user.
     UserAdd {
-        /// Its name.
+        /// The user name.
         name: String,
-        /// `None` for a user without one.
+        /// The password in plain text, or `None` for a user without a password.
         password: Option<String>,
     },
-    /// Another password for a user.
+    /// Change a user's password.
     UserChangePassword {
-        /// Its name.
+        /// The user name.
         name: String,
-        /// The new one.
+        /// The new password in plain text.
         password: String,
     },
 }
 
 impl std::fmt::Debug for AuthCall {
-    /// Without passwords.
+    /// Omits names and passwords.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = match self {
             AuthCall::Status => "Status",
@@ -130,7 +132,7 @@ impl std::fmt::Debug for AuthCall {
     }
 }
 
-/// What is asked about users and roles; each with the store's revision.
+/// The result of an [`AuthCall`]. Each variant has the store's revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum AuthResponse {
@@ -139,17 +141,17 @@ pub enum AuthResponse {
         is_enabled: bool,
         auth_revision: u64,
     },
-    /// Users, roles, or roles of a user.
+    /// All users, all roles, or one user's roles.
     Names {
         revision: i64,
         names: Vec<String>,
     },
-    /// Of a role, by their keys.
+    /// A role's permissions, sorted by key.
     Permissions {
         revision: i64,
         permissions: Vec<(KeyRange, Access)>,
     },
-    /// The password was the user's.
+    /// The login succeeded.
     LoggedIn {
         revision: i64,
         login: Arc<Login>,
