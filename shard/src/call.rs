@@ -9,6 +9,7 @@
 //! - A progress notice follows the events that it covers, in the same queue.
 
 mod auth;
+mod properties;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use api::{
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
+pub(crate) use properties::{Consistency, Credentials, Need};
 
 use crate::input::{ConnectionId, CoreId};
 
@@ -146,8 +148,7 @@ pub enum Call {
     LeaseLeases,
     /// Get this member's status.
     Status,
-    /// Defragment the store. This does nothing, because free pages are reused and free runs are
-    /// returned to the file system continuously.
+    /// Return all free space to the file system. There is nothing else to defragment.
     Defragment,
     /// etcd's `Downgrade`. The session layer has already determined the result, and the replica
     /// only authorizes the caller.
@@ -220,17 +221,6 @@ pub enum Call {
     AbandonAll,
 }
 
-/// What the caller of a [`Call`] waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// A WAL write, which it may share with other calls.
-    Write,
-    /// A response that needs no WAL write.
-    Response,
-    /// Nothing, because the call has no response.
-    Nothing,
-}
-
 impl Call {
     /// Separates the caller's credentials from the call.
     pub fn split_claim(self) -> (Claim, Call) {
@@ -238,37 +228,6 @@ impl Call {
             Call::Claimed(claim, call) => (claim, *call),
             call => (Claim::Anonymous, call),
         }
-    }
-
-    /// What the caller waits for.
-    #[inline]
-    pub(crate) fn need(&self) -> Need {
-        match self {
-            Call::Propose { .. } => Need::Write,
-            Call::Claimed(_, call) => call.need(),
-            Call::WatchCredit { .. }
-            | Call::WatchStreamClosed
-            | Call::Abandon
-            | Call::AbandonAll => Need::Nothing,
-            _ => Need::Response,
-        }
-    }
-
-    /// Whether the call gets exactly one response. Watch calls get notices instead.
-    pub fn has_response(&self) -> bool {
-        if let Call::Claimed(_, call) = self {
-            return call.has_response();
-        }
-        !matches!(
-            self,
-            Call::WatchCreate(_)
-                | Call::WatchCancel { .. }
-                | Call::WatchProgress { .. }
-                | Call::WatchCredit { .. }
-                | Call::WatchStreamClosed
-                | Call::Abandon
-                | Call::AbandonAll
-        )
     }
 }
 
@@ -330,27 +289,6 @@ pub enum ProposalClass {
     Members(MemberChangeKind),
     /// A cluster version upgrade. Its outcome is `Upgraded`.
     ClusterUpgrade,
-}
-
-impl Call {
-    /// Whether a learner serves this call.
-    pub fn is_served_by_learners(&self) -> bool {
-        match self {
-            Call::Claimed(_, call) => call.is_served_by_learners(),
-            Call::Range(range) => range.is_serializable(),
-            Call::Auth(AuthCall::Login { .. })
-            | Call::Status
-            | Call::Backup
-            | Call::Health { .. }
-            | Call::WatchCancel { .. }
-            | Call::WatchProgress { .. }
-            | Call::WatchCredit { .. }
-            | Call::WatchStreamClosed
-            | Call::Abandon
-            | Call::AbandonAll => true,
-            _ => false,
-        }
-    }
 }
 
 /// A range request that owns its keys.

@@ -25,7 +25,7 @@ use crate::metrics::method::MethodLabels;
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::peers::{HandshakeContext, Peers};
 use crate::replica::{
-    CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, reply_of,
+    CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, leader_response_of,
 };
 use crate::session::{Context, SessionLayer};
 use crate::wal::ShardWal;
@@ -148,11 +148,10 @@ impl<M: PageMap> Shard<M> {
         self.route_calls(fx);
         if let Some(home) = &mut self.home {
             let metrics = &mut self.front.context.metrics;
-            home.replica.set_wal_full(home.wal.is_full());
-            home.replica.step(now_us, &mut home.wal, &mut home.peers, metrics, fx);
+            home.replica.step(&mut home.wal, &mut home.peers, metrics, fx);
             home.wal.maybe_write(now_us, metrics, fx);
-            home.replica.tell_members(&home.wal, &mut home.peers, fx);
-            let news = home.replica.leader_news();
+            home.replica.update_peers(&home.wal, &mut home.peers, fx);
+            let news = home.replica.leader_state();
             self.front.context.observe_leader(news);
             self.tell_cores(news, fx);
         }
@@ -228,7 +227,7 @@ impl<M: PageMap> Shard<M> {
                 false
             }
             Input::DiskSpaceLow { is_low: is_short } => {
-                home.replica.on_space_short(*is_short, fx);
+                home.replica.on_disk_space(*is_short, fx);
                 false
             }
             _ => true,
@@ -249,7 +248,7 @@ impl<M: PageMap> Shard<M> {
             }
             home.peers.recycle_events(events);
         }
-        if home.replica.is_over(fx) && self.stopping.is_none() {
+        if home.replica.has_left(fx) && self.stopping.is_none() {
             self.on_parted(self.core, fx);
         }
     }
@@ -289,8 +288,7 @@ impl<M: PageMap> Shard<M> {
         let home = self.home.as_mut().filter(|home| home.peers.has(connection));
         let Some(home) = home else { return self.front.on_received(connection, bytes, fx) };
         let cluster_version = home.replica.cluster_version();
-        let roll =
-            HandshakeContext { removed_ids: home.replica.told_removed_ids(), cluster_version };
+        let roll = HandshakeContext { removed_ids: home.replica.refused_ids(), cluster_version };
         let stranger = home.peers.on_received(connection, &bytes, &roll, &mut home.wal, fx);
         fx.spent_inputs.push(bytes);
         if let Some(stranger) = stranger {
@@ -380,7 +378,7 @@ impl<M: PageMap> Shard<M> {
             (Message::Response(answer), Some(home))
                 if answer.origin.connection == REPLICA_ITSELF =>
             {
-                home.replica.on_default_answer(answer, &home.peers);
+                home.replica.on_default_response(answer, &home.peers);
             }
             _ => self.front.on_message(message),
         }
@@ -407,7 +405,7 @@ impl<M: PageMap> Shard<M> {
     /// the cores that have none when there is another leader or none.
     fn tell_cores(&mut self, news: LeaderState, fx: &mut Effects) {
         let home = self.home.as_mut().expect("it has news");
-        let members_news = home.replica.take_members_news();
+        let members_news = home.replica.take_membership_change();
         let is_told = self.told == LeaderState { revision: self.told.revision, ..news };
         if members_news.is_some() || !is_told {
             self.tell_news(members_news, news, is_told, fx);
@@ -457,10 +455,10 @@ impl<M: PageMap> Shard<M> {
     /// Answers and events to the cores that asked.
     fn route_outbox(&mut self, fx: &mut Effects) {
         let Some(home) = &mut self.home else { return };
-        if home.replica.outbox().messages.is_empty() {
+        if home.replica.outbox().is_empty() {
             return;
         }
-        let mut messages = std::mem::take(&mut home.replica.outbox().messages);
+        let mut messages = std::mem::take(home.replica.outbox());
         for (core, message) in &mut messages {
             let core = *core;
             if core == self.core {
@@ -477,8 +475,8 @@ impl<M: PageMap> Shard<M> {
         }
         messages.clear();
         let outbox = self.home.as_mut().expect("checked above").replica.outbox();
-        if outbox.messages.is_empty() {
-            outbox.messages = messages;
+        if outbox.is_empty() {
+            *outbox = messages;
         } else {
             // An answer to the replica itself was answered at once.
             fx.step_again();
@@ -514,7 +512,7 @@ impl<M: PageMap> Shard<M> {
             self.front.end_streams();
         }
         let is_quiet =
-            self.home.as_ref().is_none_or(|home| home.replica.is_quiet() && home.wal.is_idle());
+            self.home.as_ref().is_none_or(|home| home.replica.is_idle() && home.wal.is_idle());
         let are_clients_gone = self.front.session_count() == 0 && self.asking_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
@@ -534,7 +532,7 @@ impl<M> Home<M> {
         let Message::Response(CallResponse { origin, outcome, .. }) = message else {
             unreachable!("other members watch nothing here");
         };
-        let (sequence, answer) = (origin.stream, reply_of(outcome));
+        let (sequence, answer) = (origin.stream, leader_response_of(outcome));
         let reply = PeerMessage::LeaderResponse { sequence, response: answer };
         if let Err(SendError::TooLarge) = self.peers.send_on(origin.connection, &reply) {
             let answer = peer::LeaderResponse::Failed { reason: LeaderRequestError::TooMany };

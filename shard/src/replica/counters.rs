@@ -9,10 +9,8 @@
 use std::collections::BTreeMap;
 
 use api::{Reject, Response};
-use engine::page::map::PageMap;
-use raft::ReplicaId;
+use raft::{RaftNode, ReplicaId};
 
-use super::Replica;
 use crate::call::{MemberChangeKind, Unavailable};
 use crate::metrics::peer::{PeerHistogram, PeerScalar};
 use crate::metrics::{Metrics, Scalar};
@@ -190,26 +188,25 @@ impl PendingCounters {
             }
         }
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// Tells what the step counted.
-    pub(crate) fn publish_figures(&mut self, metrics: &mut Metrics) {
-        if !self.figures.is_empty() {
-            self.tell_figures(metrics);
+    /// Moves what the step counted into the metrics.
+    #[inline]
+    pub fn flush(&mut self, raft: &RaftNode, now_us: u64, metrics: &mut Metrics) {
+        if !self.is_empty() {
+            self.settle_and_publish(raft, now_us, metrics);
         }
     }
 
     #[inline(never)]
-    fn tell_figures(&mut self, metrics: &mut Metrics) {
-        if !self.figures.sends.is_empty() {
-            let status = self.raft.status();
-            self.figures.settle_sends(self.now_us, |member| {
+    fn settle_and_publish(&mut self, raft: &RaftNode, now_us: u64, metrics: &mut Metrics) {
+        if !self.sends.is_empty() {
+            let status = raft.status();
+            self.settle_sends(now_us, |member| {
                 let peer = status.peers.iter().find(|peer| peer.id.0 == member);
                 peer.map_or(0, |peer| peer.matched.0)
             });
         }
-        self.figures.publish(metrics);
+        self.publish(metrics);
     }
 }
 

@@ -155,7 +155,28 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
             | AuthCall::Login { name, password } => name.len() + password.len(),
             AuthCall::Status | AuthCall::UserList | AuthCall::RoleList => 0,
         },
-        _ => 0,
+        Call::Claimed(_, call) => size_bytes_of(&Claim::Anonymous, call),
+        Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
+        | Call::LeaseKeepAlive { .. }
+        | Call::LeaseTimeToLive { .. }
+        | Call::LeaseLeases
+        | Call::Status
+        | Call::Defragment
+        | Call::Downgrade(_)
+        | Call::Hash
+        | Call::HashKv { .. }
+        | Call::Backup
+        | Call::AlarmList { .. }
+        | Call::MemberList { .. }
+        | Call::ClusterUpgrade
+        | Call::MoveLeader { .. }
+        | Call::Health { .. }
+        | Call::WatchCancel { .. }
+        | Call::WatchProgress { .. }
+        | Call::WatchCredit { .. }
+        | Call::WatchStreamClosed
+        | Call::Abandon
+        | Call::AbandonAll => 0,
     };
     size_of::<Held>() + token_size_bytes + own_size_bytes
 }

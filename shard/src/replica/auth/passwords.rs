@@ -1,19 +1,25 @@
-//! Passwords: hashing and comparing them takes as long as thousands of puts, so the world does it, off the
-//! core.
+//! Hashes and compares passwords. One bcrypt operation takes as long as thousands of puts, so the
+//! driver runs it on another thread.
 //!
-//! Invariants: a password leaves here once, for the world, and is kept no longer than it takes to compare it;
-//! what is not done yet is bounded.
+//! Invariants:
+//! - A password is handed to the driver once, is kept no longer than its job runs, and is never printed.
+//! - The number of jobs in progress is bounded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{AuthChange, Reject};
+use api::{AuthChange, Command, Reject};
+use engine::command;
 use engine::page::map::PageMap;
 
-use super::{Identity, Replica};
-use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, Unavailable};
+use super::access::{Identity, is_current_password};
+use super::signed::SignedTokens;
+use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::PasswordJob;
 use crate::input::PasswordOutcome;
+use crate::replica::context::Context;
+use crate::replica::write::Writes;
+use crate::replica::write::propose::encoded;
 
 /// In the place of a hash: no password comes to it. Empty would be a user who has none.
 const UNMATCHABLE_HASH: &str = "!";
@@ -105,47 +111,58 @@ impl Passwords {
         }
         false
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// A change of users that comes with a password.
-    pub(crate) fn on_password_call(&mut self, origin: Origin, call: AuthCall, identity: Identity) {
+    /// Hashes the password of a new user, or a user's new password.
+    pub fn begin_change<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        writes: &mut Writes,
+        origin: Origin,
+        call: AuthCall,
+        identity: Identity,
+    ) {
         let (name, password, purpose) = match call {
             AuthCall::UserAdd { name, password: None } => {
                 let change = AuthChange::UserAdd { name: &name, password_hash: "" };
-                return self.propose_auth(origin, change, &identity);
+                return propose(cx, writes, origin, change, &identity);
             }
             AuthCall::UserAdd { name, password: Some(password) } => {
                 (name, password, Purpose::Add(identity))
             }
-            // As in etcd the user is locked out until it gets another one.
+            // As in etcd, an empty password locks the user out until it gets another.
             AuthCall::UserChangePassword { name, password } if password.is_empty() => {
-                let password_hash = UNMATCHABLE_HASH;
-                let change = AuthChange::UserChangePassword { name: &name, password_hash };
-                return self.propose_auth(origin, change, &identity);
+                let change =
+                    AuthChange::UserChangePassword { name: &name, password_hash: UNMATCHABLE_HASH };
+                return propose(cx, writes, origin, change, &identity);
             }
             AuthCall::UserChangePassword { name, password } => {
                 (name, password, Purpose::Change(identity))
             }
-            other => unreachable!("{other:?} brings no password to keep"),
+            AuthCall::Status
+            | AuthCall::UserList
+            | AuthCall::UserGet { .. }
+            | AuthCall::RoleList
+            | AuthCall::RoleGet { .. }
+            | AuthCall::Authenticate { .. }
+            | AuthCall::Login { .. } => unreachable!("{call:?} is a read"),
         };
-        if !self.gate.passwords.has_capacity() {
-            return self.fail(origin, Unavailable::TooManyRequests);
+        if !self.has_capacity() {
+            return cx.fail(origin, Unavailable::TooManyRequests);
         }
-        let waiting = Waiting { origin, name, purpose };
-        self.gate.passwords.begin(PasswordJob::Hash { password }, waiting);
-        self.needs_step = true;
+        self.begin(PasswordJob::Hash { password }, Waiting { origin, name, purpose });
+        cx.needs_step = true;
     }
 
-    /// A user gives its password.
-    pub(crate) fn begin_login(
+    /// Compares the password that a user gave with its hash.
+    pub fn begin_login<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
         origin: Origin,
         name: String,
         password: String,
-        what_for: LoginFor,
+        login_for: LoginFor,
     ) -> Result<(), Reject> {
-        let auth = self.engine.auth();
+        let auth = cx.engine.auth();
         if !auth.is_enabled() {
             return Err(Reject::AuthNotEnabled);
         }
@@ -154,80 +171,115 @@ impl<M: PageMap> Replica<M> {
             return Err(Reject::NoPasswordUser);
         }
         let password_hash = user.password_hash.clone();
-        let is_for_connection = what_for == LoginFor::Connection;
-        if is_for_connection && self.gate.passwords.join(origin, (&name, &password_hash), &password)
-        {
+        let is_for_connection = login_for == LoginFor::Connection;
+        if is_for_connection && self.join(origin, (&name, &password_hash), &password) {
             return Ok(());
         }
-        if !self.gate.passwords.has_capacity() {
-            self.fail(origin, Unavailable::TooManyRequests);
+        if !self.has_capacity() {
+            cx.fail(origin, Unavailable::TooManyRequests);
             return Ok(());
         }
         let purpose = if is_for_connection {
-            let (given, others) = (Secret(password.clone()), Vec::new());
-            Purpose::Connections { password_hash: password_hash.clone(), password: given, others }
+            let (password, others) = (Secret(password.clone()), Vec::new());
+            Purpose::Connections { password_hash: password_hash.clone(), password, others }
         } else {
             Purpose::Login { password_hash: password_hash.clone() }
         };
-        let order = PasswordJob::Compare { password, password_hash };
-        self.gate.passwords.begin(order, Waiting { origin, name, purpose });
-        self.needs_step = true;
+        self.begin(
+            PasswordJob::Compare { password, password_hash },
+            Waiting { origin, name, purpose },
+        );
+        cx.needs_step = true;
         Ok(())
     }
 
-    /// The world is done with a password.
-    pub fn on_password(&mut self, number: u64, outcome: PasswordOutcome) {
-        let waiting = self.gate.passwords.waiting.remove(&number);
-        let Waiting { origin, name, purpose } = waiting.expect("each order is answered once");
+    /// Continues the call whose job has finished.
+    pub fn on_done<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        writes: &mut Writes,
+        signed: &mut SignedTokens,
+        number: u64,
+        outcome: PasswordOutcome,
+    ) {
+        let Waiting { origin, name, purpose } =
+            self.waiting.remove(&number).expect("a job finishes once");
         let name = name.as_str();
         match (purpose, outcome) {
             (Purpose::Add(identity), PasswordOutcome::Hashed(hash)) => {
-                let change = AuthChange::UserAdd { name, password_hash: &hash };
-                self.propose_auth(origin, change, &identity);
+                propose(
+                    cx,
+                    writes,
+                    origin,
+                    AuthChange::UserAdd { name, password_hash: &hash },
+                    &identity,
+                );
             }
             (Purpose::Change(identity), PasswordOutcome::Hashed(hash)) => {
                 let change = AuthChange::UserChangePassword { name, password_hash: &hash };
-                self.propose_auth(origin, change, &identity);
+                propose(cx, writes, origin, change, &identity);
             }
             (Purpose::Connections { password_hash, others, .. }, outcome) => {
                 let login = Arc::new(Login { name: name.into(), password_hash });
                 for origin in std::iter::once(origin).chain(others) {
-                    self.let_in(origin, &login, &outcome);
+                    cx.respond(origin, login_outcome(cx, &login, &outcome));
                 }
             }
             (Purpose::Login { password_hash }, PasswordOutcome::Match { .. })
-                if self.config.clients.has_signed_tokens =>
+                if cx.config.clients.has_signed_tokens =>
             {
-                self.begin_signature(origin, name.to_string(), &password_hash);
+                signed.begin_signature(cx, origin, name.to_string(), &password_hash);
             }
             (Purpose::Login { password_hash }, PasswordOutcome::Match { secret }) => {
                 let nonce: String = secret.into_iter().map(letter).collect();
-                let (password_hash, nonce) = (password_hash.as_str(), nonce.as_str());
-                let change = AuthChange::Authenticate { name, password_hash, nonce };
-                self.propose_auth(origin, change, &Identity::Member);
+                let change =
+                    AuthChange::Authenticate { name, password_hash: &password_hash, nonce: &nonce };
+                propose(cx, writes, origin, change, &Identity::Member);
             }
-            (_, PasswordOutcome::TooLong) => self.fail(origin, Unavailable::PasswordTooLong),
+            (_, PasswordOutcome::TooLong) => cx.fail(origin, Unavailable::PasswordTooLong),
             (_, PasswordOutcome::Mismatch) => {
-                self.answer(origin, Outcome::Refused(Reject::AuthFailed));
+                cx.respond(origin, Outcome::Refused(Reject::AuthFailed))
             }
-            (purpose, outcome) => unreachable!("{purpose:?} came to {outcome:?}"),
+            (purpose, outcome) => {
+                unreachable!("the job for {purpose:?} cannot end with {outcome:?}")
+            }
         }
     }
+}
 
-    /// Whoever gave the right password speaks for the user, unless it has another one by now.
-    fn let_in(&mut self, origin: Origin, login: &Arc<Login>, outcome: &PasswordOutcome) {
-        let is_right = matches!(outcome, PasswordOutcome::Match { .. })
-            && self.is_password_of(&login.name, &login.password_hash);
-        let outcome = match (is_right, outcome) {
-            (true, _) => {
-                let (revision, login) = (self.engine.revision(), Arc::clone(login));
-                Outcome::Auth(AuthResponse::LoggedIn { revision, login })
-            }
-            (false, PasswordOutcome::TooLong) => Outcome::Failed(Unavailable::PasswordTooLong),
-            (false, _) => Outcome::Refused(Reject::AuthFailed),
-        };
-        self.answer(origin, outcome);
+/// A connection is logged in if its password matched and has not been changed since.
+fn login_outcome<M: PageMap>(
+    cx: &Context<M>,
+    login: &Arc<Login>,
+    outcome: &PasswordOutcome,
+) -> Outcome {
+    match outcome {
+        PasswordOutcome::Match { .. }
+            if is_current_password(cx.rules(), &login.name, &login.password_hash) =>
+        {
+            Outcome::Auth(AuthResponse::LoggedIn {
+                revision: cx.engine.revision(),
+                login: Arc::clone(login),
+            })
+        }
+        PasswordOutcome::TooLong => Outcome::Failed(Unavailable::PasswordTooLong),
+        _ => Outcome::Refused(Reject::AuthFailed),
     }
+}
+
+fn propose<M: PageMap>(
+    cx: &mut Context<M>,
+    writes: &mut Writes,
+    origin: Origin,
+    change: AuthChange<'_>,
+    identity: &Identity,
+) {
+    let command = encoded(&Command::Auth(change));
+    if command::decode(&command).is_err() {
+        // It is too large for the tree. In the log, it would stop every member.
+        return cx.respond(origin, Outcome::Refused(Reject::InvalidAuthManagement));
+    }
+    writes.submit(cx, origin, command, ProposalClass::Other, identity);
 }
 
 /// One of the 52 letters.

@@ -1,10 +1,12 @@
-//! Tokens that are signed (JWT): each says by itself who its bearer is, so no member tells another of it. The
-//! world signs and reads them; what it read is remembered.
+//! Issues and verifies signed tokens (JWT). A signed token names its user, so it needs no log entry.
+//! The driver does the cryptography on another thread, and the results are cached here.
 //!
-//! Invariants: nobody is believed whose token was not read; a token speaks for its user as of the revision
-//! of the rules that it was made at, until its time is over; what is remembered and what is under way are
-//! bounded.
-//! Source: RFC 7519; fact sheet of etcd's command line, section 1 (--auth-token).
+//! Invariants:
+//! - A token is accepted only after its signature is verified.
+//! - A token stands for its user at the auth revision at which it was issued, until it expires.
+//! - The cache and the jobs in progress are bounded.
+//!
+//! Source: RFC 7519.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +14,11 @@ use std::sync::Arc;
 use api::{Reject, Response};
 use engine::page::map::PageMap;
 
-use super::Replica;
+use super::access::is_current_password;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
+use crate::replica::context::Context;
 
 /// Tokens remembered that were signed here; beyond them all are read anew.
 const TOKENS_MAX: usize = 64 << 10;
@@ -156,38 +159,42 @@ impl SignedTokens {
         let before = self.by_text.insert(token, state);
         assert!(matches!(before, Some(State::Verifying)), "a token is read once at a time");
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// A user has shown its password: it gets a token that says so.
-    pub(crate) fn begin_signature(&mut self, origin: Origin, name: String, password_hash: &str) {
-        if !self.is_password_of(&name, password_hash) {
-            return self.answer(origin, Outcome::Refused(Reject::AuthFailed));
+    /// Issues a token to a user whose password matched `password_hash`.
+    pub fn begin_signature<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        name: String,
+        password_hash: &str,
+    ) {
+        if !is_current_password(cx.rules(), &name, password_hash) {
+            return cx.respond(origin, Outcome::Refused(Reject::AuthFailed));
         }
-        let order = TokenJob::Sign { user: name.clone(), revision: self.rules().revision() };
-        if JOBS_MAX <= self.gate.signed.waiting.len() {
-            return self.fail(origin, Unavailable::TooManyRequests);
+        if JOBS_MAX <= self.waiting.len() {
+            return cx.fail(origin, Unavailable::TooManyRequests);
         }
-        let revision = self.engine.revision();
-        self.gate.signed.begin(order, Waiting::Signature { origin, name, revision });
-        self.needs_step = true;
+        let job = TokenJob::Sign { user: name.clone(), revision: cx.rules().revision() };
+        self.begin(job, Waiting::Signature { origin, name, revision: cx.engine.revision() });
+        cx.needs_step = true;
     }
 
-    /// The world is done with a token.
-    pub fn on_token(&mut self, number: u64, outcome: TokenOutcome) {
-        let waiting = self.gate.signed.waiting.remove(&number);
-        match (waiting.expect("each order is answered once"), outcome) {
+    /// Takes the result of a job.
+    pub fn on_done<M: PageMap>(&mut self, cx: &mut Context<M>, number: u64, outcome: TokenOutcome) {
+        match (self.waiting.remove(&number).expect("a job finishes once"), outcome) {
             (Waiting::Signature { origin, name, revision }, TokenOutcome::Signed(token)) => {
-                let response = Response::Authenticated { revision, name, token };
-                self.answer(origin, Outcome::Applied(response));
+                cx.respond(
+                    origin,
+                    Outcome::Applied(Response::Authenticated { revision, name, token }),
+                );
             }
             (Waiting::Signature { origin, .. }, TokenOutcome::NoSigningKey) => {
-                self.fail(origin, Unavailable::TokensReadOnly);
+                cx.fail(origin, Unavailable::TokensReadOnly);
             }
-            (Waiting::Verification(token), outcome) => {
-                self.gate.signed.on_verified(token, outcome, self.now_us);
+            (Waiting::Verification(token), outcome) => self.on_verified(token, outcome, cx.now_us),
+            (waiting, outcome) => {
+                unreachable!("the job for {waiting:?} cannot end with {outcome:?}")
             }
-            (waiting, outcome) => unreachable!("{waiting:?} came to {outcome:?}"),
         }
     }
 }

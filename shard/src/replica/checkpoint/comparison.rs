@@ -1,55 +1,57 @@
-//! Whether the members' stores are equal, checkpoint by checkpoint.
+//! Detects members whose stores differ, by comparing the checksums of their checkpoints.
 //!
-//! A checkpoint ends where the log says, and its pages are a function of the log; its meta page names
-//! their checksums. So two members have equal stores at an entry if their meta pages are equal there:
-//! each tells the others the checksum of every checkpoint, and nothing is read for it. Where they
-//! differ, a program or a machine calculated wrongly. A member that differs from a majority of the
-//! voters re-seeds itself. Without such a majority the leader raises the CORRUPT alarm.
-//! Invariants: checkpoints of the same entry are compared, no others; a majority is one of all voters,
-//! not of those that were heard.
-//! Source: fact sheet of semantics, section 12.
+//! The log decides where a checkpoint ends and what its pages are, and the meta page covers their
+//! checksums. So two stores are equal at an entry if their meta pages are, and comparing them reads
+//! nothing. A difference means a bug or faulty hardware. A member that differs from a majority of
+//! the voters re-seeds itself. Without such a majority, the leader raises the CORRUPT alarm.
+//!
+//! Invariants:
+//! - Only checkpoints that end at the same entry are compared.
+//! - A majority is one of all voters, not of those that have reported.
+//!
+//! Source: docs/design/repair.md.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::{AlarmAction, AlarmType, ClusterVersion, Command};
+use api::{AlarmType, ClusterVersion};
 use engine::page::map::{Checksum, PageMap, checksum};
-use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
 
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects, hex_id};
 use crate::peers::Peers;
-use crate::replica::{Replica, Stage};
+use crate::replica::context::{Context, Stage};
+use crate::replica::write::propose::Proposals;
 
-/// Checkpoints of each member that are remembered.
+/// The number of checkpoints that are remembered per member.
 const KEPT_MAX: usize = 8;
-/// A start that is to be compared first waits so long for those who are connected.
+/// How long the initial corruption check waits for the reports of connected members.
 const FIRST_COMPARISON_US_MAX: u64 = 5_000_000;
-/// Members that differ wait this long for the voters that could decide between them.
+/// How long members that differ wait for the voters that could decide between them.
 const DISPUTE_US_MAX: u64 = 10_000_000;
 
-/// A checkpoint of a member. That of no entry stands for none.
+/// A member's checkpoint. The default value, at index 0, says that it has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     last: EntryId,
     checksum: Checksum,
 }
 
-/// What is known of the members' checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// By member, this one too; oldest first.
+    /// The checkpoints of each member, this one included, oldest first.
     sums: BTreeMap<u64, VecDeque<Sum>>,
-    /// The newest own one that the others were told of.
+    /// The newest local checkpoint that was sent to the others.
     announced: Sum,
-    /// Members for which the leader is to raise the alarm; 0 is no member in particular.
+    /// The members for which the leader must raise the alarm. 0 stands for no member in particular.
     differing: Vec<u64>,
     /// The newest entry at which a majority agreed.
     settled: Index,
     dispute: Option<Dispute>,
     /// This member differs from these, and has not begun to re-seed yet.
     outvoted_by: Option<Vec<u64>>,
+    started_us: u64,
 }
 
 /// A difference that no majority has decided.
@@ -75,10 +77,13 @@ enum Verdict {
 }
 
 impl Comparison {
-    /// Takes note of a checkpoint.
+    pub fn new(now_us: u64) -> Comparison {
+        Comparison { started_us: now_us, ..Comparison::default() }
+    }
+
     fn add(&mut self, member: u64, sum: Sum) {
         let sums = self.sums.entry(member).or_default();
-        // One that was sent a state may say another thing of the same entry: the newer word counts.
+        // After a snapshot a member may report another checksum for the same entry. The newer counts.
         sums.retain(|known| known.last.index < sum.last.index);
         sums.push_back(sum);
         if KEPT_MAX < sums.len() {
@@ -114,187 +119,169 @@ impl Comparison {
         }
     }
 
-    /// Another member's store replaced this one's: the old checksums say nothing about it.
+    /// A snapshot replaced this member's store, so its old checksums no longer apply.
     pub fn on_store_replaced(&mut self, own: u64) {
         self.sums.remove(&own);
         self.outvoted_by = None;
     }
 
-    fn has_work(&self) -> bool {
-        !self.differing.is_empty() || self.dispute.is_some() || self.outvoted_by.is_some()
-    }
-
-    /// Whether a member said which checkpoints it has.
-    fn has_reported(&self, member: u64) -> bool {
-        self.sums.contains_key(&member)
-    }
-}
-
-impl<M: PageMap> Replica<M> {
-    /// A member can be talked to: it hears which checkpoints there are, or that there is none.
+    /// Sends a newly connected member this member's checkpoints, or that it has none.
     #[cold]
     #[inline(never)]
-    pub(crate) fn tell_checkpoints(&mut self, member: u64, peers: &mut Peers) {
-        let own = self.comparison.sums.get(&self.config.member_id);
-        let none = [Sum::default()];
-        let sums = own.map_or(none.iter().collect::<Vec<_>>(), |own| own.iter().collect());
-        for sum in sums {
-            self.tell_checkpoint(member, *sum, peers);
+    pub fn on_connected(&self, own: u64, member: u64, peers: &mut Peers) {
+        match self.sums.get(&own) {
+            Some(sums) => sums.iter().for_each(|sum| send(member, *sum, peers)),
+            None => send(member, Sum::default(), peers),
         }
     }
 
-    fn tell_checkpoint(&self, member: u64, sum: Sum, peers: &mut Peers) {
-        let Sum { last, checksum } = sum;
-        // One that speaks an older version, or takes nothing now, is not compared.
-        let _ = peers.send(member, &PeerMessage::Checkpoint { last, checksum });
-    }
-
-    /// Another member has a checkpoint.
+    /// Another member reported a checkpoint. Its addition need not be applied here yet.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_checkpoint_told(
+    pub fn on_checkpoint<M: PageMap>(
         &mut self,
+        cx: &Context<M>,
         member: u64,
         last: EntryId,
         checksum: Checksum,
         fx: &mut Effects,
     ) {
-        // A member may be heard before it is known here that it is one.
-        self.compare(member, Sum { last, checksum }, fx);
+        self.compare(cx, member, Sum { last, checksum }, fx);
     }
 
-    /// Tells the others of a new checkpoint; the leader raises the alarm for who differs.
-    pub(crate) fn run_comparison(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let told = self.comparison.announced.last;
-        let is_told = |id: WalEntryId| (id.index, id.term) == (told.index.0, told.term.0);
-        if self.checkpoint.newest().is_some_and(|(id, ..)| !is_told(id))
-            || self.comparison.has_work()
-        {
-            self.compare_newest(peers, fx);
-        }
+    /// Whether there is a new checkpoint to announce, or a difference to act on.
+    #[inline]
+    pub fn is_due<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        let has_difference =
+            !self.differing.is_empty() || self.dispute.is_some() || self.outvoted_by.is_some();
+        has_difference || self.unannounced(cx).is_some()
     }
 
+    #[inline]
+    fn unannounced<'a, M: PageMap>(&self, cx: &'a Context<M>) -> Option<(EntryId, &'a [u8])> {
+        let (id, _, meta) = cx.durable.newest()?;
+        let last = EntryId { index: Index(id.index), term: Term(id.term) };
+        (last != self.announced.last).then_some((last, meta))
+    }
+
+    /// Announces a new checkpoint. Returns the majority that outvoted this member, if it must re-seed.
     #[cold]
     #[inline(never)]
-    fn compare_newest(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        if let Some((id, _, meta)) = self.checkpoint.newest()
-            && let last = (EntryId { index: Index(id.index), term: Term(id.term) })
-            && last != self.comparison.announced.last
-        {
+    pub fn announce_newest<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) -> Option<Vec<u64>> {
+        if let Some((last, meta)) = self.unannounced(cx) {
             let sum = Sum { last, checksum: checksum(meta) };
-            self.comparison.announced = sum;
-            let members = &self.members;
-            let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
-            self.comparison.sums.retain(|id, _| is_member(id));
-            self.compare(self.config.member_id, sum, fx);
-            let others: Vec<_> = self.connected_since_us.keys().copied().collect();
-            others.into_iter().for_each(|member| self.tell_checkpoint(member, sum, peers));
+            self.announced = sum;
+            self.sums.retain(|id, _| cx.members.contains(*id));
+            self.compare(cx, cx.config.member_id, sum, fx);
+            cx.members.connected().for_each(|member| send(member, sum, peers));
         }
-        if !self.is_mending()
-            && !self.is_installing()
-            && let Some(majority) = self.comparison.outvoted_by.take()
-        {
-            self.abandon_diverged_store(majority);
+        self.outvoted_by.take_if(|_| !cx.is_out_of_raft() && !cx.store.is_installing())
+    }
+
+    /// Ends an overdue dispute. On the leader, raises the alarm for members that cannot re-seed.
+    #[cold]
+    #[inline(never)]
+    pub fn raise_alarms<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) {
+        if let Some(dispute) = self.dispute.take_if(|dispute| dispute.deadline_us <= cx.now_us) {
+            self.on_no_majority(cx, dispute, fx);
         }
-        let now_us = self.now_us;
-        if let Some(dispute) = self.comparison.dispute.take_if(|it| it.deadline_us <= now_us) {
-            self.on_no_majority(dispute, fx);
-        }
-        while let Some(member_id) = self.comparison.differing.last().copied() {
-            let (action, alarm) = (AlarmAction::Activate, AlarmType::Corrupt);
-            if self.is_leader()
-                && self.outage.is_none()
-                && !self.engine.alarms().contains(&(member_id, alarm))
-            {
-                if !self.background.is_alarm_proposed {
-                    let command = Command::Alarm { action, member_id, alarm };
-                    let is_proposed = self.propose_as_root(command);
-                    self.background.is_alarm_proposed = is_proposed;
-                }
-                return;
+        while let Some(member_id) = self.differing.last().copied() {
+            let is_raised = cx.engine.alarms().contains(&(member_id, AlarmType::Corrupt));
+            if cx.is_leader() && cx.store.outage().is_none() && !is_raised {
+                return proposals.propose_alarm(cx, member_id, AlarmType::Corrupt);
             }
-            self.comparison.differing.pop();
+            self.differing.pop();
         }
     }
 
-    fn compare(&mut self, member: u64, sum: Sum, fx: &mut Effects) {
-        let (own, index) = (self.config.member_id, sum.last.index);
-        let comparison = &mut self.comparison;
-        comparison.add(member, sum);
-        let wait_us = match comparison.verdict_at(sum.last, &self.raft.configuration().voters) {
+    fn compare<M: PageMap>(&mut self, cx: &Context<M>, member: u64, sum: Sum, fx: &mut Effects) {
+        let index = sum.last.index;
+        self.add(member, sum);
+        let wait_us = match self.verdict_at(sum.last, &cx.raft.configuration().voters) {
             Verdict::Incomplete => return,
             Verdict::Majority { agreeing, differing } => {
-                return self.on_majority(index, agreeing, differing, fx);
+                return self.on_majority(cx, index, agreeing, differing, fx);
             }
             Verdict::Undecided => DISPUTE_US_MAX,
             Verdict::NoMajority => 0,
         };
-        if comparison.settled < index {
-            let new = Dispute { index, deadline_us: u64::MAX, is_own: false };
-            let is_own = comparison.checksum_at(own, sum.last).is_some();
-            let dispute = comparison.dispute.get_or_insert(new);
-            dispute.deadline_us = dispute.deadline_us.min(self.now_us + wait_us);
+        if self.settled < index {
+            let is_own = self.checksum_at(cx.config.member_id, sum.last).is_some();
+            let dispute =
+                self.dispute.get_or_insert(Dispute { index, deadline_us: u64::MAX, is_own: false });
+            dispute.deadline_us = dispute.deadline_us.min(cx.now_us + wait_us);
             dispute.is_own |= is_own;
         }
     }
 
-    fn on_majority(
+    fn on_majority<M: PageMap>(
         &mut self,
+        cx: &Context<M>,
         index: Index,
         agreeing: Vec<u64>,
         differing: Vec<u64>,
         fx: &mut Effects,
     ) {
-        let comparison = &mut self.comparison;
-        comparison.settled = comparison.settled.max(index);
-        comparison.dispute.take_if(|dispute| dispute.index <= index);
+        self.settled = self.settled.max(index);
+        self.dispute.take_if(|dispute| dispute.index <= index);
         if differing.is_empty() {
             return;
         }
         log_difference(index, &differing, "these members re-seed themselves", fx);
-        if differing.contains(&self.config.member_id) {
-            let is_known = self.outage.as_ref().is_some_and(|outage| outage.is_diverged());
-            comparison.outvoted_by = (!is_known).then_some(agreeing);
-        } else if self.engine.cluster_version() == ClusterVersion::V1 {
+        if differing.contains(&cx.config.member_id) {
+            let is_known = cx.store.outage().is_some_and(|outage| outage.is_diverged());
+            self.outvoted_by = (!is_known).then_some(agreeing);
+        } else if cx.engine.cluster_version() == ClusterVersion::V1 {
             // A member of the first release does not re-seed itself, and would go on serving.
-            comparison.differing = differing;
+            self.differing = differing;
         }
     }
 
-    fn on_no_majority(&mut self, dispute: Dispute, fx: &mut Effects) {
+    fn on_no_majority<M: PageMap>(&mut self, cx: &Context<M>, dispute: Dispute, fx: &mut Effects) {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
                       whose data is wrong; then run `etcdctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
-        if self.config.storage.has_initial_corrupt_check
-            && self.stage == Stage::Starting
+        if cx.config.storage.has_initial_corrupt_check
+            && cx.stage == Stage::Starting
             && dispute.is_own
         {
-            let reason = format!("its store is not that of its peers, and {remedy}");
+            let reason = format!("this member's store differs from its peers', and {remedy}");
             fx.push(Effect::Fail { reason });
         }
-        self.comparison.differing = vec![0];
+        self.differing = vec![0];
     }
 
-    /// Whether a member that is to be compared before it serves waits for another's word.
-    pub(crate) fn is_comparison_awaited(&self) -> bool {
-        let comparison = &self.comparison;
+    /// Whether the initial corruption check keeps this member from serving yet.
+    pub fn delays_start<M: PageMap>(&self, cx: &Context<M>) -> bool {
         let is_in_doubt =
-            comparison.outvoted_by.is_some() || comparison.dispute.is_some_and(|it| it.is_own);
-        let is_unheard =
-            |id: u64| self.connected_since_us.contains_key(&id) && !comparison.has_reported(id);
-        let is_early = self.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
-        self.config.storage.has_initial_corrupt_check
-            && self.checkpoint.newest().is_some()
-            && (is_in_doubt
-                || (is_early && self.members.iter().any(|member| is_unheard(member.id))))
+            self.outvoted_by.is_some() || self.dispute.is_some_and(|dispute| dispute.is_own);
+        let is_awaited = |id: u64| cx.members.contains(id) && !self.sums.contains_key(&id);
+        let is_early = cx.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
+        cx.config.storage.has_initial_corrupt_check
+            && cx.durable.newest().is_some()
+            && (is_in_doubt || (is_early && cx.members.connected().any(is_awaited)))
     }
 }
 
+/// A member that runs an older release, or whose connection is full, is not compared.
+fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut Peers) {
+    let _ = peers.send(member, &PeerMessage::Checkpoint { last, checksum });
+}
+
 fn log_difference(index: Index, members: &[u64], remedy: &str, fx: &mut Effects) {
-    let ids: Vec<_> = members.iter().map(|id| format!("{id:x}")).collect();
-    let fields =
-        vec![("index", json!(index.0)), ("member-ids", json!(ids)), ("remedy", json!(remedy))];
-    fx.log(LogLevel::Error, "found data inconsistency with peers".to_string(), fields);
+    let ids = members.iter().copied().map(hex_id).collect();
+    let fields = vec![("index", json!(index.0)), ("member-ids", ids), ("remedy", json!(remedy))];
+    fx.error("found data inconsistency with peers", fields);
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Switching the cluster version: on an operator's request, and in other keyspaces after the default one.
+//! Raises the cluster version: on an operator's request, and in other keyspaces after the default one.
 //!
 //! Invariants:
 //! - A switch is proposed only while every member is connected and supports the new version.
@@ -14,11 +14,11 @@ use engine::page::map::PageMap;
 use serde_json::json;
 
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
-use crate::effect::{Effects, LogLevel};
-use crate::replica::auth::Identity;
-use crate::replica::write::pending::Waiter;
-use crate::replica::write::propose::encoded;
-use crate::replica::{Replica, Stage};
+use crate::effect::Effects;
+use crate::replica::auth::access::Identity;
+use crate::replica::context::{Context, Stage};
+use crate::replica::write::Writes;
+use crate::replica::write::propose::{Proposals, encoded};
 
 /// What a replica knows of versions, besides the one that its store has applied.
 #[derive(Debug, Default)]
@@ -66,52 +66,40 @@ impl Versions {
         let older = self.supported.values().filter_map(|max| ClusterVersion::from_number(*max));
         older.min().unwrap_or(ClusterVersion::NEWEST)
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// The cluster version, as applied here.
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.engine.cluster_version()
-    }
-
-    /// An operator asks for the switch to the newest version.
-    pub(crate) fn on_cluster_upgrade(&mut self, origin: Origin) {
-        if self.config.follows_default() {
-            return self.fail(origin, Unavailable::NotDefaultKeyspace);
+    /// Proposes the switch to the newest version, on an operator's request.
+    pub fn upgrade<M: PageMap>(&self, cx: &mut Context<M>, writes: &mut Writes, origin: Origin) {
+        if cx.engine.cluster_version() == ClusterVersion::NEWEST {
+            return cx.respond(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
         }
-        if self.cluster_version() == ClusterVersion::NEWEST {
-            return self.answer(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
-        }
-        let ids = self.members.iter().map(|member| member.id);
-        if let Err(why) = self.versions.check_upgrade(ids.filter(|id| *id != self.config.member_id))
-        {
-            return self.fail(origin, why);
+        let ids = cx.members.list().iter().map(|member| member.id);
+        if let Err(why) = self.check_upgrade(ids.filter(|id| *id != cx.config.member_id)) {
+            return cx.fail(origin, why);
         }
         let command = encoded(&Command::ClusterUpgrade(ClusterVersion::NEWEST));
-        self.on_propose(origin, command, ProposalClass::ClusterUpgrade, &Identity::Member);
+        writes.submit(cx, origin, command, ProposalClass::ClusterUpgrade, &Identity::Member);
     }
 
     /// Announces a switch that was applied or came with a snapshot, and follows the default keyspace's.
-    pub(crate) fn run_cluster_version(&mut self, fx: &mut Effects) {
-        let version = self.cluster_version();
-        if self.versions.seen < version {
-            self.versions.seen = version;
-            self.are_keyspaces_behind = true;
-            if self.stage != Stage::Starting {
+    #[inline]
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) {
+        let version = cx.engine.cluster_version();
+        if self.seen < version {
+            self.seen = version;
+            cx.members.are_keyspaces_behind = true;
+            if cx.stage != Stage::Starting {
                 let message =
                     "the cluster version was raised; older releases can no longer be members";
-                fx.log(
-                    LogLevel::Info,
-                    message.to_string(),
-                    vec![("version", json!(version.number()))],
-                );
+                fx.info(message, vec![("version", json!(version.number()))]);
             }
         }
-        let wanted = self.versions.of_default;
-        if version < wanted && self.is_keeper() && !self.background.is_own_pending() {
-            let is_proposed =
-                self.propose_own(&Command::ClusterUpgrade(wanted), Waiter::Background);
-            self.background.set_own_pending(is_proposed);
+        if version < self.of_default && cx.is_settled_leader() && !proposals.is_task_pending() {
+            proposals.propose_task(cx, &Command::ClusterUpgrade(self.of_default));
         }
     }
 }

@@ -1,27 +1,29 @@
-//! `--force-new-cluster`: a cluster that lost its quorum for good goes on with this member alone.
-//!
-//! Any intact data directory will do: a voter's, a learner's or a removed member's.
+//! Implements `--force-new-cluster`: a cluster that has lost its quorum for good continues with this
+//! member alone. Any intact data directory will do: a voter's, a learner's or a removed member's.
 //!
 //! Invariants:
-//! - The whole log is kept, also entries that were not known to be committed. Cutting it at the commit
-//!   index would lose acknowledged writes.
-//! - The member list is changed by entries after it, in a term far above any that the others can reach.
+//! - The entire log is kept, including entries that were not known to be committed. Cutting it at the
+//!   commit index would lose acknowledged writes.
+//! - The member list is changed by further entries, in a term far above any that the others can reach.
 //!   Meanwhile this member is the only voter, whatever the entries say.
 //! - The member serves only after a checkpoint holds the new list, so a restart without the flag does
 //!   not depend on replaying the old cluster's changes.
 //!
-//! The epoch in the handshake, which the server raised before, keeps the old members away.
+//! The server has raised the epoch in the peer handshake, which keeps the old members away.
+//!
 //! Source: docs/disaster-recovery.md.
 
 use api::{BootstrapMember, ClusterVersion, Command};
 use engine::page::map::PageMap;
 use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
-use serde_json::json;
 
+use super::bootstrap;
+use super::cluster_version::Versions;
 use crate::config::{Config, MemberOrigin};
-use crate::effect::{Effect, Effects, LogLevel};
-use crate::replica::Replica;
-use crate::replica::write::pending::Waiter;
+use crate::effect::{Effect, Effects, hex_id};
+use crate::replica::checkpoint::Checkpoints;
+use crate::replica::context::Context;
+use crate::replica::write::propose::Proposals;
 
 /// Distance of the forced term from any that the old cluster may still reach.
 const TERM_DISTANCE: u64 = 1 << 20;
@@ -40,63 +42,53 @@ pub(crate) fn force(config: &Config, restored: &mut Restored) {
     hard_state.vote = None;
 }
 
-impl<M: PageMap> Replica<M> {
-    /// Takes a forced start one entry further.
-    pub(crate) fn run_force(&mut self, fx: &mut Effects) {
-        if self.is_forcing {
-            self.force_on(fx);
-        }
+/// Proposes the next entry of a forced start, or ends it.
+#[cold]
+#[inline(never)]
+pub(crate) fn advance<M: PageMap>(
+    cx: &mut Context<M>,
+    proposals: &mut Proposals,
+    versions: &Versions,
+    checkpoints: &Checkpoints,
+    fx: &mut Effects,
+) {
+    if !cx.is_leader() || !cx.has_applied_own_term() || proposals.is_task_pending() {
+        return;
     }
-
-    #[cold]
-    #[inline(never)]
-    fn force_on(&mut self, fx: &mut Effects) {
-        if !self.is_leader() || !self.has_applied_own_term() || self.background.is_own_pending() {
-            return;
+    if cx.members.list().is_empty() {
+        if matches!(cx.config.origin, MemberOrigin::Joined { .. }) && !cx.config.follows_default() {
+            // The data is on the other members. An empty cluster would look as if it had been lost.
+            let reason = "--force-new-cluster: this member was added to a cluster but has received \
+                          none of its data; force another member, or restore a backup";
+            return fx.push(Effect::Fail { reason: reason.to_string() });
         }
-        if self.members.is_empty() {
-            if matches!(self.config.origin, MemberOrigin::Joined { .. })
-                && !self.config.follows_default()
-            {
-                // The data is with the others. An empty cluster in its place would look like a loss.
-                let reason = "--force-new-cluster: this member was added to a cluster but has received \
-                              none of its data; force another member, or restore a backup";
-                return fx.push(Effect::Fail { reason: reason.to_string() });
-            }
-            return self.begin_group();
-        }
-        let config = self.config.clone();
-        let member_id = config.member_id;
-        let command = if !self.has_member(member_id) {
-            let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
-            match self.cluster_version() < ClusterVersion::V2 {
-                true => Command::ClusterUpgrade(ClusterVersion::V2),
-                false => Command::MembersReset(BootstrapMember {
-                    member_id,
-                    name: &config.name,
-                    peer_urls,
-                }),
-            }
-        } else if self.is_learner() {
-            // First, so that a replay never meets a group without voters.
-            Command::MemberPromote { member_id }
-        } else if let Some(other) = self.members.iter().find(|member| member.id != member_id) {
-            Command::MemberRemove { member_id: other.id }
-        } else if self.checkpoint.is_under_way() {
-            return;
-        } else if self.checkpoint.durable().index < self.engine.applied_index() {
-            Command::Checkpoint
-        } else {
-            self.is_forcing = false;
-            self.needs_step = true;
-            let message = "the cluster goes on with this member alone".to_string();
-            return fx.log(
-                LogLevel::Warn,
-                message,
-                vec![("member-id", json!(format!("{member_id:x}")))],
-            );
-        };
-        let is_proposed = self.propose_own(&command, Waiter::Background);
-        self.background.set_own_pending(is_proposed);
+        return bootstrap::propose_first_entry(cx, proposals, versions);
     }
+    let config = cx.config.clone();
+    let member_id = config.member_id;
+    let command = if !cx.members.contains(member_id) {
+        let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
+        match cx.engine.cluster_version() < ClusterVersion::V2 {
+            true => Command::ClusterUpgrade(ClusterVersion::V2),
+            false => {
+                Command::MembersReset(BootstrapMember { member_id, name: &config.name, peer_urls })
+            }
+        }
+    } else if cx.members.is_learner() {
+        // This comes first, so that a replay never finds a group without voters.
+        Command::MemberPromote { member_id }
+    } else if let Some(other) = cx.members.list().iter().find(|member| member.id != member_id) {
+        Command::MemberRemove { member_id: other.id }
+    } else if checkpoints.is_under_way() {
+        return;
+    } else if cx.durable.last().index < cx.engine.applied_index() {
+        Command::Checkpoint
+    } else {
+        cx.members.is_forcing = false;
+        cx.needs_step = true;
+        let message = "forced a new cluster with this member alone; restart it without \
+                       --force-new-cluster, then add the other members";
+        return fx.warn(message, vec![("member-id", hex_id(member_id))]);
+    };
+    proposals.propose_task(cx, &command);
 }

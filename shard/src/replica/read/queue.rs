@@ -14,35 +14,37 @@ use engine::mvcc::read::txn_read::TxnRead;
 use super::backup::Backup;
 use super::cancel::Cancellations;
 use crate::call::{Call, Origin};
-use crate::replica::auth::Identity;
+use crate::replica::auth::access::Identity;
 
 /// Reads on their way.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     /// Arrived in this step, waiting for a round to begin.
-    pub arrived: Vec<Read>,
+    pub(super) arrived: Vec<Read>,
     /// Rounds begun: context and reads.
-    pub rounds: VecDeque<(u64, Vec<Read>)>,
+    pub(super) rounds: VecDeque<(u64, Vec<Read>)>,
     /// Confirmed: answerable once this index is applied.
-    pub confirmed: VecDeque<(u64, Vec<Read>)>,
+    pub(super) confirmed: VecDeque<(u64, Vec<Read>)>,
     /// Serializable: answerable from whatever is applied, before all others.
-    pub local: Vec<Read>,
+    pub(super) local: Vec<Read>,
     /// Being answered, in turn.
-    pub running: VecDeque<Running>,
+    pub(super) running: VecDeque<Running>,
     /// Met a broken page, by its number, and wait until it is mended.
-    pub waiting: Vec<(u64, Running)>,
+    pub(super) waiting: Vec<(u64, Running)>,
     /// Wait for memory, in order: those with small responses, and those with one large item.
     parked: [VecDeque<Running>; 2],
     /// What their responses count against.
-    pub memory: MemoryBudget,
+    pub(super) memory: MemoryBudget,
     /// Renewals of leases that are past their time: answered when it is known what became of them.
-    pub renewals: Vec<Read>,
+    pub(super) renewals: Vec<Read>,
     /// Backups whose next piece nobody has asked for yet.
-    pub backups: Vec<(Origin, Box<Backup>)>,
+    pub(super) backups: Vec<(Origin, Box<Backup>)>,
     /// Callers that wait for nothing any more.
-    pub cancellations: Cancellations,
-    pub next_context: u64,
-    pub count: usize,
+    pub(super) cancellations: Cancellations,
+    pub(super) next_context: u64,
+    pub(super) count: usize,
+    /// Backups that began before the last outage, from a store that is gone.
+    pub(super) interrupted_backups: Vec<Origin>,
 }
 
 #[derive(Debug)]
@@ -152,10 +154,16 @@ impl Work {
 impl ReadQueue {
     /// A round's index is known.
     #[inline(never)]
-    pub fn confirm(&mut self, context: u64, index: u64) {
+    pub fn confirm(&mut self, context: u64, index: u64) -> &[Read] {
         let slot = self.rounds.iter().position(|(known, _)| *known == context);
         let (_, reads) = self.rounds.remove(slot.expect("rounds are known")).expect("just found");
         self.confirmed.push_back((index, reads));
+        &self.confirmed.back().expect("just pushed").1
+    }
+
+    /// Counts responses against `memory`.
+    pub fn limit_responses(&mut self, memory: MemoryBudget) {
+        self.memory = memory;
     }
 
     /// A lease is gone, or may be another leader's: whoever renews one asks again.

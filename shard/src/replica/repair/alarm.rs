@@ -1,9 +1,11 @@
-//! The member's own CORRUPT alarm, for corrupt pages that cannot be repaired.
+//! Decides what becomes of a corrupt page, and keeps this member's own CORRUPT alarm for the pages
+//! that cannot be repaired.
 //!
-//! The alarm is local: it needs no log entry, so it works when the log cannot be applied, and it stops
-//! no write that can do without the corrupt pages. It is not persistent; the scrub after a start
+//! The alarm is local. It needs no log entry, so it works when the log cannot be applied, and it stops
+//! no write that can do without the corrupt pages. It is not persistent: the scrub after a start
 //! raises it again.
-//! Invariant: the alarm clears only after a whole scrub during which no corrupt page was found.
+//!
+//! Invariant: the alarm clears only after a complete scrub during which no corrupt page was found.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +13,16 @@ use api::AlarmType;
 use engine::page::map::{Corruption, PageMap};
 use serde_json::json;
 
-use crate::effect::{Effects, LogLevel};
+use super::pages::Need;
+use crate::call::Unavailable;
+use crate::effect::Effects;
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::Replica;
+use crate::replica::context::Context;
 
 /// What the operator of a member without peers does about corruption.
 pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone snapshot \
     salvage DATA_DIR FILE` to save all readable data, then `corestone snapshot restore FILE --data-dir \
     NEW_DIR`";
-
 /// Corrupt pages that are logged and counted while the alarm is up.
 const PAGES_MAX: usize = 1_024;
 
@@ -61,11 +64,85 @@ impl CorruptPages {
         }
         is_repeated
     }
+
+    /// Logs and counts the pages that were found in this step.
+    #[inline]
+    pub fn report(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+        if self.rebuilt.is_some() || !self.unreported.is_empty() {
+            self.report_new(metrics, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn report_new(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+        if let Some(corruption) = self.rebuilt.take() {
+            metrics.add(Scalar::PagesCorrupt, 1);
+            let message = "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
+            fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+        }
+        while let Some(corruption) = self.unreported.pop() {
+            metrics.add(Scalar::PagesCorrupt, 1);
+            let fields =
+                vec![("error", json!(corruption.to_string())), ("remedy", json!(SALVAGE_REMEDY))];
+            fx.error(
+                "a corrupt page could not be repaired: requests that need it are refused",
+                fields,
+            );
+        }
+    }
 }
 
-impl<M: PageMap> Replica<M> {
+impl<M: PageMap> Context<M> {
+    /// Reports a corrupt page. Returns true if it is being repaired, and the caller may wait for it.
+    pub fn on_corrupt_page(&mut self, corruption: &Corruption, need: Need) -> bool {
+        if self.store.is_installing() {
+            return false;
+        }
+        if !self.has_peers() {
+            self.on_page_lost_alone(corruption);
+            return false;
+        }
+        let is_repairing = self.page_repair.add(corruption, need, self.now_us);
+        self.needs_step |= is_repairing;
+        is_repairing
+    }
+
+    /// Reports a corrupt page that the caller cannot wait for, and returns the client's error. It is
+    /// `Corrupt` only if the page is known to be lost, and otherwise one that invites a retry.
+    pub fn refusal_of(&mut self, corruption: &Corruption) -> Unavailable {
+        if self.store.is_open() {
+            self.on_corrupt_page(corruption, Need::Read);
+        }
+        match self.page_repair.refusal(corruption.page.0) {
+            Some(why) => why,
+            None if self.has_peers() => Unavailable::TimedOut,
+            None => Unavailable::Corrupt,
+        }
+    }
+
+    /// A page is corrupt and no other member has it. Returns true the first time.
+    pub(super) fn on_page_lost(&mut self, page: u64) -> bool {
+        // While a scrub runs, commands are preflighted before they enter the log.
+        self.scrub.get_or_insert_default();
+        self.next_gauges_us = 0;
+        self.corrupt_pages.add(page)
+    }
+
+    /// A member without peers found a corrupt page.
+    pub fn on_page_lost_alone(&mut self, corruption: &Corruption) {
+        if self.on_page_lost(corruption.page.0) {
+            self.corrupt_pages.unreported.push(*corruption);
+        }
+    }
+
+    /// Whether this member's own CORRUPT alarm is up.
+    pub fn is_store_corrupt(&self) -> bool {
+        self.corrupt_pages.any() || self.store.outage().is_some()
+    }
+
     /// The replicated alarms, and this member's own CORRUPT alarm.
-    pub(crate) fn alarms(&self) -> Vec<(u64, AlarmType)> {
+    pub fn alarms(&self) -> Vec<(u64, AlarmType)> {
         let mut alarms = self.engine.alarms().to_vec();
         let own = (self.config.member_id, AlarmType::Corrupt);
         if self.is_store_corrupt() && !alarms.contains(&own) {
@@ -73,53 +150,4 @@ impl<M: PageMap> Replica<M> {
         }
         alarms
     }
-
-    /// Whether this member's own CORRUPT alarm is up.
-    pub(crate) fn is_store_corrupt(&self) -> bool {
-        self.corrupt_pages.any() || self.outage.is_some()
-    }
-
-    /// A page is corrupt and no other member has it. Returns true the first time.
-    pub(crate) fn on_page_lost(&mut self, page: u64) -> bool {
-        // While a scrub runs, writes are checked before they enter the log.
-        self.scrub.get_or_insert_default();
-        self.next_publish_us = 0;
-        self.corrupt_pages.add(page)
-    }
-
-    /// A member without peers found a corrupt page.
-    pub(crate) fn on_page_lost_alone(&mut self, corruption: &Corruption) {
-        if self.on_page_lost(corruption.page.0) {
-            self.corrupt_pages.unreported.push(*corruption);
-        }
-    }
-
-    /// Logs and counts the pages that were found in this step.
-    #[inline]
-    pub(crate) fn report_corrupt_pages(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        if let Some(corruption) = self.corrupt_pages.rebuilt.take() {
-            report_rebuilt(&corruption, metrics, fx);
-        }
-        while let Some(corruption) = self.corrupt_pages.unreported.pop() {
-            report(&corruption, metrics, fx);
-        }
-    }
-}
-
-#[cold]
-#[inline(never)]
-fn report(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
-    metrics.add(Scalar::PagesCorrupt, 1);
-    let fields = vec![("error", json!(corruption.to_string())), ("remedy", json!(SALVAGE_REMEDY))];
-    let message = "a corrupt page could not be repaired: requests that need it are refused";
-    fx.log(LogLevel::Error, message.to_string(), fields);
-}
-
-#[cold]
-#[inline(never)]
-fn report_rebuilt(corruption: &Corruption, metrics: &mut Metrics, fx: &mut Effects) {
-    metrics.add(Scalar::PagesCorrupt, 1);
-    let message =
-        "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
-    fx.log(LogLevel::Warn, message.to_string(), vec![("error", json!(corruption.to_string()))]);
 }

@@ -1,14 +1,17 @@
-//! A log with holes is mended from the other members before this one takes part in Raft.
+//! Repairs a log with holes from the other members, before this member takes part in Raft.
 //!
-//! Invariants: until it is mended this replica neither votes nor answers an append, so for Raft it
-//! is a member that is down; what it holds it gives to others who mend theirs. A hole is filled only
-//! by a log that holds the same entry, by index and term, as the one that ended or followed the
-//! hole here: two logs that agree there agree before it (Raft thesis section 3.5), whoever has them,
-//! so all who are connected are asked: this checkpoint may know none of today's members. Only when
-//! every other voter has told all it holds and none agrees, and members did not change, what lay
-//! there was never committed: then the most complete of their logs replaces all that this checkpoint
-//! does not contain.
-//! Source: replication.md, Damage 1; docs/decisions on members that mend their log.
+//! Two logs that have the same entry, by index and term, agree on everything before it. So a hole is
+//! filled from any log that has the entry that follows the hole here, or that ended the log. All
+//! connected members are consulted, because the local checkpoint may know none of the current ones.
+//!
+//! Invariants:
+//! - Until the repair is durable, this replica neither votes nor acknowledges entries. It does serve
+//!   the entries that it has to other members that repair their logs.
+//! - The lost entries count as never committed only if every other voter has sent its entire log, none
+//!   agrees, and the membership has not changed. Then the most complete of those logs replaces
+//!   everything after the checkpoint.
+//!
+//! Source: Raft thesis, section 3.5; docs/design/repair.md.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,9 +22,10 @@ use raft::{Entry, EntryId, EntryKind, Index, RaftNode, Restored};
 use serde_json::json;
 
 use super::reseed::LogView;
-use crate::effect::{Effects, LogLevel};
+use crate::effect::Effects;
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::replica::context::Context;
+use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::RecoveredGroup;
 use crate::wal::ShardWal;
 
@@ -351,111 +355,28 @@ impl LogRepair {
         let is_end = self.last.index.0 < first + out.len() as u64;
         (1 < out.len() || is_end).then_some(())
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// Whether the log has to be mended first, or the store to be opened.
-    pub(crate) fn is_mending(&self) -> bool {
-        self.mending.is_some() || self.opening.is_some()
-    }
-
-    /// A member's answer.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn on_entries(&mut self, member: u64, sequence: u64, entries: Vec<Entry>) {
-        if let Some(mending) = &mut self.mending
-            && matches!(mending.phase, Phase::Fill | Phase::Replace)
-        {
-            mending.on_entries(member, sequence, entries);
-        }
-    }
-
-    /// One more step of mending, if the log is mended.
-    pub(crate) fn run_mending(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
-        if self.mending.is_some() && !self.is_installing() {
-            self.mend(wal, peers, fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn mend(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
-        let mut mending = self.mending.take().expect("the caller looked at it");
-        self.ask_for_entries(&mut mending, peers, fx);
-        if mending.is_stuck(self.now_us) {
-            mending.reopen_requests();
-            self.want_state_of_others();
-        }
-        let is_over = mending.have_all_voters_responded();
-        match &mut mending.phase {
-            Phase::Fill => match mending.fill() {
-                Some(queue) => mending.begin_write(queue, false, wal, self.now_us),
-                None if is_over && !mending.have_members_changed() => {
-                    mending.restart(Phase::Replace, self.now_us);
-                }
-                None => {}
-            },
-            Phase::Replace if is_over => match mending.best() {
-                Some(queue) => mending.begin_write(queue, true, wal, self.now_us),
-                None => {
-                    // A state says who the members are; or one of those has what is lost.
-                    self.want_state_of_others();
-                    mending.restart(Phase::Fill, self.now_us);
-                }
-            },
-            Phase::Replace => {}
-            Phase::Write { queue, replaces, .. } => {
-                while !wal.is_full()
-                    && let Some(entry) = queue.pop_front()
-                {
-                    wal.write_repaired_entry(&entry, *replaces);
-                }
-                if queue.is_empty() {
-                    wal.append_repaired();
-                    mending.phase = mending.phase.written();
-                }
-            }
-            Phase::Sync { .. } if wal.is_idle() => return self.end_mending(mending.phase, fx),
-            Phase::Sync { .. } => {}
-        }
-        self.needs_step |= matches!(mending.phase, Phase::Write { .. }) && !wal.is_full();
-        self.mending = Some(mending);
-    }
-
-    fn ask_for_entries(&mut self, mending: &mut LogRepair, peers: &mut Peers, fx: &mut Effects) {
-        if !matches!(mending.phase, Phase::Fill | Phase::Replace) {
-            return;
-        }
-        let (_, last) = mending.range();
-        for member in self.connected_since_us.keys() {
-            let Some(sequence) = mending.next_request(*member, self.now_us) else { continue };
-            let first = Index(mending.next_of(&mending.peer_logs[member]));
-            let walk = mending.peer_logs.get_mut(member).expect("just looked at");
+    fn send_requests<M: PageMap>(&mut self, cx: &Context<M>, peers: &mut Peers, fx: &mut Effects) {
+        let (_, last) = self.range();
+        for member in cx.members.connected() {
+            let Some(sequence) = self.next_request(member, cx.now_us) else { continue };
+            let first = Index(self.next_of(&self.peer_logs[&member]));
             let request = PeerMessage::EntriesRequest { sequence, first, last: Index(last) };
-            if peers.send(*member, &request).is_ok() {
-                walk.request = Some((sequence, self.now_us));
+            if peers.send(member, &request).is_ok() {
+                let log = self.peer_logs.get_mut(&member).expect("it was just added");
+                log.request = Some((sequence, cx.now_us));
             }
         }
-        fx.wake_at(self.now_us + RETRY_US);
-        if mending.next_warning_us <= self.now_us {
-            mending.next_warning_us = self.now_us + WARNING_INTERVAL_US;
-            let (first, last) = mending.holes[0];
+        fx.wake_at(cx.now_us + RETRY_US);
+        if self.next_warning_us <= cx.now_us {
+            self.next_warning_us = cx.now_us + WARNING_INTERVAL_US;
+            let (first, last) = self.holes[0];
             let fields = vec![("first-index", json!(first)), ("last-index", json!(last))];
-            let message = "the WAL is damaged: asking the other members for what is lost";
-            let message = message.to_string();
-            fx.log(LogLevel::Warn, message, fields);
+            fx.warn(
+                "the WAL is corrupt; fetching the lost entries from other members. Check this disk",
+                fields,
+            );
         }
-    }
-
-    /// The log is whole and durable: from now on this is a member like any other.
-    fn end_mending(&mut self, phase: Phase, fx: &mut Effects) {
-        let Phase::Sync { raft } = phase else { unreachable!("the caller looked at it") };
-        assert!(self.mending.is_none() && raft.id() == self.raft.id());
-        self.raft = *raft;
-        let fields = vec![("commit-index", json!(self.raft.commit().0))];
-        let message = "the WAL is mended".to_string();
-        fx.log(LogLevel::Info, message, fields);
-        self.needs_step = true;
     }
 }
 
@@ -467,6 +388,87 @@ impl Phase {
             _ => unreachable!("the caller looked at it"),
         }
     }
+}
+
+/// Takes a member's response to a request for entries.
+#[cold]
+pub(crate) fn on_entries<M>(cx: &mut Context<M>, member: u64, sequence: u64, entries: Vec<Entry>) {
+    if let Some(repair) = cx.log_repair.as_mut().filter(|repair| repair.is_fetching()) {
+        repair.on_entries(member, sequence, entries);
+    }
+}
+
+/// Advances the repair, if there is one.
+#[inline]
+pub(crate) fn run<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    wal: &mut ShardWal,
+    peers: &mut Peers,
+    fx: &mut Effects,
+) {
+    if cx.log_repair.is_some() && !cx.store.is_installing() {
+        advance(cx, receiver, wal, peers, fx);
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn advance<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    wal: &mut ShardWal,
+    peers: &mut Peers,
+    fx: &mut Effects,
+) {
+    let mut repair = cx.log_repair.take().expect("the caller checked");
+    if repair.is_fetching() {
+        repair.send_requests(cx, peers, fx);
+    }
+    if repair.is_stuck(cx.now_us) {
+        repair.reopen_requests();
+        receiver.request_store(cx);
+    }
+    let have_all_responded = repair.have_all_voters_responded();
+    match &mut repair.phase {
+        Phase::Fill => match repair.fill() {
+            Some(queue) => repair.begin_write(queue, false, wal, cx.now_us),
+            None if have_all_responded && !repair.have_members_changed() => {
+                repair.restart(Phase::Replace, cx.now_us);
+            }
+            None => {}
+        },
+        Phase::Replace if have_all_responded => match repair.best() {
+            Some(queue) => repair.begin_write(queue, true, wal, cx.now_us),
+            None => {
+                // The membership has changed. A snapshot names the members, or a new member has the entries.
+                receiver.request_store(cx);
+                repair.restart(Phase::Fill, cx.now_us);
+            }
+        },
+        Phase::Replace => {}
+        Phase::Write { queue, replaces, .. } => {
+            while !wal.is_full()
+                && let Some(entry) = queue.pop_front()
+            {
+                wal.write_repaired_entry(&entry, *replaces);
+            }
+            if queue.is_empty() {
+                wal.append_repaired();
+                repair.phase = repair.phase.written();
+            }
+        }
+        Phase::Sync { .. } if wal.is_idle() => {
+            let Phase::Sync { raft } = repair.phase else { unreachable!("matched above") };
+            assert!(raft.id() == cx.raft.id());
+            cx.raft = *raft;
+            cx.needs_step = true;
+            return fx.info("repaired the WAL", vec![("commit-index", json!(cx.raft.commit().0))]);
+        }
+        Phase::Sync { .. } => {}
+    }
+    cx.needs_step |= matches!(repair.phase, Phase::Write { .. }) && !wal.is_full();
+    cx.log_repair = Some(repair);
 }
 
 #[cfg(test)]

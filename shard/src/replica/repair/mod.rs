@@ -1,26 +1,28 @@
-//! What a member does about what its disk lost: entries, pages, or all of them.
+//! Repairs what a member's disk has lost, from the other members.
 //!
-//! | lost | room |
+//! | problem | module |
 //! |---|---|
-//! | entries of the log, at its start | [`mending`]: asked of the others before it votes or answers; [`telling`]: what it tells them |
-//! | a page, while it runs | [`page_repair`]: fetched from a member that has the same one |
-//! | a page that nobody needs yet | [`scrub`]: found by reading all of them after a start |
-//! | a page that an entry needed | [`rewind`]: back to the checkpoint, and on from there |
-//! | the pages a start needs | [`opening`]: waits for them |
-//! | what nobody has any more | [`start_over`]: another member's state instead of the own |
-//! | a page that cannot be repaired | [`alarm`]: the member's own CORRUPT alarm |
-//! | a store that diverged, or that the log cannot be applied to | [`outage`]: re-seeded, or halted |
+//! | the WAL lacks entries at a start | `log` fetches them; `entry_server` is the other side |
+//! | a page is corrupt | `pages` fetches it from a member that has the same page |
+//! | a page is corrupt and not needed yet | `scrub` finds it by reading all pages after a start |
+//! | an entry hit a corrupt page | `replay` goes back to the checkpoint and applies the entries again |
+//! | a page that the start needs is corrupt | `opening` waits for it |
+//! | no member has the lost entries or pages any more | `reseed` continues from a snapshot |
+//! | a page cannot be repaired | `alarm` raises this member's own CORRUPT alarm |
+//! | the store has diverged, or the log cannot be applied | `outage` re-seeds it, or halts |
+//! | the data directory was put back from a copy | `rollback` stops voting until it has caught up |
 //!
-//! Invariant: what cannot be proven to be what it was is never served and never voted with.
-//! Source: replication.md, Damage.
+//! Invariant: data that cannot be verified is never served, and never the basis of a vote.
+//!
+//! Source: docs/design/repair.md.
 
-pub(crate) mod alarm;
-pub(crate) mod entry_server;
-pub(crate) mod log;
-pub(crate) mod opening;
-pub(crate) mod outage;
-pub(crate) mod pages;
-pub(crate) mod replay;
-pub(crate) mod reseed;
-pub(crate) mod rollback;
-pub(crate) mod scrub;
+pub(super) mod alarm;
+pub(super) mod entry_server;
+pub(super) mod log;
+pub(super) mod opening;
+pub(super) mod outage;
+pub(super) mod pages;
+pub(super) mod replay;
+pub(super) mod reseed;
+pub(super) mod rollback;
+pub(super) mod scrub;

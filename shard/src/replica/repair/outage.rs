@@ -1,9 +1,11 @@
-//! A store that cannot be used, and cannot be rebuilt from its own checkpoint and log.
+//! Takes a store out of service that cannot be used, and cannot be rebuilt from its own checkpoint and log.
 //!
 //! A member with peers re-seeds itself: it fetches a newer checkpoint from one of them. A member
 //! without peers halts: it keeps running to report the cause, and serves no data.
-//! Invariants: during an outage nothing is read from the store or applied to it; a re-seeding member
-//! still votes and appends, but does not campaign, and hands its leadership over.
+//!
+//! Invariants:
+//! - During an outage nothing is read from the store or applied to it.
+//! - A re-seeding member still votes and appends, but does not campaign, and gives up its leadership.
 
 use api::Command;
 use engine::page::map::{Corruption, PageMap};
@@ -11,12 +13,15 @@ use raft::ReplicaId;
 use serde_json::json;
 
 use super::alarm::SALVAGE_REMEDY;
-use crate::call::{Call, Origin, Outcome, Unavailable, WatchNoticeKind};
+use super::replay::Replay;
+use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::auth::Identity;
+use crate::replica::context::{Context, Stage};
+use crate::replica::snapshot::receive::Receiver;
+use crate::replica::store_state::StoreState;
 use crate::replica::write::pending::Waiter;
-use crate::replica::{Replica, Stage};
+use crate::replica::write::propose::Proposals;
 
 /// Time between two attempts to re-seed.
 const RETRY_US: u64 = 500_000;
@@ -30,7 +35,7 @@ pub(crate) struct Outage {
 }
 
 #[derive(Debug)]
-enum Cause {
+pub(crate) enum Cause {
     /// The log cannot be applied without a corrupt page, and there is no other member.
     Halted(Corruption),
     /// The same, with other members, but without the entries to replay from the checkpoint.
@@ -59,7 +64,7 @@ impl Outage {
     }
 
     /// Clients retry `Stopped` at another member.
-    fn refusal(&self) -> Unavailable {
+    pub fn refusal(&self) -> Unavailable {
         if self.is_halted() { Unavailable::Corrupt } else { Unavailable::Stopped }
     }
 
@@ -84,129 +89,69 @@ impl Outage {
     }
 }
 
-impl<M: PageMap> Replica<M> {
-    /// The store needs a corrupt page, and cannot wait for its repair.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn abandon_corrupt_store(&mut self, corruption: &Corruption) {
-        if self.has_others() {
-            return self.begin_outage(Cause::Unreplayable(*corruption));
+/// Takes the store out of service. Returns the error for the requests that wait for it.
+pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailable {
+    let outage = Box::new(Outage { cause, is_reported: false, next_attempt_us: 0 });
+    let why = outage.refusal();
+    let mut replay = match std::mem::take(&mut cx.store) {
+        StoreState::Open => {
+            cx.keep_rules();
+            Replay::new(cx.engine.applied_index(), cx.engine.revision(), cx.engine.is_applying())
         }
-        self.on_page_lost_alone(corruption);
-        self.begin_outage(Cause::Halted(*corruption));
-    }
+        StoreState::Replaying(replay) | StoreState::Outage(_, replay) => replay,
+        StoreState::Opening(_) | StoreState::Installing(..) => {
+            unreachable!("a store that is being opened or replaced is not read")
+        }
+    };
+    replay.expect_new_store();
+    cx.store = StoreState::Outage(outage, replay);
+    cx.disk.report(&mut cx.raft, true);
+    cx.next_gauges_us = 0;
+    cx.needs_step = true;
+    why
+}
 
-    /// The store differs from that of `majority`.
-    pub(crate) fn abandon_diverged_store(&mut self, majority: Vec<u64>) {
-        self.begin_outage(Cause::Diverged(majority));
+/// Reports the outage, if there is one, and tries to re-seed the store.
+pub(crate) fn run<M: PageMap>(
+    cx: &mut Context<M>,
+    proposals: &mut Proposals,
+    receiver: &mut Receiver,
+    metrics: &mut Metrics,
+    fx: &mut Effects,
+) {
+    let StoreState::Outage(outage, _) = &mut cx.store else { return };
+    if !std::mem::replace(&mut outage.is_reported, true) {
+        outage.report(cx.engine.applied_index(), metrics, fx);
     }
-
-    fn begin_outage(&mut self, cause: Cause) {
-        let outage = Outage { cause, is_reported: false, next_attempt_us: 0 };
-        let why = outage.refusal();
-        self.outage = Some(Box::new(outage));
-        self.abandon_rewind();
-        self.tell_health(true);
-        self.next_publish_us = 0;
-        self.needs_step = true;
-        self.refuse_all_looks(why);
-        while let Some(waiter) = self.pending.take_overdue(u64::MAX) {
-            if !matches!(waiter, Waiter::Expiry { .. }) {
-                // It may be in the log and take effect later: the error must leave that open.
-                self.on_proposal_lost(waiter, Unavailable::TimedOut);
-            }
+    if outage.is_halted() {
+        if cx.stage == Stage::Starting {
+            // Clients must be able to connect to see the alarm.
+            cx.stage = Stage::Serving;
+            fx.push(Effect::Serve);
         }
-        for read in self.reads.take_overdue(u64::MAX) {
-            self.fail_call(read.origin, &read.call, why);
+    } else if outage.next_attempt_us <= cx.now_us {
+        outage.next_attempt_us = cx.now_us + RETRY_US;
+        let sources: Vec<u64> =
+            cx.members.connected().filter(|member| outage.trusts(*member)).collect();
+        if cx.is_leader() {
+            transfer_leadership(cx, &sources);
         }
-        // These hold data of the abandoned store, or belong to transactions that were applied.
-        let waiting = std::mem::take(&mut self.reads.waiting).into_iter().map(|(_, read)| read);
-        let waiting = waiting.chain(self.reads.take_overdue_parked(u64::MAX));
-        for running in std::mem::take(&mut self.reads.running).into_iter().chain(waiting) {
-            self.reads.count -= 1;
-            self.fail(running.origin, Unavailable::TimedOut);
-        }
-        self.interrupted_backups = self.reads.backups.iter().map(|(origin, _)| *origin).collect();
-        self.cancel_all_watches();
-    }
-
-    /// Answers a call during an outage. Returns the call if it can be handled as usual.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn answer_in_outage(
-        &mut self,
-        origin: Origin,
-        call: Call,
-        identity: &Identity,
-    ) -> Option<Call> {
-        let why = self.outage.as_ref().expect("the caller checked").refusal();
-        let outcome = match &call {
-            Call::Status => return Some(call),
-            Call::AlarmList { alarm } => self.alarm_list(*alarm),
-            Call::MemberList { serializable: true } => Outcome::MemberList(self.member_list()),
-            Call::WatchCreate(_) => {
-                self.notify(origin, -1, WatchNoticeKind::RefusedStopped);
-                return None;
-            }
-            _ if !call.has_response() => return Some(call),
-            _ => {
-                self.fail_call(origin, &call, why);
-                return None;
-            }
-        };
-        match self.authorize(identity, &call) {
-            Ok(Ok(())) => self.answer(origin, outcome),
-            Ok(Err(reject)) => self.refuse(origin, &call, reject),
-            Err(_) => self.fail(origin, why),
-        }
-        None
-    }
-
-    /// One more step of the outage, if there is one.
-    pub(crate) fn run_outage(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        if self.outage.is_some() && !self.is_installing() {
-            self.continue_outage(metrics, fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn continue_outage(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        let outage = self.outage.as_mut().expect("the caller checked");
-        if !std::mem::replace(&mut outage.is_reported, true) {
-            outage.report(self.engine.applied_index(), metrics, fx);
-        }
-        if outage.is_halted() {
-            if self.stage == Stage::Starting {
-                // Clients have to get in to see the alarm.
-                self.stage = Stage::Serving;
-                fx.push(Effect::Serve);
-            }
-        } else if outage.next_attempt_us <= self.now_us {
-            outage.next_attempt_us = self.now_us + RETRY_US;
-            let connected = self.connected_since_us.keys().copied();
-            let sources: Vec<u64> = connected.filter(|member| outage.trusts(*member)).collect();
-            self.try_reseed(&sources);
-        }
-    }
-
-    fn try_reseed(&mut self, sources: &[u64]) {
-        if self.is_leader() {
-            let status = self.raft.status();
-            let is_successor = |id: ReplicaId| {
-                sources.contains(&id.0) && status.configuration.voters.contains(&id)
-            };
-            let peers = status.peers.iter().filter(|peer| is_successor(peer.id));
-            let best = peers.max_by_key(|peer| (peer.is_recently_active, peer.matched));
-            if let (Some(best), None) = (best, status.transfer_target) {
-                // If it is refused, the next attempt asks again.
-                let _ = self.raft.transfer_leader(best.id);
-            }
-        }
-        if self.receiving.is_idle() && !sources.is_empty() {
+        if receiver.is_idle() && !sources.is_empty() {
             // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
-            self.propose_own(&Command::Checkpoint, Waiter::Background);
-            self.receiving.want_store_of_next(sources);
+            proposals.propose_own(cx, &Command::Checkpoint, Waiter::Background);
+            receiver.request_store_from(&sources);
         }
+    }
+}
+
+fn transfer_leadership<M: PageMap>(cx: &mut Context<M>, trusted: &[u64]) {
+    let status = cx.raft.status();
+    let is_successor =
+        |id: ReplicaId| trusted.contains(&id.0) && status.configuration.voters.contains(&id);
+    let peers = status.peers.iter().filter(|peer| is_successor(peer.id));
+    let best = peers.max_by_key(|peer| (peer.is_recently_active, peer.matched));
+    if let (Some(best), None) = (best, status.transfer_target) {
+        // If this is refused, the next attempt tries again.
+        let _ = cx.raft.transfer_leader(best.id);
     }
 }

@@ -1,12 +1,14 @@
-//! A page that is not what its parent says is fetched from another member and written in its place.
+//! Repairs corrupt pages by fetching them from other members, whose stores are identical page by page.
 //!
-//! Invariants: what is written has the checksum that the parent says, so it is the page, whoever
-//! sent it (replicas are equal page by page); while a page is being mended no interval ends, so it
-//! cannot be freed and taken for something else meanwhile; it is written by way of the side file,
-//! never beside a state transfer, so that one completion answers one order; what waits for a page
-//! is answered when it is mended or given up; a page that apply needs and nobody has any more is
-//! replaced with all others by a newer checkpoint of another member.
-//! Source: architecture.md, section 6; storage.md, "Reading through the map" 4.
+//! Invariants:
+//! - A page is written only if it has the checksum that its parent records, so it does not matter which
+//!   member sent it.
+//! - No interval ends during a repair, so the page cannot be freed and reused meanwhile.
+//! - Repairs are written through the staging file, and never while a snapshot uses it.
+//! - Whatever waits for a page continues when it is repaired, and fails when it is given up.
+//! - If applying needs a page that no member has any more, a snapshot replaces the entire store.
+//!
+//! Source: docs/design/repair.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +19,11 @@ use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
 use crate::call::Unavailable;
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects, hex_id};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::replica::context::Context;
+use crate::replica::snapshot::receive::Receiver;
 
 /// Broken pages and runs that are mended at the same time; more are errors.
 const REPAIRS_MAX: usize = 64;
@@ -96,6 +99,15 @@ struct PageRequest {
     at_us: u64,
 }
 
+/// The pages that no member supplied in time.
+#[derive(Default)]
+pub(crate) struct Overdue {
+    /// Applying needs these, so their repair continues.
+    pub needed: Vec<u64>,
+    /// Only reads need these, which fail with the given error.
+    pub given_up: Vec<(u64, Unavailable)>,
+}
+
 impl PageRepair {
     /// Whether the own pages have to stay what they are.
     pub fn holds_pages(&self) -> bool {
@@ -113,7 +125,7 @@ impl PageRepair {
     }
 
     /// Takes a page in. False if there is no room.
-    fn add(&mut self, corruption: &Corruption, need: Need, now_us: u64) -> bool {
+    pub fn add(&mut self, corruption: &Corruption, need: Need, now_us: u64) -> bool {
         let Corruption { page, count, expected, .. } = *corruption;
         if let Some(known) = self.corrupt.get_mut(&page.0) {
             if need == Need::Apply {
@@ -163,7 +175,7 @@ impl PageRepair {
 
     /// Takes an answer of `member`. One that comes after the next member was asked is as good: the
     /// checksum says so, and over a slow link there may be no other.
-    fn on_response(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
+    pub fn on_response(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
         for run in pages {
             let Some(broken) = self.corrupt.get_mut(&run.first.0) else { continue };
             let bytes = run.bytes.as_ref().filter(|bytes| broken.matches(bytes));
@@ -233,6 +245,73 @@ impl PageRepair {
         }
         pages
     }
+
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        0 < self.found_count || !self.corrupt.is_empty()
+    }
+
+    /// The error for a page whose repair was recently given up.
+    pub fn refusal(&self, page: u64) -> Option<Unavailable> {
+        self.given_up.get(&page).map(|known| known.why)
+    }
+
+    /// The fetched pages are durable in the page file. Returns their numbers.
+    pub fn on_written(&mut self, metrics: &mut Metrics, fx: &mut Effects) -> Vec<u64> {
+        let written = std::mem::take(&mut self.writing);
+        assert!(!written.is_empty(), "a write of repaired pages was in progress");
+        fx.push(Effect::StagingDiscard);
+        for first in &written {
+            let run =
+                self.corrupt.remove(first).expect("a page that is being written is not given up");
+            let (member, _) = run.found.expect("it was written");
+            metrics.add(Scalar::PagesRepaired, u64::from(run.count));
+            let fields =
+                vec![("page", json!(first)), ("pages", json!(run.count)), ("from", hex_id(member))];
+            fx.warn("repaired a corrupt page from another member; check this disk", fields);
+        }
+        written
+    }
+
+    /// Ends all repairs, because a snapshot replaced the store. Returns their page numbers.
+    pub fn clear(&mut self) -> Vec<u64> {
+        assert!(!self.is_writing(), "no repair is written during an install");
+        std::mem::take(&mut self.corrupt).into_keys().collect()
+    }
+
+    /// Gives up the overdue pages that only reads need. A page is lost if all of `others` have denied
+    /// having it. If one has not responded, the client may retry.
+    fn take_overdue(&mut self, others: &[u64], now_us: u64, fx: &mut Effects) -> Overdue {
+        let mut overdue = Overdue::default();
+        for (first, run) in &mut self.corrupt {
+            if self.writing.contains(first) || now_us < run.next_warning_us {
+                continue;
+            }
+            run.next_warning_us = now_us + WARNING_INTERVAL_US;
+            let fields =
+                vec![("page", json!(first)), ("members-without", json!(run.without.len()))];
+            if run.need == Need::Apply {
+                fx.warn("no other member supplied a corrupt page; applying waits for it or for a snapshot", fields);
+                overdue.needed.push(*first);
+            } else {
+                fx.warn(
+                    "no other member supplied a corrupt page; requests that need it are refused",
+                    fields,
+                );
+                let is_lost = others.iter().all(|member| run.denied.contains(member));
+                let why = if is_lost { Unavailable::Corrupt } else { Unavailable::TimedOut };
+                overdue.given_up.push((*first, why));
+            }
+        }
+        self.given_up.retain(|_, known| now_us < known.until_us);
+        for &(first, why) in &overdue.given_up {
+            self.corrupt.remove(&first);
+            if self.given_up.len() < GIVEN_UP_MAX {
+                self.given_up.insert(first, GivenUp { until_us: now_us + GIVEN_UP_US, why });
+            }
+        }
+        overdue
+    }
 }
 
 impl CorruptRun {
@@ -262,175 +341,53 @@ impl CorruptRun {
     }
 }
 
-impl<M: PageMap> Replica<M> {
-    /// A page turned out to be broken. Whether it is being mended: then who met it waits for
-    /// [`Replica::run_page_repair`] to say that it is, or that it is given up.
-    pub(crate) fn on_broken_page(&mut self, corruption: &Corruption, need: Need) -> bool {
-        if self.is_installing() {
-            return false;
-        }
-        if !self.has_others() {
-            self.on_page_lost_alone(corruption);
-            return false;
-        }
-        let is_mended = self.page_repair.add(corruption, need, self.now_us);
-        self.needs_step |= is_mended;
-        is_mended
+/// Counts newly found pages, and returns the overdue ones. `None` if no repair can advance now.
+pub(crate) fn give_up_overdue<M: PageMap>(
+    cx: &mut Context<M>,
+    metrics: &mut Metrics,
+    fx: &mut Effects,
+) -> Option<Overdue> {
+    let repair = &mut cx.page_repair;
+    metrics.add(Scalar::PagesCorrupt, std::mem::take(&mut repair.found_count));
+    if repair.corrupt.is_empty() || cx.store.is_installing() {
+        return None;
     }
-
-    /// Whether there is anybody to ask.
-    pub(crate) fn has_others(&self) -> bool {
-        self.opening.is_some() || 1 < self.raft.configuration().members_count()
-    }
-
-    /// One more step of mending pages, if some are broken.
-    pub(crate) fn run_page_repair(
-        &mut self,
-        peers: &mut Peers,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) {
-        if 0 < self.page_repair.found_count || !self.page_repair.corrupt.is_empty() {
-            self.mend_pages(peers, metrics, fx);
+    repair.pass_over_pause(cx.now_us);
+    let members = cx.raft.configuration().members().map(|id| id.0);
+    let others: Vec<u64> = members.filter(|id| *id != cx.config.member_id).collect();
+    let overdue = repair.take_overdue(&others, cx.now_us, fx);
+    for (page, why) in &overdue.given_up {
+        if *why == Unavailable::Corrupt {
+            cx.on_page_lost(*page);
         }
     }
+    Some(overdue)
+}
 
-    #[cold]
-    #[inline(never)]
-    fn mend_pages(&mut self, peers: &mut Peers, metrics: &mut Metrics, fx: &mut Effects) {
-        if 0 < self.page_repair.found_count {
-            metrics.add(Scalar::PagesCorrupt, std::mem::take(&mut self.page_repair.found_count));
-        }
-        if self.page_repair.corrupt.is_empty() || self.is_installing() {
-            return;
-        }
-        self.page_repair.pass_over_pause(self.now_us);
-        self.give_up_overdue(fx);
-        let members: Vec<u64> = self.connected_since_us.keys().copied().collect();
-        self.page_repair.send_requests(&members, self.now_us, peers);
-        if !self.page_repair.is_writing() && !self.receiving.holds_pages() {
-            let found = self.page_repair.take_found();
-            if !found.is_empty() {
-                self.receiving.discard_side(fx);
-                let count = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u64;
-                let runs = found.iter().map(|(first, bytes)| (*first, count(bytes))).collect();
-                for (first, bytes) in found {
-                    fx.push(Effect::StagingWrite { first, bytes, is_urgent: true });
-                }
-                fx.push(Effect::PagesInstall { runs, checkpoint_pages: None });
-            }
-        }
-        fx.wake_at(self.now_us + RETRY_US);
+/// Requests the pages that are missing, and writes those that have arrived.
+pub(crate) fn fetch_and_write<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    peers: &mut Peers,
+    fx: &mut Effects,
+) {
+    let (repair, members) = (&mut cx.page_repair, cx.members.connected().collect::<Vec<_>>());
+    repair.send_requests(&members, cx.now_us, peers);
+    fx.wake_at(cx.now_us + RETRY_US);
+    if repair.is_writing() || receiver.holds_pages() {
+        return;
     }
-
-    /// Pages that were asked for here came.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn on_repair_pages(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
-        self.page_repair.on_response(member, sequence, pages);
-    }
-
-    /// The pages lie in their places, durable: what waited for them goes on.
-    pub(crate) fn on_pages_repaired(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        let written = std::mem::take(&mut self.page_repair.writing);
-        assert!(!written.is_empty(), "pages are written when they were asked for");
-        fx.push(Effect::StagingDiscard);
-        for first in written {
-            let broken = self.page_repair.corrupt.remove(&first);
-            let broken = broken.expect("what is being written is not given up");
-            let (member, _) = broken.found.expect("it was written");
-            metrics.add(Scalar::PagesRepaired, u64::from(broken.count));
-            let fields = vec![
-                ("page", json!(first)),
-                ("pages", json!(broken.count)),
-                ("from", json!(format!("{member:x}"))),
-            ];
-            let message = "a broken page was repaired from another member".to_string();
-            fx.log(LogLevel::Warn, message, fields);
-            self.reads.resume(first);
-            self.look_ahead.resume(first);
+    let found = repair.take_found();
+    if !found.is_empty() {
+        receiver.discard_staging(fx);
+        let runs = found
+            .iter()
+            .map(|(first, bytes)| (*first, (bytes.len() / PAGE_SIZE_BYTES) as u64))
+            .collect();
+        for (first, bytes) in found {
+            fx.push(Effect::StagingWrite { first, bytes, is_urgent: true });
         }
-        self.needs_step = true;
-    }
-
-    /// The store that the broken pages belong to is gone: what waited looks again.
-    pub(crate) fn end_page_repair(&mut self) {
-        assert!(!self.page_repair.is_writing(), "nothing is installed meanwhile");
-        for first in std::mem::take(&mut self.page_repair.corrupt).into_keys() {
-            self.reads.resume(first);
-            self.look_ahead.resume(first);
-        }
-    }
-
-    /// Why what needs a page is refused that is not being mended. Where there are others, and none
-    /// was asked for want of room, nobody knows that it is lost. The page is repaired or reported in any
-    /// case, so that a caller that cannot wait for it does not leave it unnoticed.
-    pub(crate) fn refusal_of(&mut self, corruption: &Corruption) -> Unavailable {
-        if !self.is_store_away() {
-            self.on_broken_page(corruption, Need::Read);
-        }
-        match self.page_repair.given_up.get(&corruption.page.0) {
-            Some(known) => known.why,
-            None if self.has_others() => Unavailable::TimedOut,
-            None => Unavailable::Corrupt,
-        }
-    }
-
-    /// Gives up pages that nobody had in time; those that apply needs are complained about. What
-    /// all other members have said not to have is lost; as long as one was not heard, the client may
-    /// come again.
-    fn give_up_overdue(&mut self, fx: &mut Effects) {
-        let now_us = self.now_us;
-        let mut given_up = Vec::new();
-        let mut needed = Vec::new();
-        let own = self.config.member_id;
-        let members = self.raft.configuration().members();
-        let others: Vec<u64> = members.map(|id| id.0).filter(|id| *id != own).collect();
-        for (first, broken) in &mut self.page_repair.corrupt {
-            let is_written = self.page_repair.writing.contains(first);
-            if is_written || now_us < broken.next_warning_us {
-                continue;
-            }
-            broken.next_warning_us = now_us + WARNING_INTERVAL_US;
-            let message = match broken.need {
-                Need::Read => {
-                    "a broken page was found on no other member: what needs it is refused"
-                }
-                Need::Apply => "no entry is applied: a broken page was found on no other member",
-            };
-            let fields =
-                vec![("page", json!(first)), ("members-without", json!(broken.without.len()))];
-            let message = message.to_string();
-            fx.log(LogLevel::Warn, message, fields);
-            if broken.need == Need::Read {
-                let is_lost = others.iter().all(|member| broken.denied.contains(member));
-                let why = if is_lost { Unavailable::Corrupt } else { Unavailable::TimedOut };
-                given_up.push((*first, why));
-            } else {
-                needed.push(*first);
-            }
-        }
-        if !needed.is_empty() {
-            self.want_state_of_others();
-        }
-        for first in needed {
-            // Apply goes on waiting for it; clients do not.
-            self.refuse_reads_of(first, Unavailable::TimedOut);
-        }
-        let known = &mut self.page_repair.given_up;
-        known.retain(|_, known| now_us < known.until_us);
-        for (first, why) in given_up {
-            self.page_repair.corrupt.remove(&first);
-            if why == Unavailable::Corrupt {
-                self.on_page_lost(first);
-            }
-            if self.page_repair.given_up.len() < GIVEN_UP_MAX {
-                let until_us = now_us + GIVEN_UP_US;
-                self.page_repair.given_up.insert(first, GivenUp { until_us, why });
-            }
-            self.refuse_reads_of(first, why);
-            self.refuse_looks_at(first, why);
-        }
+        fx.push(Effect::PagesInstall { runs, checkpoint_pages: None });
     }
 }
 

@@ -1,254 +1,244 @@
-//! Applying an entry met a broken page: back to the last checkpoint, and the same entries again.
+//! Recovers from an entry that hit a corrupt page, by going back to the last checkpoint and applying
+//! the entries after it again.
 //!
-//! An entry that fails in the middle leaves a store that is neither the one before it nor the one
-//! behind it. When the page is mended the store goes on from its newest durable checkpoint, whose
-//! entries behind it are all in memory, and applies them again: with the same outcome, since apply
-//! reads the entry and the state alone. Invariants: nothing looks at the store until it is where it
-//! was; what was answered and told then is not told again; the entry that failed comes next, like
-//! any other. Source: storage.md, "Reading through the map" 1; replication.md, What leaves when 3.
+//! An entry that fails halfway leaves a store that is neither the one before it nor the one after it.
+//! Once the page is repaired, the store is reopened at its newest durable checkpoint. The entries after
+//! that are in memory, and give the same result, because applying depends only on the entry and the state.
+//!
+//! Invariants:
+//! - Nothing reads the store until it is back where it was.
+//! - Responses and events of replayed entries are not sent again.
+//! - The entry that failed is the next one to be applied normally.
 
 use engine::engine::{ApplyError, OpenError};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
-use raft::{Entry, EntryKind, Index, Snapshot};
+use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
 use serde_json::json;
 
 use super::opening::reopen;
 use super::pages::Need;
-use crate::effect::{Effects, LogLevel};
-use crate::replica::{Replica, STEP_WORK_UNITS};
+use crate::effect::Effects;
+use crate::replica::STEP_WORK_UNITS;
+use crate::replica::checkpoint::Checkpoints;
+use crate::replica::context::Context;
+use crate::replica::membership::members::verify_records;
+use crate::replica::store_state::StoreState;
 
-/// Bytes of entries that are read again at once, beside the first one.
+/// The bytes of entries that are read from the log at a time, in addition to the first entry.
 const ENTRIES_SIZE_BYTES: usize = 1 << 20;
 
-/// The store is on its way back to where it was.
+/// Where the store was, and how far it is on its way back there.
 #[derive(Debug)]
-pub(crate) struct Rewind {
-    /// The last entry whose application was complete.
+pub(crate) struct Replay {
+    /// The last entry that was applied completely.
     target: u64,
-    /// The revision that was published then.
-    pub revision: i64,
-    stage: Stage,
-    /// The entry that failed was taken out of those to be applied.
-    has_failed: bool,
-    /// The store that results is another member's, so its revision is not known beforehand.
+    /// The revision at that entry.
+    revision: i64,
+    /// The store is open at the checkpoint or beyond. Until then, it waits for a page or a checkpoint.
+    is_reopened: bool,
+    /// The entry after `target` failed, and was taken from the queue of committed entries.
+    has_failed_entry: bool,
+    /// The resulting store comes from a snapshot, so its revision may differ.
     is_store_new: bool,
-    /// Read from the log, not applied again yet, last one first.
+    /// Entries that were read from the log and not replayed yet, last first.
     entries: Vec<Entry>,
 }
 
+/// The result of advancing a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// A page is being mended, or a checkpoint made durable.
-    Waiting,
-    /// Entries are applied again.
-    Replaying,
-    /// There is no way back: only another member's checkpoint helps (see `outage`).
-    Abandoned,
+pub(crate) enum Replayed {
+    NotYet,
+    /// The store is open, and the same as before.
+    SameStore,
+    /// The store is open, and comes from a snapshot.
+    NewStore,
 }
 
-impl Rewind {
-    fn new(target: u64, revision: i64, has_failed: bool) -> Box<Rewind> {
-        let (stage, entries) = (Stage::Waiting, Vec::new());
-        Box::new(Rewind { target, revision, stage, has_failed, is_store_new: false, entries })
+impl Replay {
+    pub fn new(target: u64, revision: i64, has_failed_entry: bool) -> Box<Replay> {
+        let (is_reopened, is_store_new, entries) = (false, false, Vec::new());
+        Box::new(Replay { target, revision, is_reopened, has_failed_entry, is_store_new, entries })
     }
 
-    /// Whether a checkpoint that ends at `index` can replace the store.
-    pub fn accepts(&self, index: u64) -> bool {
-        self.stage != Stage::Abandoned || self.target < index
+    pub fn target(&self) -> u64 {
+        self.target
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// A received state took the place of the broken pages; the log contains it. Unless `is_open`, pages
-    /// of it have to be repaired first.
-    pub(crate) fn go_on_from_adopted(&mut self, state: &Snapshot, is_open: bool, fx: &mut Effects) {
-        let index = state.last.index.0;
-        let rewind = self.rewind.as_mut().expect("a state is adopted because of broken pages");
-        rewind.stage = if is_open { Stage::Replaying } else { Stage::Waiting };
-        rewind.entries.clear();
-        if rewind.target < index {
-            // It is ahead of where the store was, and maybe of what Raft handed out.
-            (rewind.target, rewind.has_failed, rewind.is_store_new) = (index, false, true);
-            self.committed.retain(|entry| index < entry.index.0);
-            self.is_configuration_new |= *self.raft.configuration() != state.configuration;
-            self.raft.snapshot_adopted(state);
-            if is_open {
-                self.end_rewind(fx);
-            }
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    pub fn expect_new_store(&mut self) {
+        self.is_store_new = true;
+    }
+
+    fn next_entry(&mut self, raft: &RaftNode, index: u64) -> Entry {
+        if self.entries.is_empty() {
+            let read = raft.entries(Index(index), ENTRIES_SIZE_BYTES, &mut self.entries);
+            assert!(read.is_ok(), "the entries after the checkpoint are in memory");
+            self.entries.reverse();
         }
-    }
-
-    /// A state that ends at `index` was installed but has corrupt pages: it opens when they are repaired.
-    pub(crate) fn open_after_repair(&mut self, index: u64) {
-        let mut rewind = Rewind::new(index, self.revision(), false);
-        rewind.is_store_new = true;
-        self.rewind = Some(rewind);
-    }
-
-    /// The store stays away until another member's takes its place.
-    pub(crate) fn abandon_rewind(&mut self) {
-        if self.rewind.is_none() {
-            let (target, revision) = (self.engine.applied_index(), self.engine.revision());
-            self.keep_rules();
-            self.rewind = Some(Rewind::new(target, revision, self.engine.is_applying()));
-        }
-        let rewind = self.rewind.as_mut().expect("set above");
-        (rewind.stage, rewind.is_store_new) = (Stage::Abandoned, true);
-    }
-
-    /// Whether the store must not be looked at: it is being replaced, not where it was, or not open.
-    pub(crate) fn is_store_away(&self) -> bool {
-        self.is_installing() || self.rewind.is_some() || self.opening.is_some()
-    }
-
-    /// Applying the entry behind `target` failed.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn begin_rewind(&mut self, target: u64, corruption: &Corruption) {
-        let has_checkpoint = self.checkpoint.newest().is_some();
-        let next = self.checkpoint.durable().index + 1;
-        let has_entries = self.checkpoint.log_dropped_to() < next;
-        assert!(self.rewind.is_none() && next <= target + 1);
-        self.keep_rules();
-        self.rewind = Some(Rewind::new(target, self.engine.revision(), true));
-        if !has_checkpoint || !has_entries || !self.on_broken_page(corruption, Need::Apply) {
-            self.abandon_corrupt_store(corruption);
-        }
-    }
-
-    /// One more step back to where the store was, if it is on its way.
-    pub(crate) fn run_rewind(&mut self, fx: &mut Effects) {
-        // A received state takes the place of store and log: nothing of them is to be read.
-        if self.rewind.is_some() && !self.is_installing() {
-            self.go_on_back(fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn go_on_back(&mut self, fx: &mut Effects) {
-        let Some(rewind) = &self.rewind else { return };
-        // Who leads hands over if this takes long.
-        self.health.observe_apply(true, self.now_us);
-        let failed = match rewind.stage {
-            Stage::Abandoned => return,
-            _ if self.page_repair.is_needed() => return,
-            Stage::Waiting => self.go_back(fx),
-            Stage::Replaying => self.replay(fx),
-        };
-        if let Err(corruption) = failed {
-            let rewind = self.rewind.as_mut().expect("just looked at");
-            rewind.stage = Stage::Waiting;
-            rewind.entries.clear();
-            if !self.on_broken_page(&corruption, Need::Apply) {
-                self.abandon_corrupt_store(&corruption);
-            }
-        }
-    }
-
-    /// The store is the newest checkpoint again.
-    fn go_back(&mut self, fx: &mut Effects) -> Result<(), Corruption> {
-        if self.checkpoint.awaits_flight() {
-            return Ok(());
-        }
-        let meta = self.checkpoint.newest_meta().expect("looked at when it began");
-        match reopen(&mut self.engine, &meta) {
-            // Pages are in use again that nobody may have read.
-            Ok(()) => self.scrub = Some(Box::default()),
-            Err(OpenError::Corruption(corruption)) => return Err(corruption),
-            Err(error @ OpenError::State) => panic!("the own checkpoint cannot be opened: {error}"),
-        }
-        self.checkpoint.cut_holes(meta.page_count);
-        let rewind = self.rewind.as_mut().expect("the caller looked at it");
-        rewind.stage = Stage::Replaying;
-        let fields =
-            vec![("from-index", json!(meta.applied_index)), ("to-index", json!(rewind.target))];
-        let message = "applying entries again behind a repaired page".to_string();
-        fx.log(LogLevel::Info, message, fields);
-        self.replay(fx)
-    }
-
-    /// Applies again what was applied, within a step's budget.
-    fn replay(&mut self, fx: &mut Effects) -> Result<(), Corruption> {
-        let mut budget = WorkBudget::new(STEP_WORK_UNITS);
-        loop {
-            let target = self.rewind.as_ref().expect("the caller looked at it").target;
-            assert!(self.engine.applied_index() <= target);
-            if self.engine.applied_index() == target && !self.engine.is_applying() {
-                // Pages may have gone bad since the replay began.
-                self.verify_member_records()?;
-                self.end_rewind(fx);
-                return Ok(());
-            }
-            if budget.is_spent() {
-                self.needs_step = true;
-                return Ok(());
-            }
-            let applied = if self.engine.is_applying() {
-                self.engine.apply_more(&mut budget, None)
-            } else {
-                let entry = self.next_replayed();
-                let (index, term) = (entry.index.0, entry.term.0);
-                match entry.kind {
-                    EntryKind::Empty => {
-                        self.engine.skip(index, term);
-                        continue;
-                    }
-                    EntryKind::ConfigChange if entry.data.is_empty() => {
-                        self.engine.skip(index, term);
-                        continue;
-                    }
-                    EntryKind::Command | EntryKind::ConfigChange => {
-                        self.engine.apply(index, term, &entry.data, &mut budget, None)
-                    }
-                }
-            };
-            match applied {
-                // Who asked was answered then.
-                Ok(_) => {}
-                Err(ApplyError::Corruption(corruption)) => return Err(corruption),
-                Err(error) => panic!("an entry that was applied is refused: {error}"),
-            }
-        }
-    }
-
-    fn next_replayed(&mut self) -> Entry {
-        let next = self.engine.applied_index() + 1;
-        let rewind = self.rewind.as_mut().expect("the caller looked at it");
-        if rewind.entries.is_empty() {
-            let read = self.raft.entries(Index(next), ENTRIES_SIZE_BYTES, &mut rewind.entries);
-            assert!(read.is_ok(), "entries behind the checkpoint are in memory");
-            rewind.entries.reverse();
-        }
-        let entry = rewind.entries.pop().expect("one at least was read");
-        assert!(entry.index.0 == next);
+        let entry = self.entries.pop().expect("at least one entry was read");
+        assert!(entry.index.0 == index);
         entry
     }
+}
 
-    /// The store is where it was: the entry that failed comes next.
-    fn end_rewind(&mut self, fx: &mut Effects) {
-        let rewind = self.rewind.take().expect("the caller looked at it");
-        let is_same = self.engine.revision() == rewind.revision;
-        assert!(is_same || rewind.is_store_new, "the same entries, the same outcome");
-        let failed = rewind.target + 1;
-        if rewind.has_failed {
-            assert!(self.committed.front().is_none_or(|next| failed < next.index.0));
-            let mut entries = Vec::new();
-            let read = self.raft.entries(Index(failed), 0, &mut entries);
-            assert!(read.is_ok(), "an entry that is not applied is in memory");
-            self.committed.push_front(entries.swap_remove(0));
+fn current(store: &mut StoreState) -> &mut Replay {
+    let StoreState::Replaying(replay) = store else { unreachable!("the store is replaying") };
+    replay
+}
+
+/// Begins a replay up to `target`, because the next entry failed. Returns false if none is possible.
+pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &Corruption) -> bool {
+    let next = cx.durable.last().index + 1;
+    assert!(cx.store.is_open() && next <= target + 1);
+    cx.keep_rules();
+    cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), true));
+    let has_entries = cx.durable.newest().is_some() && cx.durable.log_dropped_to() < next;
+    has_entries && cx.on_corrupt_page(corruption, Need::Apply)
+}
+
+/// An installed snapshot that ends at `index` has corrupt pages. It is opened when they are repaired.
+pub(crate) fn open_after_repair<M: PageMap>(cx: &mut Context<M>, index: u64) {
+    let mut replay = Replay::new(index, cx.revision(), false);
+    replay.expect_new_store();
+    cx.store = StoreState::Replaying(replay);
+}
+
+/// A snapshot that the log contains has replaced the corrupt pages. Unless `is_open`, some of its own
+/// pages must be repaired first.
+pub(crate) fn continue_from_snapshot<M: PageMap>(
+    cx: &mut Context<M>,
+    snapshot: &Snapshot,
+    is_open: bool,
+    fx: &mut Effects,
+) -> Replayed {
+    let (replay, index) = (current(&mut cx.store), snapshot.last.index.0);
+    replay.is_reopened = is_open;
+    replay.entries.clear();
+    if index <= replay.target {
+        return Replayed::NotYet;
+    }
+    // It is ahead of where the store was, and perhaps of the entries that Raft has handed over.
+    (replay.target, replay.has_failed_entry, replay.is_store_new) = (index, false, true);
+    cx.committed.retain(|entry| index < entry.index.0);
+    cx.members.is_configuration_new |= *cx.raft.configuration() != snapshot.configuration;
+    cx.raft.snapshot_adopted(snapshot);
+    if is_open { finish(cx, fx) } else { Replayed::NotYet }
+}
+
+/// Advances the replay, if there is one. Fails with a corrupt page that cannot be repaired.
+pub(crate) fn run<M: PageMap>(
+    cx: &mut Context<M>,
+    checkpoints: &mut Checkpoints,
+    fx: &mut Effects,
+) -> Result<Replayed, Corruption> {
+    if let StoreState::Replaying(_) | StoreState::Outage(..) = cx.store {
+        // A leader gives up its leadership if this takes long.
+        cx.disk.observe_apply(true, cx.now_us);
+    }
+    if !matches!(cx.store, StoreState::Replaying(_)) || cx.page_repair.is_needed() {
+        return Ok(Replayed::NotYet);
+    }
+    advance(cx, checkpoints, fx).or_else(|corruption| {
+        let replay = current(&mut cx.store);
+        replay.is_reopened = false;
+        replay.entries.clear();
+        if cx.on_corrupt_page(&corruption, Need::Apply) {
+            Ok(Replayed::NotYet)
+        } else {
+            Err(corruption)
         }
-        self.health.observe_apply(false, self.now_us);
-        self.needs_step = true;
-        let fields = vec![("index", json!(rewind.target))];
-        let message = "the store is where it was before a page was found broken".to_string();
-        fx.log(LogLevel::Info, message, fields);
-        if rewind.is_store_new {
-            self.on_store_replaced();
-            if self.removed_ids.contains(&self.config.member_id) {
-                self.on_removed(fx);
+    })
+}
+
+fn advance<M: PageMap>(
+    cx: &mut Context<M>,
+    checkpoints: &mut Checkpoints,
+    fx: &mut Effects,
+) -> Result<Replayed, Corruption> {
+    if !current(&mut cx.store).is_reopened {
+        if checkpoints.await_flight() {
+            return Ok(Replayed::NotYet);
+        }
+        reopen_checkpoint(cx, checkpoints, fx)?;
+    }
+    let (replay, engine) = (current(&mut cx.store), &mut cx.engine);
+    let mut budget = WorkBudget::new(STEP_WORK_UNITS);
+    while engine.applied_index() < replay.target || engine.is_applying() {
+        if budget.is_spent() {
+            cx.needs_step = true;
+            return Ok(Replayed::NotYet);
+        }
+        let applied = if engine.is_applying() {
+            engine.apply_more(&mut budget, None)
+        } else {
+            let entry = replay.next_entry(&cx.raft, engine.applied_index() + 1);
+            let is_skipped = match entry.kind {
+                EntryKind::Empty => true,
+                EntryKind::ConfigChange => entry.data.is_empty(),
+                EntryKind::Command => false,
+            };
+            if is_skipped {
+                engine.skip(entry.index.0, entry.term.0);
+                continue;
             }
+            engine.apply(entry.index.0, entry.term.0, &entry.data, &mut budget, None)
+        };
+        match applied {
+            Ok(_) => {}
+            Err(ApplyError::Corruption(corruption)) => return Err(corruption),
+            Err(error) => panic!("an entry that was applied before is refused now: {error}"),
         }
     }
+    assert!(engine.applied_index() == replay.target);
+    // More pages may have become corrupt since the replay began.
+    verify_records(engine)?;
+    Ok(finish(cx, fx))
+}
+
+fn reopen_checkpoint<M: PageMap>(
+    cx: &mut Context<M>,
+    checkpoints: &mut Checkpoints,
+    fx: &mut Effects,
+) -> Result<(), Corruption> {
+    let meta = cx.durable.newest_meta().expect("a replay begins only with a checkpoint");
+    match reopen(&mut cx.engine, &meta) {
+        // Pages are in use again that this process may never have verified.
+        Ok(()) => cx.scrub = Some(Box::default()),
+        Err(OpenError::Corruption(corruption)) => return Err(corruption),
+        Err(error @ OpenError::State) => {
+            panic!("this member's own checkpoint cannot be opened: {error}")
+        }
+    }
+    checkpoints.space.on_truncated(meta.page_count);
+    let replay = current(&mut cx.store);
+    replay.is_reopened = true;
+    let fields =
+        vec![("from-index", json!(meta.applied_index)), ("to-index", json!(replay.target))];
+    fx.info("replaying the log from the last checkpoint after a page repair", fields);
+    Ok(())
+}
+
+/// Opens the store for clients again. The entry that failed is applied next.
+fn finish<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Replayed {
+    let StoreState::Replaying(replay) = std::mem::take(&mut cx.store) else {
+        unreachable!("the store is replaying")
+    };
+    let is_same = cx.engine.revision() == replay.revision;
+    assert!(is_same || replay.is_store_new, "the same entries give the same revision");
+    if replay.has_failed_entry {
+        let failed = replay.target + 1;
+        assert!(cx.committed.front().is_none_or(|next| failed < next.index.0));
+        let mut entries = Vec::new();
+        let read = cx.raft.entries(Index(failed), 0, &mut entries);
+        assert!(read.is_ok(), "an entry that is not applied is in memory");
+        cx.committed.push_front(entries.swap_remove(0));
+    }
+    cx.disk.observe_apply(false, cx.now_us);
+    cx.needs_step = true;
+    fx.info("the store is in service again", vec![("index", json!(replay.target))]);
+    if replay.is_store_new { Replayed::NewStore } else { Replayed::SameStore }
 }

@@ -1,26 +1,28 @@
-//! A start that what this member holds is not enough for goes on from another member's state.
+//! Continues a start from another member's snapshot, when no member has the entries or pages that
+//! this one has lost.
 //!
-//! A log with a hole that nobody can fill any more, or a page that a start reads and nobody has any
-//! more: the newest checkpoint of another member takes the place of the store, and of the log as far
-//! as it reaches. Invariants: what this member told the others to be durable here stays durable: an
-//! entry behind the received state is dropped only if the log differs from the state at its last
-//! entry, since then nothing behind it was committed (Raft thesis section 3.5); where that entry is
-//! lost too, and the one behind it is not, the state is not taken; term and vote stay what they are.
-//! Until it is in place this member takes no part in Raft. Source: replication.md, Damage 1 and 3;
-//! docs/decisions on members that mend their log.
+//! The snapshot replaces the store, and the log as far as it reaches. Until it is installed, this
+//! member takes no part in Raft.
+//!
+//! Invariants:
+//! - An entry that this member has acknowledged stays durable. Entries after the snapshot are dropped
+//!   only if the log conflicts with the snapshot's last entry, because then none of them was committed.
+//! - If the log has lost that very entry but has the next one, the snapshot is not used.
+//! - The term never decreases, and the vote is kept unless the term rises.
+//!
+//! Source: Raft thesis, section 3.5; docs/design/repair.md.
 
 use engine::page::map::{Corruption, PageMap};
-use engine::page::meta::Meta;
 use engine::snapshot::manifest::Manifest;
-use engine::wal::record::EntryId as WalEntryId;
-use raft::{Entry, EntryId, HardState, Index, Snapshot, Term};
-use serde_json::json;
+use raft::{Entry, EntryId, HardState, Index, Term};
 
-use super::opening::{Consensus, Lack, Opening};
-use crate::effect::{Effects, LogLevel};
-use crate::replica::Replica;
-use crate::replica::start::error::StartError;
-use crate::replica::start::{RecoveredGroup, consensus};
+use super::opening::{Lack, Opening, refuse_start};
+use crate::effect::Effects;
+use crate::replica::context::Context;
+use crate::replica::snapshot::install;
+use crate::replica::snapshot::receive::Receiver;
+use crate::replica::start::{self, RecoveredGroup, RecoveredRaft};
+use crate::replica::store_state::StoreState;
 use crate::wal::ShardWal;
 
 /// What a state leaves of the log of the member that receives it.
@@ -106,112 +108,75 @@ impl RecoveredGroup {
     }
 }
 
-impl<M: PageMap> Replica<M> {
-    /// Whether the start asks for what it lacks: another member's state would do as well.
-    pub(crate) fn is_short_of_state(&self) -> bool {
-        self.opening.is_some() || self.mending.as_ref().is_some_and(|mending| mending.is_fetching())
+fn view_at<M>(cx: &Context<M>, index: Index) -> LogView {
+    match (cx.store.opening(), &cx.log_repair) {
+        (Some(opening), _) => opening.view(index),
+        (None, Some(repair)) => repair.view(index),
+        (None, None) => unreachable!("the start lacks pages or entries"),
     }
+}
 
-    /// Nobody has what is lacking: the state of one of the others is wanted, of the leader if it is
-    /// known, else of each in turn.
-    pub(crate) fn want_state_of_others(&mut self) {
-        let others: Vec<u64> = self.connected_since_us.keys().copied().collect();
-        let leader = self.raft.soft_state().leader.map(|leader| leader.0);
-        match leader.filter(|leader| others.contains(leader)) {
-            Some(leader) => self.receiving.want_store(leader),
-            None if others.is_empty() => {}
-            None => self.receiving.want_store_of_next(&others),
-        }
-    }
+/// Whether the start can continue from a snapshot that ends with `last`.
+pub(crate) fn can_continue_from<M>(cx: &Context<M>, last: EntryId) -> bool {
+    view_at(cx, last.index).under(last) != OwnLog::Unknown
+}
 
-    /// Whether this start could go on from a state that ends with `last`.
-    pub(crate) fn may_start_from(&self, last: EntryId) -> bool {
-        self.own_log_at(last.index).under(last) != OwnLog::Unknown
+/// Begins to install the staged snapshot.
+///
+/// If none of the log is kept, the WAL records that first, and a start after a crash continues the
+/// copy. Otherwise such a start finds corrupt pages, and re-seeds again.
+pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, receiver: &mut Receiver, wal: &mut ShardWal) {
+    if !receiver.staged().is_some_and(|staged| staged.replaces_store) {
+        return;
     }
+    let (manifest, snapshot) = receiver.take_staged();
+    let (last, view) = (snapshot.last, view_at(cx, snapshot.last.index));
+    let own_log = view.under(last);
+    assert!(own_log != OwnLog::Unknown, "this was checked before the snapshot was fetched");
+    if view.hard_state.term < last.term {
+        // The term is written before the install record, so that a start after a crash has both.
+        assert!(own_log == OwnLog::Replaced, "no local entry has a later term than the hard state");
+        wal.append_hard_state(HardState { term: last.term, vote: None, ..view.hard_state });
+    }
+    if own_log == OwnLog::Replaced {
+        wal.append_install(manifest.install());
+    }
+    install::begin_at_start(cx, manifest, snapshot);
+}
 
-    fn own_log_at(&self, index: Index) -> LogView {
-        match (&self.opening, &self.mending) {
-            (Some(opening), _) => opening.sight(index),
-            (None, Some(mending)) => mending.view(index),
-            (None, None) => unreachable!("the caller asked whether the start lacks something"),
-        }
+/// Continues the start from the installed snapshot, after the repair of `corruption` if it has one.
+/// If the store is open now, returns the number of log entries that were kept.
+pub(crate) fn finish<M: PageMap>(
+    cx: &mut Context<M>,
+    manifest: &Manifest,
+    corruption: Option<Corruption>,
+    wal: &mut ShardWal,
+    fx: &mut Effects,
+) -> Option<usize> {
+    let last = EntryId { index: Index(manifest.last.index), term: Term(manifest.last.term) };
+    let own_log = view_at(cx, last.index).under(last);
+    let (group, incarnation) = match (std::mem::take(&mut cx.store), cx.log_repair.take()) {
+        (StoreState::Opening(opening), None) => opening.into_group(),
+        (_, Some(repair)) => repair.into_group(),
+        (_, None) => unreachable!("the start lacks pages or entries"),
+    };
+    let group = group.behind(last, own_log);
+    wal.clear_replacing();
+    match own_log {
+        // The other meta page refers to pages that were overwritten, so a restart must not choose it.
+        OwnLog::Kept => wal.on_checkpoint(manifest.last),
+        _ => wal.append_installed(),
     }
-
-    /// The state is durable in the side file: it is put in place of the store. Where nothing of the
-    /// own log is kept the WAL says so first, and a start after a crash goes on copying; where
-    /// something is, such a start finds broken pages and begins anew.
-    pub(crate) fn begin_start_over(&mut self, wal: &mut ShardWal) {
-        let Some(last) = self.receiving.held_store() else { return };
-        let last = EntryId { index: Index(last.index), term: Term(last.term) };
-        let sight = self.own_log_at(last.index);
-        let own_log = sight.under(last);
-        assert!(own_log != OwnLog::Unknown, "looked at before it was received");
-        let configuration = self.receiving.configuration().expect("it is held").clone();
-        let directory = self.receiving.take_held().expect("just looked at");
-        if sight.hard_state.term < last.term {
-            // Before the log says so: a start after a crash in the middle goes on from both.
-            assert!(own_log == OwnLog::Replaced, "no own entry is of a later term");
-            let raised = HardState { term: last.term, vote: None, ..sight.hard_state };
-            wal.append_hard_state(raised);
+    if let Some(page) = corruption {
+        match RecoveredRaft::placeholder(&cx.config, incarnation) {
+            Ok(placeholder) => (cx.raft, cx.durable) = (placeholder.raft, placeholder.durable),
+            Err(error) => refuse_start(&error, fx),
         }
-        if own_log == OwnLog::Replaced {
-            wal.append_install(directory.install());
-        }
-        self.begin_install_at_start(directory, Snapshot { last, configuration });
+        let lack = Lack::Page { meta: Box::new(manifest.meta()), page };
+        cx.store = StoreState::Opening(Opening::new(lack, group, incarnation));
+        return None;
     }
-
-    /// The received store is durable: the start goes on from there, after the repair of `corruption`.
-    pub(crate) fn end_start_over(
-        &mut self,
-        directory: &Manifest,
-        corruption: Option<Corruption>,
-        wal: &mut ShardWal,
-        fx: &mut Effects,
-    ) {
-        let WalEntryId { index, term } = directory.last;
-        let last = EntryId { index: Index(index), term: Term(term) };
-        let own_log = self.own_log_at(last.index).under(last);
-        let (group, incarnation) = match (self.opening.take(), self.mending.take()) {
-            (Some(opening), None) => opening.into_group(),
-            (None, Some(mending)) => mending.into_group(),
-            _ => unreachable!("a start waits for one thing at a time"),
-        };
-        let group = group.behind(last, own_log);
-        wal.clear_replacing();
-        match own_log {
-            // The other meta page names pages that were written over: it is not to be chosen.
-            OwnLog::Kept => wal.on_checkpoint(directory.last),
-            _ => wal.append_installed(),
-        }
-        if let Some(page) = corruption {
-            match Consensus::placeholder(&self.config, incarnation) {
-                Ok(made) => (self.raft, self.checkpoint) = (made.raft, made.checkpoint),
-                Err(error) => self.refuse_start(&error, fx),
-            }
-            let lack = Lack::Page { meta: Box::new(directory.meta()), page };
-            self.opening = Some(Box::new(Opening::new(lack, group, incarnation)));
-            return;
-        }
-        let kept = group.entries.len();
-        if let Err(error) = self.go_on_from(&directory.meta(), group, incarnation) {
-            return self.refuse_start(&error, fx);
-        }
-        self.on_store_replaced();
-        let fields = vec![("index", json!(index)), ("entries-kept", json!(kept))];
-        let message = "the member starts from the state of another one".to_string();
-        fx.log(LogLevel::Warn, message, fields);
-    }
-
-    /// Makes Raft of an open store and what the WAL holds behind it.
-    pub(crate) fn go_on_from(
-        &mut self,
-        meta: &Meta,
-        group: RecoveredGroup,
-        incarnation: u64,
-    ) -> Result<(), StartError> {
-        // Who waited for others has them.
-        let made = consensus(&self.config, &self.engine, Some(meta), group, incarnation, true)?;
-        (self.raft, self.mending, self.checkpoint) = (made.raft, made.mending, made.checkpoint);
-        Ok(())
-    }
+    let kept = group.entries.len();
+    let continued = start::continue_from(cx, &manifest.meta(), group, incarnation);
+    continued.inspect_err(|error| refuse_start(error, fx)).ok().map(|()| kept)
 }

@@ -1,54 +1,57 @@
-//! A received state takes the place of the own one.
+//! Copies a staged snapshot over the store.
 //!
-//! Invariants: in this order: the side file durable, the record in the WAL durable, the pages copied
-//! and durable, the meta page durable, the store opened again; from the record on nothing reads the
-//! own pages, and nothing is applied; after a crash at any moment a start does the copying again or
-//! finds it done. Source: storage.md, State transfer 1; the contract in raft/src/lib.rs, 3.
+//! Invariants:
+//! - The order is: the staging file is durable, the WAL's install record is durable, the pages are
+//!   copied and durable, the meta page is durable, the store is opened.
+//! - From the record on, nothing reads the store and nothing is applied.
+//! - After a crash at any point, the next start repeats the copy or finds it complete.
 
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
+use engine::page::meta::Meta;
 use engine::snapshot::manifest::Manifest;
-use engine::wal::record::Install;
-use raft::{Index, ReadyNumber, Snapshot, Term};
+use engine::wal::record::Install as InstallRecord;
+use raft::{ReadyNumber, Snapshot};
 use serde_json::json;
 
-use crate::effect::{Effect, Effects, LogLevel};
-use crate::replica::Replica;
-use crate::replica::repair::alarm::CorruptPages;
-use crate::replica::repair::opening::reopen;
+use super::receive::Receiver;
+use crate::effect::{Effect, Effects};
+use crate::replica::context::Context;
 use crate::wal::ShardWal;
 
-/// The state that is being installed.
+/// A snapshot is copied at most this often before its corrupt pages are repaired one by one.
+const COPIES_MAX: u32 = 2;
+
+/// An install in progress.
 #[derive(Debug)]
-pub(crate) struct Installing {
-    directory: Box<Manifest>,
-    snapshot: Snapshot,
+pub(crate) struct Install {
+    target: Installed,
     stage: Stage,
-    /// The log is whole and goes on; only the pages are replaced.
-    keeps_log: bool,
-    /// How often the pages were copied.
     copies: u32,
+}
+
+/// The snapshot that an install puts in place.
+#[derive(Debug)]
+pub(crate) struct Installed {
+    pub manifest: Box<Manifest>,
+    pub snapshot: Snapshot,
+    /// The log is intact and continues. Only the pages are replaced.
+    pub keeps_log: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The record waits for its Ready to be durable.
+    /// The record is durable when the Ready with this number is.
     Recording(ReadyNumber),
-    /// What the WAL holds waits to be durable: a start makes no Ready.
+    /// The record is durable when the WAL is idle. Raft is not running, so there is no Ready.
     RecordingAtStart,
-    /// It is durable: the copying may begin.
     Recorded,
     Copying,
     WritingMeta,
 }
 
-impl Installing {
-    fn new(directory: Box<Manifest>, snapshot: Snapshot, stage: Stage) -> Installing {
-        Installing { directory, snapshot, stage, keeps_log: false, copies: 0 }
-    }
-
-    /// A Ready and all before it are durable.
+impl Install {
     pub fn on_persisted(&mut self, number: ReadyNumber) {
         if let Stage::Recording(awaited) = self.stage
             && awaited <= number
@@ -56,195 +59,110 @@ impl Installing {
             self.stage = Stage::Recorded;
         }
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// Whether the own pages may not be looked at.
-    pub(crate) fn is_installing(&self) -> bool {
-        self.installing.is_some()
-    }
-
-    /// Raft replaced its log by the state that was received: what the WAL is to say of it.
+    /// Begins the copy once the record is durable.
     #[cold]
     #[inline(never)]
-    pub(crate) fn begin_install(&mut self, snapshot: &Snapshot, number: ReadyNumber) -> Install {
-        let directory = self.receiving.take_held().expect("Raft takes what it was offered");
-        assert!(self.installing.is_none());
-        assert!(!self.checkpoint.is_under_way(), "the own pages are at rest");
-        assert!(!self.page_repair.is_writing(), "no transfer begins beside a repair");
-        assert!(snapshot.last.index.0 == directory.last.index);
-        let install = directory.install();
-        // What was committed and not applied is in it.
-        self.committed.clear();
-        self.events.clear();
-        let stage = Stage::Recording(number);
-        self.installing = Some(Box::new(Installing::new(directory, snapshot.clone(), stage)));
-        install
-    }
-
-    /// A received state that the log contains takes the place of pages that cannot be mended. The
-    /// WAL says nothing of it, since an install ends the log there: after a crash in the middle the
-    /// pages are broken as they are now, and are replaced again.
-    pub(crate) fn adopt_store(&mut self, wal: &ShardWal) {
-        let last = self.receiving.held_store().expect("the caller looked at it");
-        assert!(last.index <= self.raft.commit().0);
-        if !wal.is_synced_to(last.index) {
-            // No meta page is ahead of the log.
-            return;
-        }
-        let configuration = self.receiving.configuration().expect("it is held").clone();
-        let directory = self.receiving.take_held().expect("just looked at");
-        assert!(self.installing.is_none() && !self.checkpoint.is_under_way());
-        assert!(!self.page_repair.is_writing(), "no transfer begins beside a repair");
-        let id = raft::EntryId { index: Index(last.index), term: Term(last.term) };
-        let snapshot = Snapshot { last: id, configuration };
-        let stage = Stage::Recorded;
-        let installing = Installing::new(directory, snapshot, stage);
-        self.installing = Some(Box::new(Installing { keeps_log: true, ..installing }));
-        self.tell_health(true);
-    }
-
-    /// A start goes on from a received state.
-    pub(crate) fn begin_install_at_start(&mut self, directory: Box<Manifest>, snapshot: Snapshot) {
-        assert!(self.installing.is_none() && !self.checkpoint.is_under_way());
-        assert!(!self.page_repair.is_writing(), "no transfer begins beside a repair");
-        let stage = Stage::RecordingAtStart;
-        self.installing = Some(Box::new(Installing::new(directory, snapshot, stage)));
-        self.needs_step = true;
-    }
-
-    /// Begins the copying once the record is durable, if a state is being installed.
-    pub(crate) fn run_install(&mut self, wal: &ShardWal, fx: &mut Effects) {
-        if self.is_installing() {
-            self.maybe_copy(wal, fx);
+    pub fn run(&mut self, wal: &ShardWal, fx: &mut Effects) {
+        if self.stage == Stage::Recorded || (self.stage == Stage::RecordingAtStart && wal.is_idle())
+        {
+            self.stage = Stage::Copying;
+            self.copies += 1;
+            let manifest = &self.target.manifest;
+            let checkpoint_pages = Some(manifest.meta().page_count);
+            fx.push(Effect::PagesInstall { runs: manifest.runs.clone(), checkpoint_pages });
         }
     }
 
-    #[cold]
-    #[inline(never)]
-    fn maybe_copy(&mut self, wal: &ShardWal, fx: &mut Effects) {
-        let Some(installing) = &mut self.installing else { return };
-        if installing.stage == Stage::RecordingAtStart && wal.is_idle() {
-            installing.stage = Stage::Recorded;
-        }
-        if installing.stage == Stage::Recorded {
-            installing.stage = Stage::Copying;
-            installing.copies += 1;
-            let directory = &installing.directory;
-            let whole_pages = Some(directory.meta().page_count);
-            fx.push(Effect::PagesInstall {
-                runs: directory.runs.clone(),
-                checkpoint_pages: whole_pages,
-            });
-        }
-    }
-
-    /// The pages lie in their places: the meta page makes them count.
-    pub fn on_pages_installed(&mut self, fx: &mut Effects) {
-        let installing = self.installing.as_mut().expect("pages are installed once");
-        assert!(installing.stage == Stage::Copying);
-        installing.stage = Stage::WritingMeta;
-        let meta = installing.directory.meta();
-        let bytes = PageBytes::copy_from_slice(&installing.directory.meta_page);
+    /// The pages are durable in the page file. Writes the meta page that points to them.
+    pub fn on_copied(&mut self, fx: &mut Effects) {
+        assert!(self.stage == Stage::Copying);
+        self.stage = Stage::WritingMeta;
+        let manifest = &self.target.manifest;
+        let (meta, bytes) = (manifest.meta(), PageBytes::copy_from_slice(&manifest.meta_page));
         fx.push(Effect::MetaWrite { interval: meta.interval, slot: meta.slot(), bytes });
     }
 
-    /// The meta page is durable: the store goes on from there.
-    pub(crate) fn on_install_durable(
-        &mut self,
-        interval: u64,
-        wal: &mut ShardWal,
-        fx: &mut Effects,
-    ) {
-        let installing = self.installing.take().expect("the caller looked at it");
-        assert!(installing.stage == Stage::WritingMeta);
-        let meta = installing.directory.meta();
-        assert!(meta.interval == interval);
-        let corruption = match reopen(&mut self.engine, &meta) {
-            Ok(()) => None,
-            // Copying does not bring back a page that was kept rather than received.
-            Err(OpenError::Corruption(page)) if COPIES_MAX <= installing.copies => Some(page),
-            Err(error) => return self.install_again(installing, &error, fx),
-        };
-        let Installing { directory, snapshot, keeps_log, .. } = *installing;
-        assert!(meta.applied_index == directory.last.index);
-        self.forget_tokens();
-        self.forwarding.on_store_replaced();
-        fx.push(Effect::StagingDiscard);
-        self.receiving.on_side_discarded();
-        self.figures.on_receive_installed(self.now_us);
-        self.scrub = Some(Box::default());
-        self.end_page_repair();
-        self.outage = None;
-        self.corrupt_pages = CorruptPages::default();
-        self.comparison.on_store_replaced(self.config.member_id);
-        let last = directory.last;
-        if self.is_mending() {
-            self.end_start_over(&directory, corruption, wal, fx);
-        } else if keeps_log {
-            // The other meta page names pages that were written over: it is not to be chosen.
-            wal.on_checkpoint(last);
-            let configuration = snapshot.configuration.clone();
-            self.checkpoint.on_replaced(last, configuration, directory.meta_page);
-            self.go_on_from_adopted(&snapshot, corruption.is_none(), fx);
-            self.raft.checkpointed(snapshot);
-        } else {
-            wal.append_installed();
-            self.checkpoint.on_installed(last, snapshot.configuration, directory.meta_page);
-            if corruption.is_some() {
-                self.open_after_repair(last.index);
-            } else {
-                self.rewind = None;
-                self.health.observe_apply(false, self.now_us);
-                self.on_store_replaced();
-            }
-        }
-        self.tell_health(corruption.is_some());
-        self.needs_step = true;
-        if let Some(corruption) = corruption {
-            let message = "the installed state cannot be opened: repairing it from other members";
-            let fields = vec![("error", json!(corruption.to_string()))];
-            return fx.log(LogLevel::Warn, message.to_string(), fields);
-        }
-        let fields =
-            vec![("index", json!(last.index)), ("revision", json!(self.engine.revision()))];
-        let message = "installed the state of the cluster".to_string();
-        fx.log(LogLevel::Info, message, fields);
-        if self.removed_ids.contains(&self.config.member_id) {
-            self.on_removed(fx);
-        }
+    /// Returns the meta page, whose write for `interval` has completed.
+    pub fn durable_meta(&self, interval: u64) -> Meta {
+        let meta = self.target.manifest.meta();
+        assert!(self.stage == Stage::WritingMeta && meta.interval == interval);
+        assert!(meta.applied_index == self.target.manifest.last.index);
+        meta
     }
 
-    /// What was copied is not there, or not whole: it is copied once more.
-    fn install_again(
-        &mut self,
-        mut installing: Box<Installing>,
-        error: &OpenError,
-        fx: &mut Effects,
-    ) {
-        // A newer version's is whole, and will not be read the next time either.
+    pub fn may_copy_again(&self) -> bool {
+        self.copies < COPIES_MAX
+    }
+
+    /// The copied store cannot be opened. Returns false if another copy cannot help.
+    pub fn copy_again(&mut self, error: &OpenError, fx: &mut Effects) -> bool {
+        self.stage = Stage::Recorded;
         if matches!(error, OpenError::State) {
-            let reason = format!("the installed state cannot be opened: {error}");
+            let reason = format!(
+                "the installed snapshot is from a newer release; upgrade this member: {error}"
+            );
             fx.push(Effect::Fail { reason });
-        } else {
-            let fields = vec![("error", json!(error.to_string()))];
-            let message = "the installed state cannot be opened: copying it again".to_string();
-            fx.log(LogLevel::Warn, message, fields);
-            self.needs_step = true;
+            return false;
         }
-        installing.stage = Stage::Recorded;
-        self.installing = Some(installing);
+        let message = "the installed snapshot cannot be opened; copying it again. Check this disk";
+        fx.warn(message, vec![("error", json!(error.to_string()))]);
+        true
     }
 
-    /// The store is ahead of what was applied here one by one.
-    pub(crate) fn on_store_replaced(&mut self) {
-        self.on_members_changed();
-        self.reset_watches();
-        self.restart_leases();
-        // What was proposed here may be in it: nobody is told, its time runs out.
-        self.background.on_role_change();
+    pub fn finish(self) -> Installed {
+        self.target
     }
 }
 
-/// A received state is copied into its place so often.
-const COPIES_MAX: u32 = 2;
+fn begin<M: PageMap>(cx: &mut Context<M>, target: Installed, stage: Stage) {
+    assert!(!cx.page_repair.is_writing(), "no snapshot is fetched while a repair is written");
+    cx.store.begin_install(Box::new(Install { target, stage, copies: 0 }));
+}
+
+/// Installs the snapshot with which Raft has replaced its log. Returns the record for the WAL.
+pub(crate) fn begin_replacing_log<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    snapshot: &Snapshot,
+    number: ReadyNumber,
+) -> InstallRecord {
+    let (manifest, _) = receiver.take_staged();
+    assert!(snapshot.last.index.0 == manifest.last.index);
+    let record = manifest.install();
+    // The snapshot contains what was committed and not applied.
+    cx.committed.clear();
+    begin(
+        cx,
+        Installed { manifest, snapshot: snapshot.clone(), keeps_log: false },
+        Stage::Recording(number),
+    );
+    record
+}
+
+/// Installs a snapshot that the log contains, to replace pages that cannot be repaired.
+///
+/// The WAL gets no record, because that would end the log at the snapshot. After a crash in the
+/// middle the store is corrupt, as it is now, and is replaced again.
+pub(crate) fn begin_keeping_log<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    wal: &ShardWal,
+) {
+    // A meta page must not be ahead of the durable log.
+    if receiver.staged().is_some_and(|staged| wal.is_synced_to(staged.last.index)) {
+        let (manifest, snapshot) = receiver.take_staged();
+        begin(cx, Installed { manifest, snapshot, keeps_log: true }, Stage::Recorded);
+        cx.disk.report(&mut cx.raft, true);
+    }
+}
+
+/// Installs the snapshot from which a start continues.
+pub(crate) fn begin_at_start<M: PageMap>(
+    cx: &mut Context<M>,
+    manifest: Box<Manifest>,
+    snapshot: Snapshot,
+) {
+    begin(cx, Installed { manifest, snapshot, keeps_log: false }, Stage::RecordingAtStart);
+    cx.needs_step = true;
+}

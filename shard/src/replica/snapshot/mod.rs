@@ -1,11 +1,14 @@
-//! The state of one member for another: [`send`] answers for pages of the newest checkpoint,
-//! [`receive`] fetches those that differ into the side file, [`install`] puts them in place of the
-//! store.
+//! Snapshots: copying one member's checkpoint to a member that lags behind the log or has lost data.
 //!
-//! Invariant: until all that was received is durable, the own store is what it was.
-//! Source: storage.md, State transfer; replication.md, Damage 3.
+//! Replicas are identical page by page, so only the pages that differ are transferred. `send.rs`
+//! serves pages, `receive.rs` fetches them into the staging file (`staging.rs`), and `install.rs`
+//! copies them over the store.
+//!
+//! Invariant: the local store is unchanged until everything that was received is durable.
+//!
+//! Source: docs/design/storage.md.
 
-pub(crate) mod install;
-pub(crate) mod receive;
-pub(crate) mod receiving;
-pub(crate) mod send;
+pub(super) mod install;
+pub(super) mod receive;
+pub(super) mod send;
+mod staging;

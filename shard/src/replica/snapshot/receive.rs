@@ -1,506 +1,627 @@
-//! State transfer, the receiver's side: a checkpoint of another member into the side file.
+//! Fetches another member's checkpoint into the staging file.
 //!
-//! Invariants: the own pages go on serving and do not change meanwhile (no interval ends, so what
-//! was found equal stays so); what is asked for and not yet synced is bounded; an attempt that comes
-//! to nothing leaves what it received to the next one in this process; Raft hears of the state only
-//! when all of it, and the list of what lies where, is durable in the side file.
-//! Source: storage.md, State transfer 1; replication.md, Damage 3.
+//! The receiver walks the sender's trees and requests the pages whose checksums differ from its own.
+//!
+//! Invariants:
+//! - There is one attempt at a time. Meanwhile the local store keeps serving, and no interval ends, so a
+//!   page that was found to be equal stays equal.
+//! - The pages that are requested and not yet synced are bounded.
+//! - A failed attempt leaves its pages to the next one in this process.
+//! - Raft learns of the snapshot only when all its pages and its manifest are durable.
 
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::snapshot::RunRequest;
 use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
 use engine::wal::record::EntryId;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
-use raft::{Body, Configuration, Message, ReplicaId, Role, Snapshot};
+use raft::{Body, Configuration, Index, Message, ReplicaId, Role, Snapshot, Term};
 use serde_json::json;
 
-use super::receiving::{Attempt, Phase, SHORT_US, SILENCE_US};
-use crate::effect::{Effect, Effects, LogLevel};
+use super::staging::Staging;
+use crate::effect::{Effect, Effects, hex_id};
 use crate::input::ConnectionId;
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::replica::checkpoint::Checkpoints;
+use crate::replica::context::Context;
 use crate::replica::repair::opening::Opening;
-use crate::wal::ShardWal;
+use crate::replica::repair::reseed;
 
-/// Pages asked for in one request: the sender answers one in a step of its own.
+/// The most pages in one request. The sender serves a request in a single step.
 const REQUEST_PAGES_MAX: u32 = 16;
-/// Runs in one request.
+/// The most runs in one request.
 const REQUEST_RUNS_MAX: usize = 16;
-/// Requests on their way.
+/// The most outstanding requests.
 const REQUESTS_MAX: usize = 16;
-/// Pages of the walk in one step: each may be read and compared with its checksum.
-const WALK_PAGES_MAX: usize = 512;
-/// Bytes written to the side file after which they are synced. The driver writes them back as they
-/// come, so a sync finds little to do; but each one is a commit of the file system's journal, for
-/// which the log's writes wait as well.
-const SYNC_SIZE_BYTES: usize = 8 << 20;
-/// Bytes in the side file that are not known to be synced; nothing more is asked for above.
-const UNSYNCED_SIZE_BYTES_MAX: usize = 32 << 20;
 /// No further request is sent while this many pages are outstanding. With the largest run on top they
 /// still fit the sender's bulk lane.
 const OUTSTANDING_PAGES_MAX: u32 = 1_024;
+/// The most pages that one step walks. Each may be read and checksummed.
+const WALK_PAGES_MAX: usize = 512;
+/// An attempt without progress for this long is given up.
+const SILENCE_US: u64 = 5_000_000;
+/// The delay after an attempt that filled the disk. The next one fetches everything again.
+const OUT_OF_SPACE_US: u64 = 60_000_000;
 
-impl<M: PageMap> Replica<M> {
-    /// A leader says that this member lacks what only its pages hold.
-    pub(crate) fn on_snapshot_notice(&mut self, from: u64, snapshot: &Snapshot) {
-        if self.receiving.attempt.is_none() && !self.is_installing() {
-            self.receiving.wanted = Some((from, snapshot.last.index.0));
+const CONNECTION_FULL: &str = "the connection's send buffer is full";
+
+#[derive(Debug, Default)]
+pub(crate) struct Receiver {
+    /// A leader's offer that has not been acted on: the leader, and the snapshot's last index.
+    offer: Option<(u64, u64)>,
+    /// The member whose store is to replace this one, which cannot be repaired.
+    store_source: Option<u64>,
+    /// The member that was last chosen in rotation.
+    last_source: u64,
+    /// A member that lacked pages of its own checkpoint. The next attempt avoids it.
+    lacking: Option<u64>,
+    attempt: Option<Box<Attempt>>,
+    sink: Sink,
+    staging: Staging,
+    last_request: u64,
+    is_out_of_space: bool,
+    /// No attempt begins before this time.
+    next_us: u64,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    from: u64,
+    connection: Option<ConnectionId>,
+    phase: Phase,
+    /// It is for a corrupt store rather than for a log that lags.
+    replaces_store: bool,
+    progress_us: u64,
+    /// The first sync. When it completes, all earlier writes to the page file have completed too.
+    barrier: Option<u64>,
+    last: EntryId,
+    configuration: Configuration,
+    /// The outstanding requests, each with its sequence number and its count of pages.
+    requests: Vec<(u64, u32)>,
+    pages_received: u64,
+    started_us: u64,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Waiting for the connection, or for the sender's meta page.
+    Connecting,
+    Fetching,
+    /// Everything is written, and the sync with this number makes it durable.
+    Syncing {
+        number: u64,
+        manifest: Box<Manifest>,
+    },
+    /// Everything is durable, and waits to be installed.
+    Staged {
+        manifest: Box<Manifest>,
+    },
+}
+
+/// A snapshot that is ready to be installed.
+pub(crate) struct Staged {
+    pub last: EntryId,
+    pub replaces_store: bool,
+}
+
+impl Attempt {
+    fn is_dialing(&self) -> bool {
+        self.connection.is_none() && matches!(self.phase, Phase::Connecting)
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let last = raft::EntryId { index: Index(self.last.index), term: Term(self.last.term) };
+        Snapshot { last, configuration: self.configuration.clone() }
+    }
+}
+
+impl Receiver {
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.attempt.is_none() && self.offer.is_none() && self.store_source.is_none()
+    }
+
+    /// Whether the local pages must stay as they are.
+    #[inline]
+    pub fn holds_pages(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    pub fn next_wake_us(&self) -> Option<u64> {
+        self.attempt.as_ref().map(|attempt| attempt.progress_us + SILENCE_US)
+    }
+
+    /// Whether this is the attempt's connection, or the dial for it.
+    pub fn is_own(&self, member: u64, connection: Option<ConnectionId>) -> bool {
+        let is_own = |attempt: &Attempt| {
+            attempt.from == member && (attempt.is_dialing() || attempt.connection == connection)
+        };
+        self.attempt.as_deref().is_some_and(is_own)
+    }
+
+    /// Whether the snapshot's pages arrive on this connection.
+    pub fn has(&self, connection: ConnectionId) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.connection == Some(connection))
+    }
+
+    /// A leader says that this member needs entries that it has discarded.
+    pub fn on_offer<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, snapshot: &Snapshot) {
+        if self.attempt.is_none() && !cx.store.is_installing() {
+            self.offer = Some((leader, snapshot.last.index.0));
         }
     }
 
-    /// One more step of the transfer to this member, if there is one.
-    pub(crate) fn run_receiving(
+    /// Requests another member's store: the leader's if it is connected, or else each member's in turn.
+    pub fn request_store<M: PageMap>(&mut self, cx: &Context<M>) {
+        match cx.leader().filter(|leader| cx.members.is_connected(*leader)) {
+            Some(leader) => self.store_source = Some(leader),
+            None => self.request_store_from(&cx.members.connected().collect::<Vec<_>>()),
+        }
+    }
+
+    /// Requests the store of the next of `sources`, if there are any.
+    pub fn request_store_from(&mut self, sources: &[u64]) {
+        self.store_source = self.next_source(sources).or(self.store_source);
+    }
+
+    fn next_source(&mut self, sources: &[u64]) -> Option<u64> {
+        self.last_source =
+            *sources.iter().find(|source| self.last_source < **source).or(sources.first())?;
+        Some(self.last_source)
+    }
+
+    /// Advances the attempt, or begins one. Returns the snapshot once it is staged.
+    pub fn run<M: PageMap>(
         &mut self,
-        wal: &mut ShardWal,
+        cx: &mut Context<M>,
+        checkpoints: &mut Checkpoints,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) -> Option<Staged> {
+        if self.is_out_of_space {
+            self.end_out_of_space(cx, peers, fx);
+            return None;
+        }
+        let Some(attempt) = &self.attempt else {
+            self.begin_attempt(cx, checkpoints, peers, fx);
+            return None;
+        };
+        let Attempt { last, replaces_store, .. } = **attempt;
+        let is_obsolete = match replaces_store {
+            true => !is_store_needed(cx),
+            false => last.index != 0 && last.index <= cx.raft.commit().0,
+        };
+        match attempt.phase {
+            _ if attempt.progress_us + SILENCE_US <= cx.now_us => {
+                self.fail(cx, "the sender stopped responding", peers, fx);
+            }
+            _ if is_obsolete => self.drop_attempt(cx, peers, fx),
+            Phase::Fetching if attempt.barrier.is_none() => self.fetch(cx, peers, fx),
+            Phase::Staged { .. } => return Some(Staged { last, replaces_store }),
+            Phase::Connecting | Phase::Fetching | Phase::Syncing { .. } => {}
+        }
+        None
+    }
+
+    fn begin_attempt<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        checkpoints: &mut Checkpoints,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        if !self.receiving.is_idle() {
-            self.receive_on(wal, peers, fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn receive_on(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
-        if self.receiving.is_short {
-            return self.end_short(peers, fx);
-        }
-        if self.receiving.attempt.is_none() {
-            return self.maybe_begin_attempt(peers, fx);
-        }
-        let attempt = self.receiving.attempt.as_ref().expect("just looked at");
-        if attempt.heard_us + SILENCE_US <= self.now_us {
-            return self.end_attempt("nothing came for too long", peers, fx);
-        }
-        let is_known = attempt.last.index <= self.raft.commit().0;
-        if attempt.last.index != 0 && is_known && !attempt.replaces_store {
-            // Entries came after all.
-            return self.give_up_side(peers, fx);
-        }
-        if attempt.replaces_store && !self.is_store_wanted() {
-            // So did what the log or the store lacked.
-            return self.give_up_side(peers, fx);
-        }
-        match attempt.phase {
-            Phase::Fetching if attempt.barrier.is_none() => self.fetch(peers, fx),
-            Phase::Held { .. } if self.is_mending() => self.begin_start_over(wal),
-            Phase::Held { .. } if attempt.replaces_store && is_known => self.adopt_store(wal),
-            Phase::Held { .. } => self.offer_held(),
-            Phase::Aiming | Phase::Fetching | Phase::Syncing { .. } => {}
-        }
-    }
-
-    /// Whether the own store is to be replaced.
-    fn is_store_wanted(&self) -> bool {
-        self.rewind.is_some() || self.is_short_of_state()
-    }
-
-    fn maybe_begin_attempt(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let is_wanted = self.is_store_wanted();
-        let wanted_store = self.receiving.wanted_store.filter(|_| is_wanted).map(|from| (from, 0));
-        let Some((named, index)) = self.receiving.wanted.or(wanted_store) else { return };
-        let replaces_store = self.receiving.wanted.is_none();
-        if self.checkpoint.awaits_flight() || self.page_repair.is_writing() {
-            // Pages are being written: what the file holds is known when that is done.
+        let store_source = self.store_source.filter(|_| is_store_needed(cx)).map(|from| (from, 0));
+        let Some((named, index)) = self.offer.or(store_source) else { return };
+        let replaces_store = self.offer.is_none();
+        // The page file's contents are known only when no write to it is in progress.
+        if checkpoints.await_flight() || cx.page_repair.is_writing() || cx.now_us < self.next_us {
             return;
         }
-        if self.now_us < self.receiving.next_us {
+        (self.offer, self.store_source) = (None, None);
+        let from = self.choose_source(cx, named);
+        let is_obsolete = index <= cx.raft.commit().0 && !replaces_store;
+        if cx.store.is_installing() || is_obsolete || !peers.dial_for_snapshot(from, fx) {
             return;
         }
-        (self.receiving.wanted, self.receiving.wanted_store) = (None, None);
-        let from = self.source_instead_of(named);
-        let is_known = index <= self.raft.commit().0 && !replaces_store;
-        if self.is_installing() || is_known || !peers.dial_for_snapshot(from, fx) {
-            return;
-        }
-        self.checkpoint.stop_punching();
-        self.figures.on_receive_begun(from, self.now_us);
-        self.receiving.is_side_used = true;
-        let barrier = Some(self.sync_side(fx));
-        self.receiving.attempt = Some(Box::new(Attempt {
+        checkpoints.space.stop();
+        cx.counters.on_receive_begun(from, cx.now_us);
+        self.attempt = Some(Box::new(Attempt {
             from,
             connection: None,
-            phase: Phase::Aiming,
+            phase: Phase::Connecting,
             replaces_store,
-            heard_us: self.now_us,
-            barrier,
+            progress_us: cx.now_us,
+            barrier: Some(self.staging.sync(fx)),
             last: EntryId::default(),
             configuration: Configuration::default(),
             requests: Vec::new(),
             pages_received: 0,
-            started_us: self.now_us,
+            started_us: cx.now_us,
         }));
-        let fields = vec![("from", json!(format!("{from:x}")))];
-        let message = "fetching the state of the cluster from a member".to_string();
-        fx.log(LogLevel::Info, message, fields);
+        fx.info("fetching a snapshot from another member", vec![("from", hex_id(from))]);
     }
 
-    /// Whom to ask: who was named, unless it lacked something the last time.
-    fn source_instead_of(&mut self, named: u64) -> u64 {
-        let is_lacking = self.receiving.lacking.take() == Some(named);
-        let others = self.connected_since_us.keys().copied().filter(|other| *other != named);
-        let is_trusted = |other: &u64| self.outage.as_ref().is_none_or(|it| it.trusts(*other));
-        let others: Vec<u64> = others.filter(is_trusted).collect();
-        if !is_lacking || others.is_empty() {
+    /// Returns `named`, unless it lacked pages last time and there is another trusted member.
+    fn choose_source<M: PageMap>(&mut self, cx: &Context<M>, named: u64) -> u64 {
+        if self.lacking.take() != Some(named) {
             return named;
         }
-        self.receiving.next_source(&others)
+        let is_trusted = |id: u64| cx.store.outage().is_none_or(|outage| outage.trusts(id));
+        let others: Vec<u64> =
+            cx.members.connected().filter(|id| *id != named && is_trusted(*id)).collect();
+        self.next_source(&others).unwrap_or(named)
     }
 
-    /// A connection for a transfer is open; nothing is done if it is another member that wants one.
+    /// A snapshot connection is open. One that the other member dialed is for the sender's side.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_receiving_opened(
+    pub fn on_opened<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
         member: u64,
         connection: ConnectionId,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        let now_us = self.now_us;
         if !peers.is_dialed(connection) {
             return;
         }
-        let is_own = |attempt: &&mut Box<Attempt>| {
-            let is_opening = attempt.connection.is_none() && matches!(attempt.phase, Phase::Aiming);
-            attempt.from == member && is_opening
-        };
-        let Some(attempt) = self.receiving.attempt.as_mut().filter(is_own) else {
-            // The attempt was over before its dial was.
+        let Some(attempt) =
+            self.attempt.as_mut().filter(|attempt| attempt.from == member && attempt.is_dialing())
+        else {
+            // The attempt ended before its dial did.
             return peers.close(connection, fx);
         };
         attempt.connection = Some(connection);
-        attempt.heard_us = now_us;
+        attempt.progress_us = cx.now_us;
         if peers.send_on(connection, &PeerMessage::MetaRequest).is_err() {
-            self.end_attempt("the connection takes nothing", peers, fx);
+            self.fail(cx, CONNECTION_FULL, peers, fx);
         }
     }
 
-    /// The attempt's connection ended.
+    /// The attempt's connection has closed.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_receiving_closed(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let attempt = self.receiving.attempt.as_mut().expect("the caller asked whose it is");
-        attempt.connection = None;
-        if !matches!(attempt.phase, Phase::Syncing { .. } | Phase::Held { .. }) {
-            self.end_attempt("the connection ended", peers, fx);
-        }
-    }
-
-    /// The sender names its newest checkpoint.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn on_meta(
+    pub fn on_closed<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let attempt = self.attempt.as_mut().expect("the caller checked");
+        attempt.connection = None;
+        if matches!(attempt.phase, Phase::Connecting | Phase::Fetching) {
+            self.fail(cx, "the connection closed", peers, fx);
+        }
+    }
+
+    /// The sender names its newest checkpoint, and sends its meta page.
+    #[cold]
+    #[inline(never)]
+    pub fn on_meta<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
         connection: ConnectionId,
-        last: raft::EntryId,
-        configuration: Configuration,
+        Snapshot { last, configuration }: Snapshot,
         page: &Bytes,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        // An installed checkpoint counts even if it could not be opened yet.
-        let installed = self.checkpoint.newest_meta().map_or(0, |meta| meta.interval);
-        let opened = self.engine.store().durable_interval().max(installed);
-        let is_ahead = self.rewind.as_ref().is_none_or(|rewind| rewind.accepts(last.index.0));
-        let own_interval = self.opening.as_deref().map_or(opened, Opening::interval);
-        let is_at_start = self.is_mending();
-        let is_usable = !is_at_start || self.may_start_from(last);
-        let now_us = self.now_us;
-        let Some(attempt) = &mut self.receiving.attempt else { return };
-        if attempt.connection != Some(connection) || !matches!(attempt.phase, Phase::Aiming) {
+        let Some(attempt) = &mut self.attempt else { return };
+        if attempt.connection != Some(connection) || !matches!(attempt.phase, Phase::Connecting) {
             return;
         }
-        if last.index <= self.raft.commit() && !attempt.replaces_store {
-            return self.give_up_side(peers, fx);
+        if last.index <= cx.raft.commit() && !attempt.replaces_store {
+            return self.drop_attempt(cx, peers, fx);
         }
         if last.index.0 <= attempt.last.index {
-            // It lost pages of its newest checkpoint: another member may have them.
-            self.receiving.lacking = Some(attempt.from);
-            return self.end_attempt("the sender lacks pages of its own checkpoint", peers, fx);
+            self.lacking = Some(attempt.from);
+            return self.fail(cx, "the sender lacks pages of its own checkpoint", peers, fx);
         }
-        if !is_usable {
-            return self.end_attempt("it does not say what the own log lacks", peers, fx);
+        if cx.is_out_of_raft() && !reseed::can_continue_from(cx, last) {
+            return self.fail(
+                cx,
+                "the snapshot does not cover what the local log has lost",
+                peers,
+                fx,
+            );
         }
-        // Where a page is broken for good, what is above it may not stand for all below.
+        // An installed checkpoint counts even if it could not be opened yet.
+        let installed = cx.durable.newest_meta().map_or(0, |meta| meta.interval);
+        let opened = cx.engine.store().durable_interval().max(installed);
+        let own_interval = cx.store.opening().map_or(opened, Opening::interval);
+        // In a corrupt store, an equal branch page does not prove that the pages below it are intact.
         let trusted_interval = if attempt.replaces_store { 0 } else { own_interval };
-        let aimed = self.receiving.sink.set_target(page, self.config.group, trusted_interval);
-        let meta = self.receiving.sink.meta().filter(|meta| meta.applied_index == last.index.0);
-        let (Ok(()), Some(meta), false) = (aimed, meta, configuration.voters.is_empty()) else {
-            return self.end_attempt("the sender's checkpoint makes no sense", peers, fx);
+        let targeted = self.sink.set_target(page, cx.config.group, trusted_interval);
+        let meta = self.sink.meta().filter(|meta| meta.applied_index == last.index.0);
+        let (Ok(()), Some(meta), false) = (targeted, meta, configuration.voters.is_empty()) else {
+            return self.fail(cx, "the sender's checkpoint is invalid", peers, fx);
         };
-        if meta.interval <= own_interval || !is_ahead {
-            return self.end_attempt("the sender's checkpoint is no newer", peers, fx);
+        if meta.interval <= own_interval || !cx.store.accepts_snapshot(last.index.0) {
+            return self.fail(cx, "the sender's checkpoint is no newer", peers, fx);
         }
-        attempt.heard_us = now_us;
+        attempt.progress_us = cx.now_us;
         attempt.last = EntryId { index: last.index.0, term: last.term.0 };
         attempt.configuration = configuration;
         attempt.requests.clear();
         attempt.phase = Phase::Fetching;
     }
 
-    /// Pages came that were asked for.
+    /// Requested pages have arrived.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_pages(
+    pub fn on_pages<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
         connection: ConnectionId,
         sequence: u64,
         pages: &[PageRun],
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        let now_us = self.now_us;
-        let Some(attempt) = &mut self.receiving.attempt else { return };
-        if attempt.connection != Some(connection) {
-            return;
-        }
-        // An answer to what was asked for an earlier target is not waited for any more.
+        let attempt = self.attempt.as_mut().expect("the caller checked");
+        // A response to a request for an earlier checkpoint is ignored.
         let Some(slot) = attempt.requests.iter().position(|(known, _)| *known == sequence) else {
             return;
         };
         attempt.requests.swap_remove(slot);
-        attempt.heard_us = now_us;
-        let mut is_gone = false;
+        attempt.progress_us = cx.now_us;
         for run in pages {
-            let Some(bytes) = &run.bytes else {
-                is_gone = true;
-                continue;
-            };
-            if let Err(error) = self.receiving.sink.receive(run.first, bytes) {
-                let why = format!("what came cannot be used: {error}");
-                return self.end_attempt(&why, peers, fx);
+            let Some(bytes) = &run.bytes else { continue };
+            if let Err(error) = self.sink.receive(run.first, bytes) {
+                return self.fail(
+                    cx,
+                    &format!("the received pages are invalid: {error}"),
+                    peers,
+                    fx,
+                );
             }
             attempt.pages_received += (bytes.len() / PAGE_SIZE_BYTES) as u64;
-            self.receiving.is_side_used = true;
-            self.receiving.unsynced_size_bytes += bytes.len();
-            fx.push(Effect::StagingWrite {
-                first: run.first.0,
-                bytes: PageBytes::copy_from_slice(bytes),
-                is_urgent: false,
-            });
+            self.staging.write(run.first.0, PageBytes::copy_from_slice(bytes), fx);
         }
-        if is_gone {
-            attempt.phase = Phase::Aiming;
+        if pages.iter().any(|run| run.bytes.is_none()) {
+            // The sender has reused those pages, so the attempt moves on to its newest checkpoint.
+            attempt.phase = Phase::Connecting;
             attempt.requests.clear();
             if peers.send_on(connection, &PeerMessage::MetaRequest).is_err() {
-                self.end_attempt("the connection takes nothing", peers, fx);
+                self.fail(cx, CONNECTION_FULL, peers, fx);
             }
         }
     }
 
-    /// A sync of the side file is done.
-    pub(crate) fn on_side_synced(&mut self, number: u64) {
-        self.receiving.end_sync(number);
-        let Some(attempt) = &mut self.receiving.attempt else { return };
-        attempt.heard_us = self.now_us;
-        attempt.barrier = attempt.barrier.filter(|awaited| *awaited != number);
-        let phase = std::mem::replace(&mut attempt.phase, Phase::Aiming);
-        attempt.phase = match phase {
-            Phase::Syncing { number: last, directory } if last == number => {
-                Phase::Held { directory }
+    /// A sync of the staging file has completed.
+    pub fn on_synced(&mut self, number: u64, now_us: u64) {
+        self.staging.on_sync_ended(number);
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.progress_us = now_us;
+        attempt.barrier.take_if(|awaited| *awaited == number);
+        attempt.phase = match std::mem::replace(&mut attempt.phase, Phase::Connecting) {
+            Phase::Syncing { number: last, manifest } if last == number => {
+                Phase::Staged { manifest }
             }
             other => other,
         };
     }
 
-    /// The same, but the disk had no room for what was written before.
+    /// A sync has reported that the disk had no space for an earlier write.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_side_short(&mut self, number: u64) {
-        self.receiving.end_sync(number);
-        let Some(attempt) = &self.receiving.attempt else { return };
-        // Below its first sync it is about an earlier attempt.
-        self.receiving.is_short = attempt.barrier.is_none_or(|awaited| awaited <= number);
-    }
-
-    /// The state is given up, and with it the space that it took. The member goes on as it is: it votes,
-    /// and somebody may make room.
-    #[cold]
-    #[inline(never)]
-    fn end_short(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        self.receiving.is_short = false;
-        self.receiving.next_us = self.now_us + SHORT_US;
-        let message = "the disk has no room for the state of the cluster".to_string();
-        let fields = vec![("next-attempt-in-ms", json!((SHORT_US / 1_000)))];
-        fx.log(LogLevel::Warn, message, fields);
-        self.end_attempt("the disk is full", peers, fx);
-        self.receiving.discard_side(fx);
-    }
-
-    /// Walks on and asks for what is lacking, within the bounds.
-    fn fetch(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let walked = self.receiving.sink.walk(self.engine.store().map(), WALK_PAGES_MAX);
-        match walked {
-            Ok(is_more) => self.needs_step |= is_more,
-            Err(error) => return self.end_useless(error, peers, fx),
+    pub fn on_out_of_space(&mut self, number: u64) {
+        self.staging.on_sync_ended(number);
+        if let Some(attempt) = &self.attempt {
+            // A sync before the attempt's first one belongs to an earlier attempt.
+            self.is_out_of_space = attempt.barrier.is_none_or(|awaited| awaited <= number);
         }
-        self.maybe_sync_side(fx);
-        let receiving = &mut self.receiving;
-        let attempt = receiving.attempt.as_mut().expect("the caller looked at it");
+    }
+
+    /// Gives up the snapshot and its disk space. The member goes on voting.
+    fn end_out_of_space<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        self.is_out_of_space = false;
+        self.next_us = cx.now_us + OUT_OF_SPACE_US;
+        let message =
+            "the disk has no space for a snapshot; free some, or this member cannot catch up";
+        fx.warn(message, vec![("next-attempt-in-ms", json!(OUT_OF_SPACE_US / 1_000))]);
+        self.fail(cx, "the disk is full", peers, fx);
+        self.discard_staging(fx);
+    }
+
+    /// Walks further, and requests the missing pages.
+    fn fetch<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut Peers, fx: &mut Effects) {
+        match self.sink.walk(cx.engine.store().map(), WALK_PAGES_MAX) {
+            Ok(has_more) => cx.needs_step |= has_more,
+            Err(error) => return self.fail_invalid(cx, error, peers, fx),
+        }
+        self.staging.sync_if_due(fx);
+        let attempt = self.attempt.as_mut().expect("the caller checked");
         let Some(connection) = attempt.connection else { return };
         while attempt.requests.len() < REQUESTS_MAX
             && attempt.requests.iter().map(|(_, pages)| pages).sum::<u32>() < OUTSTANDING_PAGES_MAX
-            && receiving.unsynced_size_bytes < UNSYNCED_SIZE_BYTES_MAX
+            && self.staging.has_capacity()
         {
-            let mut wanted = Vec::new();
-            let count =
-                receiving.sink.take_requests(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut wanted);
-            if wanted.is_empty() {
+            let mut runs = Vec::new();
+            let count = self.sink.take_requests(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut runs);
+            if runs.is_empty() {
                 break;
             }
-            let run = |run: &engine::snapshot::RunRequest| PageRunRequest {
+            let to_message = |run: &RunRequest| PageRunRequest {
                 first: run.first,
                 count: run.count,
                 checksum: run.checksum,
             };
-            let pages = wanted.iter().map(run).collect();
-            receiving.next_request += 1;
-            let sequence = receiving.next_request;
-            let request = PeerMessage::PageRequest { sequence, pages };
-            if peers.send_on(connection, &request).is_err() {
-                return self.end_attempt("the connection takes nothing", peers, fx);
+            self.last_request += 1;
+            let (sequence, pages) = (self.last_request, runs.iter().map(to_message).collect());
+            if peers.send_on(connection, &PeerMessage::PageRequest { sequence, pages }).is_err() {
+                return self.fail(cx, CONNECTION_FULL, peers, fx);
             }
             attempt.requests.push((sequence, count));
         }
-        if receiving.sink.is_complete() {
-            self.finish_side(peers, fx);
+        if self.sink.is_complete() {
+            self.finish_staging(cx, peers, fx);
         }
     }
 
-    /// Everything is here: the list of it goes behind the pages, and all becomes durable.
-    fn finish_side(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let receiving = &mut self.receiving;
-        let runs = match receiving.sink.runs() {
+    /// All pages have arrived. Writes the manifest after them, and syncs the file.
+    fn finish_staging<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let runs = match self.sink.runs() {
             Ok(runs) => runs,
-            Err(error) => return self.end_useless(error, peers, fx),
+            Err(error) => return self.fail_invalid(cx, error, peers, fx),
         };
-        let attempt = receiving.attempt.as_mut().expect("the caller looked at it");
-        let page = receiving.sink.meta_page().expect("a complete walk has a target");
-        let directory = Manifest { last: attempt.last, meta_page: page.to_vec(), runs };
-        for (first, bytes) in directory.encode() {
-            receiving.unsynced_size_bytes += bytes.len();
-            fx.push(Effect::StagingWrite { first, bytes, is_urgent: false });
+        let attempt = self.attempt.as_mut().expect("the caller checked");
+        let meta_page = self.sink.meta_page().expect("a complete walk has a target").to_vec();
+        let manifest = Box::new(Manifest { last: attempt.last, meta_page, runs });
+        for (first, bytes) in manifest.encode() {
+            self.staging.write(first, bytes, fx);
         }
-        // Once the log says that it is installed there is no way back.
-        let whole_pages = Some(directory.meta().page_count);
-        fx.push(Effect::CheckInstallSpace {
-            runs: directory.runs.clone(),
-            checkpoint_pages: whole_pages,
-        });
-        receiving.is_side_used = true;
-        let number = self.sync_side(fx);
-        let attempt = self.receiving.attempt.as_mut().expect("the caller looked at it");
-        attempt.phase = Phase::Syncing { number, directory: Box::new(directory) };
+        // Once the WAL records the install there is no way back, so the space is checked now.
+        let checkpoint_pages = Some(manifest.meta().page_count);
+        fx.push(Effect::CheckInstallSpace { runs: manifest.runs.clone(), checkpoint_pages });
+        attempt.phase = Phase::Syncing { number: self.staging.sync(fx), manifest };
         let fields = vec![
             ("pages", json!(attempt.pages_received)),
             ("index", json!(attempt.last.index)),
-            ("took-ms", json!(((self.now_us - attempt.started_us) / 1_000))),
+            ("took-ms", json!((cx.now_us - attempt.started_us) / 1_000)),
         ];
-        let message = "fetched the state of the cluster".to_string();
-        fx.log(LogLevel::Info, message, fields);
+        fx.info("fetched a snapshot", fields);
         if let Some(connection) = attempt.connection.take() {
             peers.close(connection, fx);
         }
     }
 
-    fn maybe_sync_side(&mut self, fx: &mut Effects) {
-        let synced: usize = self.receiving.syncs.iter().map(|(_, size_bytes)| size_bytes).sum();
-        if SYNC_SIZE_BYTES <= self.receiving.unsynced_size_bytes - synced {
-            self.sync_side(fx);
-        }
-    }
-
-    fn sync_side(&mut self, fx: &mut Effects) -> u64 {
-        let receiving = &mut self.receiving;
-        let synced: usize = receiving.syncs.iter().map(|(_, size_bytes)| size_bytes).sum();
-        receiving.sync_number += 1;
-        let number = receiving.sync_number;
-        receiving.syncs.push((number, receiving.unsynced_size_bytes - synced));
-        fx.push(Effect::StagingSync { number });
-        number
-    }
-
-    /// The state is held: Raft is told in the name of who leads now, whoever sent it.
-    fn offer_held(&mut self) {
-        let soft = self.raft.soft_state();
-        let Some(leader) = soft.leader else { return };
-        let own = ReplicaId(self.config.member_id);
-        if soft.role != Role::Follower || leader == own {
+    /// Gives Raft the staged snapshot in the name of the current leader, whichever member sent it.
+    pub fn offer_to_raft<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let (soft, own) = (cx.raft.soft_state(), ReplicaId(cx.config.member_id));
+        let Some(leader) =
+            soft.leader.filter(|leader| soft.role == Role::Follower && *leader != own)
+        else {
             return;
-        }
-        let attempt = self.receiving.attempt.as_mut().expect("the caller looked at it");
-        attempt.heard_us = self.now_us;
-        let EntryId { index, term } = attempt.last;
-        let last = raft::EntryId { index: raft::Index(index), term: raft::Term(term) };
-        let configuration = attempt.configuration.clone();
-        let body = Body::Snapshot { snapshot: Snapshot { last, configuration } };
-        let message = Message { from: leader, to: own, term: soft.term, body };
-        // A tree that is being replaced is not one to lead with.
-        self.tell_health(true);
-        if self.raft.step(message).is_err() {
-            // It contradicts what is known here: the next checkpoint may not.
-            self.figures.on_receive_failed();
-            self.receiving.attempt = None;
-            self.receiving.sink = Sink::default();
+        };
+        let attempt = self.attempt.as_mut().expect("a snapshot is staged");
+        attempt.progress_us = cx.now_us;
+        let body = Body::Snapshot { snapshot: attempt.snapshot() };
+        // A member must not lead with a store that is being replaced.
+        cx.disk.report(&mut cx.raft, true);
+        if cx.raft.step(Message { from: leader, to: own, term: soft.term, body }).is_err() {
+            // It contradicts this member's log. A later checkpoint may not.
+            cx.counters.on_receive_failed();
+            self.attempt = None;
+            self.sink = Sink::default();
         }
     }
 
-    /// After Raft had its say: a state that it does not want is given up.
-    pub(crate) fn drop_unwanted(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        if self.receiving.holds_pages() {
-            self.drop_old(peers, fx);
-        }
-    }
-
+    /// Drops a staged snapshot that Raft did not take, because the log has caught up with it.
     #[cold]
     #[inline(never)]
-    fn drop_old(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let is_old = |attempt: &Attempt| attempt.last.index <= self.raft.commit().0;
-        let Some(attempt) = &self.receiving.attempt else { return };
-        let is_unwanted = is_old(attempt) && !attempt.replaces_store;
-        if matches!(attempt.phase, Phase::Held { .. }) && is_unwanted {
-            self.give_up_side(peers, fx);
+    pub fn drop_if_obsolete<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        if self
+            .staged()
+            .is_some_and(|staged| !staged.replaces_store && staged.last.index <= cx.raft.commit().0)
+        {
+            self.drop_attempt(cx, peers, fx);
         }
     }
 
-    /// What was received is not needed any more.
-    fn give_up_side(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        self.figures.on_receive_dropped();
-        self.close_attempt(peers, fx);
-        self.receiving.sink = Sink::default();
-        if std::mem::take(&mut self.receiving.is_side_used) {
-            fx.push(Effect::StagingDiscard);
+    pub fn staged(&self) -> Option<Staged> {
+        let attempt = self
+            .attempt
+            .as_ref()
+            .filter(|attempt| matches!(attempt.phase, Phase::Staged { .. }))?;
+        Some(Staged { last: attempt.last, replaces_store: attempt.replaces_store })
+    }
+
+    /// Ends the attempt, and returns its snapshot for the install.
+    pub fn take_staged(&mut self) -> (Box<Manifest>, Snapshot) {
+        let attempt = self.attempt.take().expect("a snapshot is staged");
+        self.sink = Sink::default();
+        let snapshot = attempt.snapshot();
+        let Phase::Staged { manifest } = attempt.phase else {
+            unreachable!("a snapshot is staged")
+        };
+        (manifest, snapshot)
+    }
+
+    /// Deletes what an earlier attempt left in the staging file.
+    pub fn discard_staging(&mut self, fx: &mut Effects) {
+        assert!(self.attempt.is_none());
+        if self.staging.discard(fx) {
+            self.sink = Sink::default();
         }
     }
 
-    /// What was sent is no checkpoint: nothing of it is kept.
-    fn end_useless(&mut self, error: SinkError, peers: &mut Peers, fx: &mut Effects) {
-        self.end_attempt(&format!("what came cannot be used: {error}"), peers, fx);
-        self.receiving.sink = Sink::default();
+    pub fn on_staging_discarded(&mut self) {
+        self.staging.on_discarded();
+        self.sink = Sink::default();
     }
 
-    /// The attempt came to nothing: the leader notices, and says again that it is needed.
-    fn end_attempt(&mut self, why: &str, peers: &mut Peers, fx: &mut Effects) {
-        let Some(attempt) = &self.receiving.attempt else { return };
+    /// Ends an attempt whose snapshot is no longer needed.
+    fn drop_attempt<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        cx.counters.on_receive_dropped();
+        self.close(peers, fx);
+        self.sink = Sink::default();
+        self.staging.discard(fx);
+    }
+
+    /// Ends an attempt whose pages do not form a checkpoint. None of them is kept.
+    fn fail_invalid<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        error: SinkError,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        self.fail(cx, &format!("the received pages are invalid: {error}"), peers, fx);
+        self.sink = Sink::default();
+    }
+
+    /// Ends a failed attempt. The leader notices, and offers a snapshot again.
+    fn fail<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        why: &str,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let Some(attempt) = &self.attempt else { return };
         let fields = vec![
-            ("from", json!(format!("{:x}", attempt.from))),
+            ("from", hex_id(attempt.from)),
             ("pages", json!(attempt.pages_received)),
             ("reason", json!(why)),
         ];
-        self.figures.on_receive_failed();
-        let message = "fetching the state of the cluster was interrupted".to_string();
-        fx.log(LogLevel::Info, message, fields);
-        self.close_attempt(peers, fx);
+        cx.counters.on_receive_failed();
+        fx.info("fetching a snapshot was interrupted; it will be retried", fields);
+        self.close(peers, fx);
     }
 
-    fn close_attempt(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let connection = self.receiving.attempt.take().and_then(|attempt| attempt.connection);
-        if let Some(connection) = connection {
+    fn close(&mut self, peers: &mut Peers, fx: &mut Effects) {
+        if let Some(connection) = self.attempt.take().and_then(|attempt| attempt.connection) {
             peers.close(connection, fx);
         }
     }
+}
+
+/// Whether the local store, or the start, lacks something that another member's store would supply.
+fn is_store_needed<M: PageMap>(cx: &Context<M>) -> bool {
+    let is_log_incomplete = cx.log_repair.as_ref().is_some_and(|repair| repair.is_fetching());
+    cx.store.replay().is_some() || cx.store.opening().is_some() || is_log_incomplete
 }

@@ -1,66 +1,71 @@
-//! State transfer, the sender's side: pages of durable checkpoints for members that lag.
+//! Serves the pages of durable checkpoints to members that fetch a snapshot or repair a page.
 //!
-//! Invariants: what is sent has the content that was asked for, or is said to be gone; pages leave
-//! at a rate, so that the group's own work goes on beside it; what waits to be answered is bounded,
-//! and a transfer that asks for more than that is cut off; a transfer of which nothing is heard for a
-//! while is over for Raft, which then looks again at what the member lacks.
-//! Source: storage.md, State transfer; the contract in raft/src/lib.rs.
+//! Invariants:
+//! - A page that is sent has the requested checksum. Otherwise the response says that it is gone.
+//! - Pages are sent at a bounded rate, so that the group's own work continues.
+//! - The requests that wait are bounded, and a snapshot connection that exceeds the bound is closed.
+//! - A receiver that falls silent is reported to Raft, which then decides again what it needs.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::Command;
 use bytes::Bytes;
-use engine::page::map::PageMap;
+use engine::page::map::{PageMap, PageNumber};
 use engine::snapshot::{RunRequest, source};
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
 
-use crate::effect::{Effects, LogLevel};
+use crate::effect::Effects;
 use crate::input::ConnectionId;
 use crate::peers::Peers;
-use crate::replica::Replica;
-use crate::replica::write::pending::Waiter;
+use crate::replica::checkpoint::Checkpoints;
+use crate::replica::context::Context;
 
-/// A transfer of which nothing was heard for so long is over.
+/// A snapshot has failed if its receiver is silent for this long.
 const SILENCE_US: u64 = 3_000_000;
-/// After its connection ended it is over this much later: the receiver may just be done.
+/// The same limit after the connection has closed, which the receiver also does when it has finished.
 const CLOSED_US: u64 = 200_000;
-/// Pages sent for each millisecond that passed, to all receivers together: 64 MB/s. Puts beside it
-/// are what bounds it (bench/stream): more makes them wait for the core, and for the disk if the
-/// receiver has the same one.
+/// The pages sent per millisecond to all receivers together: 64 MB/s. At a higher rate, puts wait for
+/// the core.
 const PAGES_PER_MS: u64 = 16;
-/// At most so many where clients replace pages quickly: a state that changes as fast as it is sent never arrives.
+/// The rate rises to this while clients change pages quickly. A snapshot of a store that changes as
+/// fast as it is sent would never complete.
 const PAGES_PER_MS_MAX: u64 = 32;
-/// Pages that one step may send, however long ago the last one was.
+/// The most pages that one step sends, however long ago the last step was.
 const PAGES_PER_STEP_MAX: u64 = 32;
-/// Requests that wait for their answer, of all who ask; a transfer that adds another is closed.
+/// The most requests that wait, from all members together.
 const REQUESTS_MAX: usize = 64;
-/// Pages that one request may ask for.
+/// The most pages in one request.
 const REQUEST_PAGES_MAX: u64 = engine::page::limits::RUN_PAGES_MAX as u64;
 
-/// Transfers to others.
 #[derive(Debug, Default)]
-pub(crate) struct Sending {
-    /// Members that Raft waits for, and until when.
+pub(crate) struct Sender {
+    /// The members whose snapshots Raft waits for, each with its deadline.
     awaited: BTreeMap<u64, u64>,
     requests: VecDeque<Request>,
+    /// The time up to which the rate is used up.
     paced_us: u64,
 }
 
 #[derive(Debug)]
-struct Request {
-    connection: ConnectionId,
-    sequence: u64,
-    pages: Vec<PageRunRequest>,
+pub(crate) struct Request {
+    pub connection: ConnectionId,
+    pub sequence: u64,
+    pub pages: Vec<PageRunRequest>,
 }
 
-impl Sending {
-    /// Whether nobody is sent anything.
+impl Request {
+    fn page_count(&self) -> u64 {
+        self.pages.iter().map(|run| u64::from(run.count)).sum()
+    }
+}
+
+impl Sender {
+    #[inline]
     fn is_idle(&self) -> bool {
         self.awaited.is_empty() && self.requests.is_empty()
     }
 
-    /// When something is to be done next.
+    #[inline]
     pub fn next_wake_us(&self) -> Option<u64> {
         if self.is_idle() { None } else { self.due_us() }
     }
@@ -72,184 +77,159 @@ impl Sending {
         self.awaited.values().copied().chain(pages_us).min()
     }
 
-    fn on_heard(&mut self, member: u64, now_us: u64) {
+    fn on_activity(&mut self, member: u64, now_us: u64) {
         if let Some(until_us) = self.awaited.get_mut(&member) {
             *until_us = now_us + SILENCE_US;
         }
     }
-}
 
-impl<M: PageMap> Replica<M> {
-    /// Raft wants a member to have the newest checkpoint: it is told so and fetches it.
+    /// Sends Raft's snapshot message. It carries no pages: the follower fetches them.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_snapshot_wanted(&mut self, message: Message, peers: &mut Peers) {
+    pub fn offer<M: PageMap>(&mut self, cx: &mut Context<M>, message: Message, peers: &mut Peers) {
         let to = message.to;
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) => {
-                self.sending.awaited.insert(to.0, self.now_us + SILENCE_US);
+                self.awaited.insert(to.0, cx.now_us + SILENCE_US);
             }
-            Err(_) => self.raft.report_snapshot(to, SnapshotOutcome::Failed),
+            Err(_) => cx.raft.report_snapshot(to, SnapshotOutcome::Failed),
         }
     }
 
-    /// A receiver asks which checkpoint there is.
+    /// Sends a receiver the newest checkpoint's meta page, unless this store has diverged.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_meta_request(
+    pub fn on_meta_request<M: PageMap>(
         &mut self,
+        cx: &Context<M>,
         member: u64,
         connection: ConnectionId,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        self.sending.on_heard(member, self.now_us);
-        let is_diverged = self.outage.as_ref().is_some_and(|outage| outage.is_diverged());
-        let Some((last, configuration, meta)) = self.checkpoint.newest().filter(|_| !is_diverged)
-        else {
+        self.on_activity(member, cx.now_us);
+        let is_diverged = cx.store.outage().is_some_and(|outage| outage.is_diverged());
+        let Some((last, configuration, meta)) = cx.durable.newest().filter(|_| !is_diverged) else {
             return peers.close(connection, fx);
         };
         let last = EntryId { index: Index(last.index), term: Term(last.term) };
         let (configuration, meta) = (configuration.clone(), Bytes::copy_from_slice(meta));
-        let message = PeerMessage::Meta { last, configuration, meta };
-        if peers.send_on(connection, &message).is_err() {
+        if peers.send_on(connection, &PeerMessage::Meta { last, configuration, meta }).is_err() {
             peers.close(connection, fx);
         }
     }
 
-    /// A receiver asks for pages: they are sent when it is their turn.
+    /// Queues a request for pages.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_page_request(
+    pub fn on_page_request<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
         member: u64,
-        connection: ConnectionId,
-        sequence: u64,
-        pages: Vec<PageRunRequest>,
+        request: Request,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        self.sending.on_heard(member, self.now_us);
-        let count: u64 = pages.iter().map(|run| u64::from(run.count)).sum();
-        let is_full = REQUESTS_MAX <= self.sending.requests.len();
-        if is_full && !peers.is_snapshot_link(connection) {
-            // Raft speaks here as well. Who repairs a page asks again, and another member first.
+        self.on_activity(member, cx.now_us);
+        let is_full = REQUESTS_MAX <= self.requests.len();
+        if is_full && !peers.is_snapshot_link(request.connection) {
+            // Raft uses this connection too. A member that repairs a page will repeat its request.
             return;
         }
-        if is_full || REQUEST_PAGES_MAX < count {
-            return peers.close(connection, fx);
+        if is_full || REQUEST_PAGES_MAX < request.page_count() {
+            return peers.close(request.connection, fx);
         }
-        let index = self.checkpoint.durable().index;
-        self.figures.on_pages_requested(member, index, self.now_us);
-        self.announce(&pages);
-        self.sending.requests.push_back(Request { connection, sequence, pages });
+        cx.counters.on_pages_requested(member, cx.durable.last().index, cx.now_us);
+        read_ahead(cx.engine.store().map(), &request.pages);
+        self.requests.push_back(request);
     }
 
-    /// What waits for its turn is fetched from the disk meanwhile, not when it is read: who reads a
-    /// page that is not in memory holds up everything else of this core.
-    fn announce(&self, pages: &[PageRunRequest]) {
-        let map = self.engine.store().map();
-        let mut rest = pages.iter().map(|run| (run.first.0, u64::from(run.count))).peekable();
-        while let Some((first, mut count)) = rest.next() {
-            while let Some((_, more)) =
-                rest.next_if(|(next, _)| Some(*next) == first.checked_add(count))
-            {
-                count = count.saturating_add(more);
-            }
-            map.will_need(engine::page::map::PageNumber(first), count);
-        }
-    }
-
-    /// A connection for transfers ended, and it was not this member that received by it.
+    /// A snapshot connection that the other member had dialed has closed.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_sending_closed(&mut self, member: u64, connection: Option<ConnectionId>) {
-        self.sending.requests.retain(|request| Some(request.connection) != connection);
-        if let Some(until_us) = self.sending.awaited.get_mut(&member) {
-            *until_us = (self.now_us + CLOSED_US).min(*until_us);
+    pub fn on_closed(&mut self, member: u64, connection: Option<ConnectionId>, now_us: u64) {
+        self.requests.retain(|request| Some(request.connection) != connection);
+        if let Some(until_us) = self.awaited.get_mut(&member) {
+            *until_us = (now_us + CLOSED_US).min(*until_us);
         }
     }
 
-    /// Answers requests at the rate that is allowed, and gives up transfers that went silent.
-    pub(crate) fn run_sending(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        if self.sending.is_idle() {
-            self.sending.paced_us = self.now_us;
+    /// Serves requests at the allowed rate, and reports silent receivers to Raft.
+    #[inline]
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        checkpoints: &Checkpoints,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        if self.is_idle() {
+            self.paced_us = cx.now_us;
         } else {
-            self.send_on(peers, fx);
+            self.serve(cx, checkpoints, peers, fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn send_on(&mut self, peers: &mut Peers, fx: &mut Effects) {
-        let now_us = self.now_us;
-        let raft = &mut self.raft;
-        self.sending.awaited.retain(|member, until_us| {
-            let is_over = *until_us <= now_us;
-            if is_over {
-                raft.report_snapshot(ReplicaId(*member), SnapshotOutcome::Failed);
+    fn serve<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        checkpoints: &Checkpoints,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let now_us = cx.now_us;
+        self.awaited.retain(|member, until_us| {
+            if *until_us <= now_us {
+                cx.raft.report_snapshot(ReplicaId(*member), SnapshotOutcome::Failed);
             }
-            !is_over
+            now_us < *until_us
         });
-        if self.sending.requests.is_empty() || self.is_installing() {
-            self.sending.paced_us = now_us;
+        if self.requests.is_empty() || cx.store.is_installing() {
+            self.paced_us = now_us;
             return;
         }
-        let elapsed_ms = now_us.saturating_sub(self.sending.paced_us) / 1_000;
+        let elapsed_ms = now_us.saturating_sub(self.paced_us) / 1_000;
         if elapsed_ms == 0 {
             return;
         }
-        let changed = self.checkpoint.changed_pages_per_ms();
-        let pages_per_ms = (2 * changed).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX);
+        let pages_per_ms =
+            (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX);
         let pages_allowed = (elapsed_ms * pages_per_ms).min(PAGES_PER_STEP_MAX);
         let mut pages_sent = 0;
         while pages_sent < pages_allowed
-            && let Some(request) = self.sending.requests.pop_front()
+            && let Some(request) = self.requests.pop_front()
         {
-            let count: u64 = request.pages.iter().map(|run| u64::from(run.count)).sum();
-            pages_sent += count.max(1);
-            self.answer_pages(request, peers, fx);
+            pages_sent += request.page_count().max(1);
+            let read = |run: &PageRunRequest| {
+                let wanted =
+                    RunRequest { first: run.first, count: run.count, checksum: run.checksum };
+                let bytes =
+                    source::read(cx.engine.store().map(), &wanted, checkpoints.pages_in_flight());
+                PageRun { first: run.first, bytes: bytes.map(Bytes::from) }
+            };
+            let (sequence, pages) = (request.sequence, request.pages.iter().map(read).collect());
+            if peers.send_on(request.connection, &PeerMessage::Pages { sequence, pages }).is_err() {
+                // The receiver is not reading. It starts again when it is.
+                peers.close(request.connection, fx);
+            }
         }
-        // A request is answered whole: what that was too much is waited for.
+        // A request is served in full, and the excess is made up by a longer pause.
         let pages_owed = pages_sent.saturating_sub(pages_allowed);
-        self.sending.paced_us = now_us + pages_owed * 1_000 / pages_per_ms;
+        self.paced_us = now_us + pages_owed * 1_000 / pages_per_ms;
     }
+}
 
-    fn answer_pages(&mut self, request: Request, peers: &mut Peers, fx: &mut Effects) {
-        let Request { connection, sequence, pages } = request;
-        let map = self.engine.store().map();
-        let in_flight = self.checkpoint.pages_in_flight();
-        let answered = pages.iter().map(|run| {
-            let wanted = RunRequest { first: run.first, count: run.count, checksum: run.checksum };
-            let bytes = source::read(map, &wanted, in_flight).map(Bytes::from);
-            PageRun { first: run.first, bytes }
-        });
-        let message = PeerMessage::Pages { sequence, pages: answered.collect() };
-        if peers.send_on(connection, &message).is_err() {
-            // It does not take what it asked for: it begins again when it does.
-            peers.close(connection, fx);
-        }
-    }
-
-    /// A leader whose log does not go back to its checkpoint cannot help who lags: it makes another
-    /// checkpoint. So does one that has none while a newborn member waits for it.
-    pub(crate) fn checkpoint_for_others(&mut self, fx: &mut Effects) {
-        if self.checkpoint.serves_newborn() || self.raft.configuration().members_count() <= 1 {
-            return;
-        }
-        let needed = self.checkpoint.log_dropped_to().max(1);
-        let lags = |peer: &raft::PeerStatus| peer.is_recently_active && peer.matched.0 < needed;
-        if !self.raft.status().peers.iter().any(lags)
-            || self.checkpoint.awaits_flight()
-            || self.background.is_own_pending()
+/// Starts reading queued pages from the disk, because a page fault would block the whole core.
+fn read_ahead(map: &impl PageMap, pages: &[PageRunRequest]) {
+    let mut runs = pages.iter().map(|run| (run.first.0, u64::from(run.count))).peekable();
+    while let Some((first, mut count)) = runs.next() {
+        while let Some((_, more)) =
+            runs.next_if(|(next, _)| Some(*next) == first.checked_add(count))
         {
-            return;
+            count = count.saturating_add(more);
         }
-        let is_proposed = self.propose_own(&Command::Checkpoint, Waiter::Background);
-        self.background.set_own_pending(is_proposed);
-        if is_proposed {
-            let message = "a checkpoint is made for a member that lags".to_string();
-            fx.log(LogLevel::Info, message, Vec::new());
-        }
+        map.will_need(PageNumber(first), count);
     }
 }

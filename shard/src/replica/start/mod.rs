@@ -1,58 +1,46 @@
-//! From what the disk holds to a replica that goes on: newest valid meta page, then the WAL after
-//! it, then consensus.
+//! Recovers a replica from its files: the newest valid checkpoint, then the WAL after it, then Raft.
 //!
-//! Invariants: everything read here was synced again by the driver before (storage.md, WAL rule 4);
-//! entries at or below the checkpoint are never applied again; a hole behind it refuses the start of
-//! a single member, it is never skipped; the run number is durable before anything is answered, since it is
-//! in the first frame.
+//! Invariants:
+//! - Everything that is read here has been synced again by the driver, so it survives the next crash.
+//! - Entries that the checkpoint contains are never applied again.
+//! - A hole in the log after the checkpoint is never skipped. It is repaired, or the start is refused.
+//!
+//! Source: docs/design/storage.md.
 
-pub(crate) mod error;
-pub(crate) mod wal;
+mod checkpoint;
+pub(super) mod error;
+pub(super) mod wal;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use api::EventList;
-use api::random::Random;
+pub(crate) use checkpoint::{CheckpointChoice, choose_checkpoint};
 use engine::engine::{Engine, OpenError};
-use engine::page::map::{Corruption, PageMap};
-use engine::page::meta::{Meta, MetaCorrupt, SlotState, check_meta, choose_meta};
-use engine::page::store::verify_checkpoint;
+use engine::page::map::PageMap;
+use engine::page::meta::Meta;
 use engine::wal::record::{EntryId as WalEntryId, Install};
 use engine::wal::recovered::RecoveredGroup as WalGroup;
 use error::StartError;
 use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
-use super::auth::Authenticator;
-use super::background::Background;
-use super::checkpoint::CheckpointState;
-use super::checkpoint::comparison::Comparison;
+use super::checkpoint::durable::Durable;
+use super::context::{Context, Stage};
 use super::counters::PendingCounters;
-use super::disk_health::Health;
-use super::lease::clock::LeaseClock;
-use super::lease::renewals::LeaseLog;
-use super::membership::cluster_version::Versions;
-use super::membership::configuration_of;
+use super::disk_health::DiskMonitor;
 use super::membership::force::force;
-use super::membership::mirror::Following;
-use super::messages::Messages;
-use super::read::queue::ReadQueue;
+use super::membership::members::{Members, configuration_of};
 use super::repair::alarm::CorruptPages;
-use super::repair::entry_server::EntriesAnswered;
 use super::repair::log::LogRepair;
-use super::repair::opening::{Consensus, Lack, Opening, open_store};
+use super::repair::opening::{Lack, Opening, open_store};
 use super::repair::pages::PageRepair;
-use super::repair::rollback::Rollback;
-use super::snapshot::receiving::Receiving;
-use super::snapshot::send::Sending;
-use super::watch::Watches;
-use super::write::add_gate::Growth;
-use super::write::forward::Forwarding;
-use super::write::pending::PendingProposals;
-use super::write::preflight::LookAhead;
-use super::{Outbox, Replica, Stage};
+use super::store_state::StoreState;
 use crate::config::Config;
-use crate::io_policy::{Overlap, Thrifty};
 use crate::wal::{ShardWal, kind_from_number};
+
+/// Longest tick.
+const TICK_US_MAX: u64 = 10_000;
+/// Shortest tick but for a heartbeat that is shorter.
+const TICK_US_MIN: u64 = 1_000;
+const TICKS_PER_ELECTION_MIN: u64 = 50;
 
 /// What recovery has of a group before its replica is made.
 pub(crate) struct RecoveredGroup {
@@ -129,286 +117,184 @@ impl RecoveredGroup {
     }
 }
 
-/// The checkpoint to start from.
-pub(crate) enum CheckpointChoice {
-    /// Nothing was ever written to the page file: the log says everything.
-    NoneYet,
-    /// The newest one whose meta page is whole, and the one before it if that is whole too.
-    Newest(Box<Meta>, Option<Box<Meta>>),
-    /// The first one was torn by a power cut, or broke later: it costs nothing as long as the log
-    /// begins at the first entry.
-    FirstCorrupt(MetaCorrupt),
-    /// Both meta pages are broken.
-    Corrupt(MetaCorrupt),
+/// The Raft node that follows from an open store and its log.
+pub(super) struct RecoveredRaft {
+    pub raft: RaftNode,
+    pub log_repair: Option<Box<LogRepair>>,
+    pub durable: Durable,
 }
 
-impl CheckpointChoice {
-    /// Takes the older checkpoint if a root or a freelist page of the newest is corrupt and the log can
-    /// rebuild the newest from it. Replay writes the same pages again, which repairs them.
-    /// Returns that page.
-    fn fall_back<M: PageMap>(&mut self, map: &M, group: &RecoveredGroup) -> Option<Corruption> {
-        let CheckpointChoice::Newest(newest, Some(older)) = self else { return None };
-        let corruption = verify_checkpoint(map, newest).err()?;
-        let has_log = group.older_index <= older.applied_index
-            && group.missing.iter().all(|(_, last)| *last <= older.applied_index);
-        if !has_log || verify_checkpoint(map, older).is_err() {
-            return None;
-        }
-        *self = CheckpointChoice::Newest(older.clone(), None);
-        Some(corruption)
+impl RecoveredRaft {
+    /// Stands in until the store is open. It is never stepped.
+    pub fn placeholder(config: &Config, incarnation: u64) -> Result<RecoveredRaft, StartError> {
+        let configuration = configuration_of(config, &[]);
+        let restored = Restored { configuration, incarnation, ..Restored::default() };
+        let raft = RaftNode::new(raft_config(config, incarnation), restored)
+            .map_err(|error| StartError::Raft(error.to_string()))?;
+        Ok(RecoveredRaft { raft, log_repair: None, durable: Durable::default() })
     }
 
-    /// The meta page to open the store with, none for an empty one; or why this member's store is
-    /// lost, given what its log holds.
-    fn for_log(self, group: &RecoveredGroup) -> Result<Option<Meta>, StartError> {
-        let meta = match self {
-            CheckpointChoice::NoneYet => None,
-            CheckpointChoice::Newest(meta, _) => Some(*meta),
-            CheckpointChoice::FirstCorrupt(_) if group.is_complete_log() => None,
-            CheckpointChoice::FirstCorrupt(broken) | CheckpointChoice::Corrupt(broken) => {
-                return Err(StartError::Meta(broken));
-            }
-        };
-        let checkpoint_index = meta.as_ref().map_or(0, |meta| meta.applied_index);
-        if let Some(Install { last, .. }) = group.install
-            && checkpoint_index < last.index
-        {
-            // Whoever opens the files copies what the side file holds before this.
-            return Err(StartError::InstallLost { index: last.index });
-        }
-        match meta {
-            None if 0 < group.older_index => Err(StartError::PagesLost),
-            Some(_) if checkpoint_index < group.older_index => {
-                // The newest meta page is broken, and the other one is from before a state that
-                // was received: its pages were written over.
-                let first_index = group.older_index + 1;
-                Err(StartError::WalGap { checkpoint_index, first_index })
-            }
-            meta => Ok(meta),
-        }
-    }
-}
-
-/// What the two slots of the meta pages say.
-pub(crate) fn choose_checkpoint(meta_pages: &[Option<Vec<u8>>; 2]) -> CheckpointChoice {
-    let slot = |number: usize| meta_pages[number].as_deref().unwrap_or(&[]);
-    if slot(0).is_empty() && slot(1).is_empty() {
-        return CheckpointChoice::NoneYet;
-    }
-    let zeros = [0; engine::page::map::PAGE_SIZE_BYTES];
-    let whole = |number: usize| if slot(number).is_empty() { &zeros[..] } else { slot(number) };
-    match choose_meta(whole(0), whole(1)) {
-        Ok(Some(meta)) => {
-            let other = 1 - meta.slot();
-            let older = check_meta(whole(other as usize), other);
-            let older = older.filter(|older| older.interval + 1 == meta.interval);
-            CheckpointChoice::Newest(Box::new(meta), older.map(Box::new))
-        }
-        Ok(None) => CheckpointChoice::NoneYet,
-        Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => {
-            CheckpointChoice::FirstCorrupt(broken)
-        }
-        Err(broken) => CheckpointChoice::Corrupt(broken),
-    }
-}
-
-impl<M: PageMap> Replica<M> {
-    /// A replica that goes on from the checkpoint that was chosen and the WAL's `group`.
-    pub fn recover(
-        config: Config,
-        map: M,
-        mut chosen: CheckpointChoice,
+    /// `has_met_peers` says that the WAL records peers, which the checkpoint may not know yet.
+    fn new<M: PageMap>(
+        config: &Config,
+        engine: &Engine<M>,
+        meta: Option<&Meta>,
         group: RecoveredGroup,
         incarnation: u64,
-        wal: &ShardWal,
-        now_us: u64,
-    ) -> Result<Replica<M>, StartError> {
-        // The members that a corrupt page, a store or entries could be fetched from.
-        let met_ids: Vec<u64> = wal
-            .metadata_records()
-            .map(|(member, _)| member)
-            .filter(|id| *id != config.member_id)
-            .collect();
-        let may_ask = !met_ids.is_empty() && !config.raft.is_force_new_cluster;
-        let rebuilt = if may_ask { None } else { chosen.fall_back(&map, &group) };
-        let (meta, lost) = match chosen.for_log(&group) {
-            Ok(meta) => (meta, None),
-            Err(error) if may_ask => (None, Some(error)),
-            Err(error) => return Err(error),
-        };
-        let (mut engine, broken) = open_store(config.group, map, meta.as_ref())?;
-        engine.respond_only_to(config.member_id, incarnation);
-        let mut opening = None;
-        let lack = match (lost, broken, &meta) {
-            (Some(error), ..) => Some(Lack::Store(error.cause())),
-            (None, Some(page), Some(meta)) if may_ask => {
-                Some(Lack::Page { meta: Box::new(meta.clone()), page })
-            }
-            (None, Some(page), _) => {
-                return Err(StartError::Pages(OpenError::Corruption(page)));
-            }
-            (None, None, _) => None,
-        };
-        let consensus = match lack {
-            Some(lack) => {
-                opening = Some(Box::new(Opening::new(lack, group, incarnation)));
-                Consensus::placeholder(&config, incarnation)?
-            }
-            None => {
-                let removed_ids = engine.removed_ids().map_err(StartError::Members)?;
-                let has_others = met_ids.iter().any(|id| !removed_ids.contains(id));
-                consensus(&config, &engine, meta.as_ref(), group, incarnation, has_others)?
-            }
-        };
-        let Consensus { raft, mending, checkpoint } = consensus;
-        let mut replica = Replica {
-            raft,
-            ready: None,
-            now_us,
-            tick_us: tick_us(&config),
-            next_tick_us: now_us + tick_us(&config),
-            pending: PendingProposals::new(config.member_id, incarnation, config.seed),
-            committed: VecDeque::new(),
-            events: EventList::default(),
-            are_events_listed: false,
-            reads: ReadQueue::default(),
-            leases: LeaseClock::default(),
-            lease_log: LeaseLog::default(),
-            versions: Versions::default(),
-            rollback: Rollback::new(&config, incarnation, wal),
-            watches: Watches::new(config.clients.watch_progress_interval_us, now_us),
-            checkpoint,
-            background: Background::default(),
-            outbox: Outbox::default(),
-            stage: Stage::Starting,
-            work_units_left: 0,
-            next_publish_us: 0,
-            needs_step: false,
-            is_wal_full: false,
-            scrub: meta.is_some().then(Box::default),
-            look_ahead: LookAhead::default(),
-            mending,
-            entries_answered: EntriesAnswered::default(),
-            messages: Messages::default(),
-            sending: Sending::default(),
-            receiving: Receiving::default(),
-            installing: None,
-            page_repair: PageRepair::default(),
-            rewind: None,
-            corrupt_pages: CorruptPages::at_start(rebuilt),
-            outage: None,
-            interrupted_backups: Vec::new(),
-            are_leases_stale: false,
-            opening,
-            forwarding: Forwarding::default(),
-            thrifty: Thrifty::default(),
-            figures: PendingCounters::default(),
-            health: Health::default(),
-            comparison: Comparison::default(),
-            has_appended: false,
-            overlap: Overlap::default(),
-            gate: Authenticator::default(),
-            random: Random::new(config.seed ^ 0x6d65_6d62),
-            started_us: now_us,
-            lease_term: 0,
-            moves: Vec::new(),
-            growth: Growth::default(),
-            connected_since_us: BTreeMap::new(),
-            are_members_new: true,
-            are_keyspaces_behind: true,
-            following: Following::default(),
-            keyspace_members: BTreeMap::new(),
-            is_forcing: config.raft.is_force_new_cluster,
-            removed_since_us: None,
-            is_removal_known_here_only: false,
-            is_configuration_new: false,
-            members: Vec::new(),
-            is_learner: false,
-            removed_ids: Vec::new(),
-            told_removed_ids: Vec::new(),
-            are_removals_told: true,
-            removals_noted: None,
-            engine,
-            config,
-        };
-        if replica.opening.is_none() {
-            replica.read_members()?;
-            replica.reset_watches();
+        has_met_peers: bool,
+    ) -> Result<RecoveredRaft, StartError> {
+        let applied_index = engine.applied_index();
+        if let Some(first) = group.entries.first()
+            && group.missing.is_empty()
+            && applied_index + 1 < first.index.0
+        {
+            let (checkpoint_index, first_index) = (applied_index, first.index.0);
+            return Err(StartError::WalGap { checkpoint_index, first_index });
         }
-        Ok(replica)
+        let members = engine.members().map_err(StartError::Members)?;
+        let configuration = configuration_of(config, &members);
+        let mut restored = Restored {
+            hard_state: group.hard_state,
+            applied: EntryId { index: Index(applied_index), term: Term(engine.applied_term()) },
+            configuration: configuration.clone(),
+            entries: group.entries,
+            log_base: group.log_base,
+            incarnation,
+        };
+        if config.raft.is_force_new_cluster {
+            force(config, &mut restored);
+        }
+        let is_alone = restored.configuration.voters == [ReplicaId(config.member_id)];
+        let raft_config = raft_config(config, incarnation);
+        // A hole that the checkpoint covers does not matter.
+        let hole = group.missing.iter().find(|(_, last)| applied_index < *last);
+        let has_peers = 1 < restored.configuration.voters.len() || has_met_peers;
+        if let Some((first_index, last_index)) = hole.copied()
+            && (!has_peers || config.raft.is_force_new_cluster)
+        {
+            return Err(StartError::WalCorrupt { first_index, last_index });
+        }
+        let last = EntryId { index: Index(group.last_index), term: Term(group.last_term) };
+        let log_repair =
+            LogRepair::begin(&mut restored, &raft_config, &group.missing, last).map(Box::new);
+        let mut raft = RaftNode::new(raft_config, restored)
+            .map_err(|error| StartError::Raft(error.to_string()))?;
+        if is_alone && log_repair.is_none() {
+            match raft.campaign() {
+                // A membership change after the checkpoint is applied first, and it campaigns then.
+                Ok(()) | Err(CampaignError::ConfigurationPending) => {}
+                Err(error) => return Err(StartError::Raft(format!("{error:?}"))),
+            }
+        }
+        let last = WalEntryId { index: applied_index, term: engine.applied_term() };
+        let older_index = group.older_index.min(applied_index);
+        let durable = Durable::new(last, older_index, meta.map(Meta::encode), configuration);
+        Ok(RecoveredRaft { raft, log_repair, durable })
     }
 }
 
-/// What goes on from an open store and what the WAL holds behind it. `has_others` if members were met
-/// that the checkpoint may not know yet.
-pub(crate) fn consensus<M: PageMap>(
-    config: &Config,
-    engine: &Engine<M>,
-    meta: Option<&Meta>,
+/// Opens the store at the chosen checkpoint, and restores Raft from `group`. If the store is corrupt
+/// and there are peers to repair it from, the result is in the state `Opening`.
+pub(super) fn open<M: PageMap>(
+    config: Config,
+    map: M,
+    mut chosen: CheckpointChoice,
     group: RecoveredGroup,
     incarnation: u64,
-    has_others: bool,
-) -> Result<Consensus, StartError> {
-    let applied_index = engine.applied_index();
-    let entries = group.entries;
-    if let Some(first) = entries.first()
-        && group.missing.is_empty()
-        && applied_index + 1 < first.index.0
-    {
-        let (checkpoint_index, first_index) = (applied_index, first.index.0);
-        return Err(StartError::WalGap { checkpoint_index, first_index });
-    }
-    let members = engine.members().map_err(StartError::Members)?;
-    let configuration = configuration_of(config, &members);
-    let mut restored = Restored {
-        hard_state: group.hard_state,
-        applied: EntryId { index: Index(applied_index), term: Term(engine.applied_term()) },
-        configuration: configuration.clone(),
-        entries,
-        log_base: group.log_base,
-        incarnation,
+    wal: &ShardWal,
+    now_us: u64,
+) -> Result<Context<M>, StartError> {
+    let peer_ids: Vec<u64> = wal
+        .metadata_records()
+        .map(|(member, _)| member)
+        .filter(|id| *id != config.member_id)
+        .collect();
+    let can_repair = !peer_ids.is_empty() && !config.raft.is_force_new_cluster;
+    let rebuilt = if can_repair { None } else { chosen.fall_back(&map, &group) };
+    let (meta, lost) = match chosen.for_log(&group) {
+        Ok(meta) => (meta, None),
+        Err(error) if can_repair => (None, Some(error)),
+        Err(error) => return Err(error),
     };
-    if config.raft.is_force_new_cluster {
-        force(config, &mut restored);
-    }
-    let is_alone = restored.configuration.voters == [ReplicaId(config.member_id)];
-    let raft_config = raft_config(config, incarnation);
-    // A hole that the checkpoint covers costs nothing.
-    let hole = group.missing.iter().find(|(_, last)| applied_index < *last);
-    if let Some((first_index, last_index)) = hole.copied()
-        && (restored.configuration.voters.len() <= 1 && !has_others
-            || config.raft.is_force_new_cluster)
-    {
-        // Nobody could be asked.
-        return Err(StartError::WalCorrupt { first_index, last_index });
-    }
-    let last = EntryId { index: Index(group.last_index), term: Term(group.last_term) };
-    let mending = LogRepair::begin(&mut restored, &raft_config, &group.missing, last).map(Box::new);
-    let mut raft = RaftNode::new(raft_config, restored)
-        .map_err(|error| StartError::Raft(error.to_string()))?;
-    if is_alone && mending.is_none() {
-        match raft.campaign() {
-            // A change of members behind the checkpoint is applied first; then its turn comes.
-            Ok(()) | Err(CampaignError::ConfigurationPending) => {}
-            Err(error) => return Err(StartError::Raft(format!("{error:?}"))),
+    let (mut engine, corruption) = open_store(config.group, map, meta.as_ref())?;
+    engine.respond_only_to(config.member_id, incarnation);
+    let lack = match (lost, corruption, &meta) {
+        (Some(error), ..) => Some(Lack::Store(error.cause())),
+        (None, Some(page), Some(meta)) if can_repair => {
+            Some(Lack::Page { meta: Box::new(meta.clone()), page })
         }
-    }
-    let older_index = group.older_index.min(applied_index);
-    let durable = WalEntryId { index: applied_index, term: engine.applied_term() };
-    let meta_page = meta.map(Meta::encode);
-    let checkpoint = CheckpointState::recovered(durable, older_index, meta_page, configuration);
-    Ok(Consensus { raft, mending, checkpoint })
+        (None, Some(page), _) => return Err(StartError::Pages(OpenError::Corruption(page))),
+        (None, None, _) => None,
+    };
+    let mut members = Members::new(&config);
+    let (store, recovered) = match lack {
+        Some(lack) => {
+            let opening = Opening::new(lack, group, incarnation);
+            (StoreState::Opening(opening), RecoveredRaft::placeholder(&config, incarnation)?)
+        }
+        None => {
+            members.load(&engine, config.member_id).map_err(StartError::Members)?;
+            let has_met_peers = peer_ids.iter().any(|id| !members.was_removed(*id));
+            let recovered = RecoveredRaft::new(
+                &config,
+                &engine,
+                meta.as_ref(),
+                group,
+                incarnation,
+                has_met_peers,
+            )?;
+            (StoreState::Open, recovered)
+        }
+    };
+    Ok(Context {
+        config,
+        now_us,
+        stage: Stage::Starting,
+        raft: recovered.raft,
+        engine,
+        committed: VecDeque::new(),
+        members,
+        durable: recovered.durable,
+        store,
+        log_repair: recovered.log_repair,
+        page_repair: PageRepair::default(),
+        corrupt_pages: CorruptPages::at_start(rebuilt),
+        scrub: meta.is_some().then(Box::default),
+        disk: DiskMonitor::default(),
+        kept_rules: None,
+        lease_term: 0,
+        is_wal_full: false,
+        work_units_left: 0,
+        needs_step: false,
+        outbox: Vec::new(),
+        counters: PendingCounters::default(),
+        next_gauges_us: 0,
+    })
+}
+
+/// Restores Raft for a start that waited for its peers, now that the store is open.
+pub(super) fn continue_from<M: PageMap>(
+    cx: &mut Context<M>,
+    meta: &Meta,
+    group: RecoveredGroup,
+    incarnation: u64,
+) -> Result<(), StartError> {
+    let recovered =
+        RecoveredRaft::new(&cx.config, &cx.engine, Some(meta), group, incarnation, true)?;
+    (cx.raft, cx.log_repair, cx.durable) =
+        (recovered.raft, recovered.log_repair, recovered.durable);
+    Ok(())
 }
 
 /// Raft's settings are in ticks of ten milliseconds, or of a heartbeat where that is shorter; and of so
 /// little that election timeouts have many lengths to be drawn from.
-fn tick_us(config: &Config) -> u64 {
+pub(super) fn tick_us(config: &Config) -> u64 {
     let of_election_us =
         (config.raft.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
     config.raft.heartbeat_interval_us.min(of_election_us).min(TICK_US_MAX)
 }
 
-pub(crate) fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
+fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
     let ticks = |us: u64| u32::try_from(us.div_ceil(tick_us(config))).unwrap_or(u32::MAX);
     let heartbeat_interval_ticks = ticks(config.raft.heartbeat_interval_us);
     raft::Config {
@@ -422,9 +308,3 @@ pub(crate) fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
         ..raft::Config::new(ReplicaId(config.member_id))
     }
 }
-
-/// Longest tick.
-const TICK_US_MAX: u64 = 10_000;
-/// Shortest tick but for a heartbeat that is shorter.
-const TICK_US_MIN: u64 = 1_000;
-const TICKS_PER_ELECTION_MIN: u64 = 50;

@@ -13,7 +13,7 @@ use super::Stream;
 use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
-use crate::replica::Outbox;
+use crate::replica::context::Outbox;
 
 /// What an event takes of the credit besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 64;
@@ -130,7 +130,7 @@ impl<'m> Batches<'m> {
             if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {
                 batch.charge = self.memory.charge(size_bytes);
             }
-            outbox.messages.push((core, Message::Events(Box::new(batch))));
+            outbox.push((core, Message::Events(Box::new(batch))));
         }
     }
 }

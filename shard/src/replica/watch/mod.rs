@@ -1,15 +1,19 @@
-//! Watch streams and what they are owed.
+//! Serves watch streams: creates and cancels watches, publishes the events of applied entries, and
+//! lets watches that have fallen behind catch up from history.
 //!
-//! Invariants: a stream is sent no more bytes of events than it gave credit for (the last delivery
-//! may overdraw it); a watch without credit or memory is unsynced, nothing is kept for it; what a stream hears
-//! is in one queue, so progress stands behind the events it covers. Which events go to whom is the
-//! registry's affair. Source: runtime.md, Cores 3; fact sheet of semantics, section 5.
+//! The engine's registry decides which events match which watch.
+//!
+//! Invariants:
+//! - A stream is sent no more bytes of events than it has credit for, except that the last delivery
+//!   may overdraw it.
+//! - Nothing is buffered for a watch without credit or memory. It becomes unsynced instead.
+//! - Events and notices share one queue, so a progress notice follows the events that it covers.
 
 mod batches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{Charge, KeyRange, MemoryBudget};
+use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{Corruption, PageMap};
@@ -20,47 +24,52 @@ use engine::watch::watcher::{
 };
 use serde_json::json;
 
-use super::Replica;
+use super::context::Context;
 use super::repair::pages::Need;
 use crate::call::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
-use crate::effect::{Effects, LogLevel};
+use crate::effect::Effects;
 use crate::limits::WATCH_CREDIT_BYTES;
 use crate::metrics::{Metrics, Scalar};
 
-/// Units of engine work that catching up gets in a step.
+/// The engine work that catching up gets in a step.
 const CATCH_UP_WORK_UNITS: u32 = 1_000;
-/// A scan that met a broken page is tried again after this long, while the page is mended.
+/// The delay before a history scan is retried while its corrupt page is being repaired.
 const CATCH_UP_RETRY_US: u64 = 50_000;
-/// And where it cannot be.
-const CATCH_UP_BROKEN_US: u64 = 10_000_000;
-/// Watches of a stream that compaction ended and whose cancellation would be answered. A client that
-/// never cancels them loses the oldest answers.
+/// The delay if the page cannot be repaired.
+const CATCH_UP_CORRUPT_US: u64 = 10_000_000;
+/// The most watches of a stream that are remembered after compaction ended them. A client that never
+/// cancels them gets no response to cancelling the oldest.
 const COMPACTED_MAX: usize = 1_024;
-/// The events of one revision may take this share of the memory for responses: a quarter.
+/// The events of one revision may take a quarter of the memory budget.
 const REVISION_SHARE: usize = 4;
-/// However small that is, they may take so many times the size of a request.
+/// However small that is, they may take this many times the largest request.
 const REVISION_REQUESTS_MIN: usize = 4;
+/// The watch ID of a notice that concerns the entire stream, or a watch that was refused.
+const NO_WATCH: i64 = -1;
 
 /// All watches of the group on this member.
 #[derive(Debug)]
-pub(crate) struct Watches {
+pub(super) struct Watches {
     registry: Registry,
     catch_up: CatchUp,
-    /// What events count against.
     memory: MemoryBudget,
-    /// For the events that `catch_up` holds between steps.
+    /// The charge for the events that `catch_up` holds between steps.
     scan_charge: Charge,
     /// The last step began no scan because memory was low.
     waits_for_memory: bool,
     streams: BTreeMap<WatchOwner, Stream>,
-    /// Streams that want to hear as soon as they are complete.
-    waiting: BTreeSet<WatchOwner>,
+    /// The streams that get a progress notice as soon as all their watches are synced.
+    awaiting_progress: BTreeSet<WatchOwner>,
     progress_interval_us: u64,
     next_progress_us: u64,
-    /// A scan that met a broken page is not tried again before.
+    /// When a scan that hit a corrupt page is retried.
     catch_up_at_us: u64,
-    /// How many there are and how many of them are behind, as the figures say.
-    told: (usize, usize),
+    /// The numbers of watches and of unsynced watches, as last published in the metrics.
+    published: (usize, usize),
+    /// The events of the entry that is being applied.
+    events: EventList,
+    /// Whether that entry lists its events.
+    are_events_listed: bool,
 }
 
 /// One client stream.
@@ -105,11 +114,13 @@ impl Watches {
             scan_charge: Charge::default(),
             waits_for_memory: false,
             streams: BTreeMap::new(),
-            waiting: BTreeSet::new(),
+            awaiting_progress: BTreeSet::new(),
             progress_interval_us,
             next_progress_us: now_us + progress_interval_us,
             catch_up_at_us: 0,
-            told: (0, 0),
+            published: (0, 0),
+            events: EventList::default(),
+            are_events_listed: false,
         }
     }
 
@@ -120,53 +131,26 @@ impl Watches {
         self.memory = memory;
     }
 
-    /// Whether watches that are behind wait for memory.
     pub fn waits_for_memory(&self) -> bool {
         self.waits_for_memory
     }
 
-    /// Whether nobody watches.
     pub fn is_empty(&self) -> bool {
         self.registry.is_empty()
     }
 
-    /// A stream took bytes.
-    pub fn on_credit(&mut self, origin: Origin, size_bytes: usize) {
-        if let Some(stream) = self.streams.get_mut(&owner_of(origin)) {
-            let had_credit = 0 < stream.credit_bytes;
-            stream.credit_bytes += size_bytes as i64;
-            if !had_credit && 0 < stream.credit_bytes {
-                self.catch_up.on_credit();
-            }
-            assert!(stream.credit_bytes <= WATCH_CREDIT_BYTES as i64);
-        }
-    }
-
-    /// A stream is gone.
-    pub fn on_stream_closed(&mut self, origin: Origin) {
-        self.waiting.remove(&owner_of(origin));
-        let Some(stream) = self.streams.remove(&owner_of(origin)) else { return };
-        for watch in stream.watches.values() {
-            self.registry.remove(watch.watcher);
-        }
-    }
-
-    /// When periodic progress is due next.
     pub fn next_wake_us(&self) -> Option<u64> {
         (!self.registry.is_empty()).then_some(self.next_progress_us)
     }
-}
 
-/// A stream's name in the registry; connection numbers stay far below 2^48.
-fn owner_of(origin: Origin) -> WatchOwner {
-    assert!(origin.connection.0 < 1 << 48);
-    WatchOwner(u64::from(origin.core.0) << 48 | origin.connection.0, origin.stream)
-}
-
-impl<M: PageMap> Replica<M> {
-    pub(crate) fn on_watch_create(&mut self, origin: Origin, create: WatchCreate) {
+    pub fn create<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        create: &WatchCreate,
+    ) {
         let owner = owner_of(origin);
-        let stream = self.watches.streams.entry(owner).or_insert_with(|| Stream {
+        let stream = self.streams.entry(owner).or_insert_with(|| Stream {
             origin,
             watches: BTreeMap::new(),
             compacted: BTreeSet::new(),
@@ -194,281 +178,334 @@ impl<M: PageMap> Replica<M> {
             owner,
             tag: watch_id,
         };
-        match self.watches.registry.add(&spec) {
-            // As in etcd: what else is wrong comes first.
+        let refusal = match self.registry.add(&spec) {
+            // As in etcd, a duplicate ID is reported only if nothing else is wrong.
             Ok(watcher) if stream.has_id(watch_id) => {
-                self.watches.registry.remove(watcher);
-                self.notify(origin, -1, WatchNoticeKind::RefusedDuplicateId);
+                self.registry.remove(watcher);
+                WatchNoticeKind::RefusedDuplicateId
             }
             Ok(watcher) => {
                 if create.watch_id == 0 {
                     stream.next_watch_id += 1;
                 }
-                let WatchCreate { fragment, shares_events, .. } = create;
+                let WatchCreate { fragment, shares_events, .. } = *create;
                 stream.watches.insert(watch_id, Watch { watcher, fragment, shares_events });
-                self.notify(origin, watch_id, WatchNoticeKind::Created);
+                return self.notify(cx, origin, watch_id, WatchNoticeKind::Created);
             }
-            Err(reject) => self.notify(
-                origin,
-                -1,
-                match reject {
-                    WatchReject::NegativeStart => WatchNoticeKind::RefusedNegativeStart,
-                    WatchReject::EmptyRange => WatchNoticeKind::RefusedEmptyRange,
-                    WatchReject::TooMany => WatchNoticeKind::RefusedTooMany,
-                },
-            ),
-        }
+            Err(WatchReject::NegativeStart) => WatchNoticeKind::RefusedNegativeStart,
+            Err(WatchReject::EmptyRange) => WatchNoticeKind::RefusedEmptyRange,
+            Err(WatchReject::TooMany) => WatchNoticeKind::RefusedTooMany,
+        };
+        self.refuse(cx, origin, refusal);
     }
 
-    /// Unknown ids are passed over, as in etcd.
-    pub(crate) fn on_watch_cancel(&mut self, origin: Origin, watch_id: i64) {
-        let Some(stream) = self.watches.streams.get_mut(&owner_of(origin)) else { return };
+    /// Notifies a stream that its watch was not created.
+    pub fn refuse<M: PageMap>(&self, cx: &mut Context<M>, origin: Origin, why: WatchNoticeKind) {
+        self.notify(cx, origin, NO_WATCH, why);
+    }
+
+    /// Cancels a watch. An unknown ID is ignored, as in etcd.
+    pub fn cancel<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, watch_id: i64) {
+        let Some(stream) = self.streams.get_mut(&owner_of(origin)) else { return };
         if stream.compacted.remove(&watch_id) {
-            return self.notify(origin, watch_id, WatchNoticeKind::CanceledCompacted);
+            return self.notify(cx, origin, watch_id, WatchNoticeKind::CanceledCompacted);
         }
         let Some(watch) = stream.watches.remove(&watch_id) else { return };
-        self.watches.registry.remove(watch.watcher);
-        self.notify(origin, watch_id, WatchNoticeKind::Canceled);
+        self.registry.remove(watch.watcher);
+        self.notify(cx, origin, watch_id, WatchNoticeKind::Canceled);
     }
 
-    /// A stream asks how far it is: answered when all its watches are complete; if they are not,
-    /// `waits` says whether it is told later or has to ask again.
-    pub(crate) fn on_watch_progress(&mut self, origin: Origin, waits: bool) {
+    /// Sends a progress notice if all of the stream's watches are synced. Otherwise, if `waits`, it
+    /// is sent when they are.
+    pub fn request_progress<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        waits: bool,
+    ) {
         let owner = owner_of(origin);
-        if self.watches.registry.progress(owner).is_some() {
-            self.notify(origin, -1, WatchNoticeKind::Progress);
+        if self.registry.progress(owner).is_some() {
+            self.notify(cx, origin, NO_WATCH, WatchNoticeKind::Progress);
         } else if waits {
-            self.watches.waiting.insert(owner);
+            self.awaiting_progress.insert(owner);
         }
     }
 
-    pub(crate) fn notify(&mut self, origin: Origin, watch_id: i64, kind: WatchNoticeKind) {
-        let raft_term = self.raft.soft_state().term.0;
-        let revision = self.watches.registry.revision();
+    /// The stream's client has consumed this many bytes.
+    pub fn on_credit(&mut self, origin: Origin, size_bytes: usize) {
+        if let Some(stream) = self.streams.get_mut(&owner_of(origin)) {
+            let had_credit = 0 < stream.credit_bytes;
+            stream.credit_bytes += size_bytes as i64;
+            if !had_credit && 0 < stream.credit_bytes {
+                self.catch_up.on_credit();
+            }
+            assert!(stream.credit_bytes <= WATCH_CREDIT_BYTES as i64);
+        }
+    }
+
+    pub fn on_stream_closed(&mut self, origin: Origin) {
+        self.awaiting_progress.remove(&owner_of(origin));
+        let Some(stream) = self.streams.remove(&owner_of(origin)) else { return };
+        for watch in stream.watches.values() {
+            self.registry.remove(watch.watcher);
+        }
+    }
+
+    fn notify<M: PageMap>(
+        &self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        watch_id: i64,
+        kind: WatchNoticeKind,
+    ) {
+        let (raft_term, revision) = (cx.term(), self.registry.revision());
         let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
-        self.outbox.messages.push((origin.core, Message::Watch(notice)));
+        cx.outbox.push((origin.core, Message::Watch(notice)));
     }
 
-    /// The compact revision; before the first compaction nothing is gone.
-    fn compacted_to(&self) -> i64 {
-        self.engine.compact_revision().max(0)
-    }
-
-    /// The store is out of service, and its successor may have a lower revision. Every watch ends as if it
-    /// were compacted, which makes its client read the current state again.
-    pub(crate) fn cancel_all_watches(&mut self) {
-        let compact_revision = self.watches.registry.revision();
+    /// Ends every watch as if it were compacted, which makes its client read the current state
+    /// again. The store is out of service, and its successor may have a lower revision.
+    pub fn cancel_all<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let compact_revision = self.registry.revision();
         let mut ended = Vec::new();
-        for stream in self.watches.streams.values_mut() {
+        for stream in self.streams.values_mut() {
             for watch_id in std::mem::take(&mut stream.watches).into_keys() {
                 stream.on_compacted(watch_id);
                 ended.push((stream.origin, watch_id));
             }
         }
         for (origin, watch_id) in ended {
-            let notice = WatchNoticeKind::Compacted { compact_revision, is_too_large: false };
-            self.notify(origin, watch_id, notice);
+            let kind = WatchNoticeKind::Compacted { compact_revision, is_too_large: false };
+            self.notify(cx, origin, watch_id, kind);
         }
-        self.watches.catch_up.abort(&mut self.watches.registry);
-        self.watches.registry = Registry::default();
-        self.watches.scan_charge = Charge::default();
-        self.watches.waits_for_memory = false;
-        self.watches.waiting.clear();
+        self.catch_up.abort(&mut self.registry);
+        self.registry = Registry::default();
+        self.scan_charge = Charge::default();
+        self.waits_for_memory = false;
+        self.awaiting_progress.clear();
     }
 
-    /// The state was opened at this revision.
-    pub(crate) fn reset_watches(&mut self) {
-        let (revision, compact_revision) = (self.engine.revision(), self.compacted_to());
-        self.watches.catch_up.abort(&mut self.watches.registry);
-        self.watches.registry.reset(revision, compact_revision);
+    /// Continues from the revision of a store that was just opened.
+    pub fn reset<M: PageMap>(&mut self, cx: &Context<M>) {
+        self.catch_up.abort(&mut self.registry);
+        self.registry.reset(cx.engine.revision(), compact_revision(cx));
     }
 
-    /// An entry was applied. Its events are in `self.events` if they were listed; else all of them lie in
-    /// `changed_ranges`, and `None` is anywhere.
-    pub(crate) fn publish_events(&mut self, are_listed: bool, changed_ranges: Option<&[KeyRange]>) {
-        let compacted_to = self.compacted_to();
-        let (watches, events) = (&mut self.watches, &mut self.events);
-        watches.registry.compact(compacted_to);
-        let revision = self.engine.revision();
-        if revision <= watches.registry.revision() {
-            return assert!(events.is_empty(), "events belong to a revision of their own");
+    /// Returns the list for the events of a new entry, if any watch could need them. This is decided
+    /// once per entry, because a list that lacked the first slices would leave a gap.
+    #[inline]
+    pub fn begin_entry(&mut self) -> Option<&mut EventList> {
+        self.are_events_listed = !self.is_empty();
+        assert!(!self.are_events_listed || self.events.is_empty());
+        self.entry_events()
+    }
+
+    #[inline]
+    pub fn entry_events(&mut self) -> Option<&mut EventList> {
+        self.are_events_listed.then_some(&mut self.events)
+    }
+
+    #[inline]
+    pub fn end_entry(&mut self) {
+        self.events.clear();
+    }
+
+    /// Publishes the events of the entry that was just applied. If they were not all listed, the
+    /// watches on `changed_ranges`, or all watches for `None`, read them from history.
+    #[inline]
+    pub fn publish<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        is_list_complete: bool,
+        changed_ranges: Option<&[KeyRange]>,
+    ) {
+        self.registry.compact(compact_revision(cx));
+        let revision = cx.engine.revision();
+        if revision <= self.registry.revision() {
+            assert!(self.events.is_empty(), "an entry with events has a new revision");
+        } else if self.are_events_listed && is_list_complete {
+            self.publish_listed(cx, revision);
+        } else {
+            self.registry.publish_unlisted(revision, changed_ranges);
         }
-        if !are_listed {
-            return watches.registry.publish_unlisted(revision, changed_ranges);
-        }
-        self.publish_listed(revision);
     }
 
     #[inline(never)]
-    fn publish_listed(&mut self, revision: i64) {
-        let (watches, events) = (&mut self.watches, &mut self.events);
-        let mut batches = Batches::new(self.raft.soft_state().term.0, revision, &watches.memory);
-        let streams = &mut watches.streams;
-        watches
-            .registry
+    fn publish_listed<M: PageMap>(&mut self, cx: &mut Context<M>, revision: i64) {
+        let Watches { registry, streams, events, memory, .. } = self;
+        let mut batches = Batches::new(cx.term(), revision, memory);
+        registry
             .publish(revision, events, &mut |delivery| batches.deliver(streams, &delivery, events));
-        batches.send(events, &mut self.outbox);
+        batches.send(events, &mut cx.outbox);
     }
 
-    /// Periodic progress, and history for watches that are behind.
-    pub(crate) fn run_watches(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        let counted = (self.watches.registry.len(), self.watches.registry.unsynced_count());
-        if counted != self.watches.told {
-            self.watches.told = counted;
-            metrics.set(Scalar::Watchers, counted.0 as u64);
-            metrics.set(Scalar::SlowWatchers, counted.1 as u64);
+    /// Serves unsynced watches from history, and sends progress notices.
+    #[inline]
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let counts = (self.registry.len(), self.registry.unsynced_count());
+        if counts != self.published {
+            self.published = counts;
+            metrics.set(Scalar::Watchers, counts.0 as u64);
+            metrics.set(Scalar::SlowWatchers, counts.1 as u64);
         }
-        self.watches.waits_for_memory = false;
-        // A scan whose watchers all left still has to end, and free its events.
-        if !self.watches.is_empty() || self.watches.catch_up.is_active() {
-            self.serve_watches(fx);
+        self.waits_for_memory = false;
+        // A scan whose watches were all canceled still has to end and free its events.
+        if !self.is_empty() || self.catch_up.is_active() {
+            self.serve(cx, fx);
         }
     }
 
     #[inline(never)]
-    fn serve_watches(&mut self, fx: &mut Effects) {
+    fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
         let mut budget = WorkBudget::new(CATCH_UP_WORK_UNITS);
-        while self.watches.catch_up_at_us <= self.now_us && self.catch_up(&mut budget, fx) {
+        while self.catch_up_at_us <= cx.now_us && self.scan(cx, &mut budget, fx) {
             if budget.is_spent() {
-                self.needs_step = true;
+                cx.needs_step = true;
                 break;
             }
         }
-        let Watches { catch_up, memory, scan_charge, .. } = &mut self.watches;
-        memory.resize(scan_charge, if catch_up.is_active() { catch_up.size_bytes() } else { 0 });
-        self.tell_waiting();
-        if self.watches.next_progress_us <= self.now_us {
-            self.watches.next_progress_us = self.now_us + self.watches.progress_interval_us;
-            self.tell_periodic();
+        let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
+        self.memory.resize(&mut self.scan_charge, held_bytes);
+        for owner in std::mem::take(&mut self.awaiting_progress) {
+            if let Some(stream) = self.streams.get(&owner) {
+                self.request_progress(cx, stream.origin, true);
+            }
+        }
+        if self.next_progress_us <= cx.now_us {
+            self.next_progress_us = cx.now_us + self.progress_interval_us;
+            let mut due = Vec::new();
+            self.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
+            for (owner, tag) in due {
+                self.notify(cx, self.streams[&owner].origin, tag, WatchNoticeKind::Progress);
+            }
         }
     }
 
-    /// One slice of a scan. False when there is nobody to serve.
-    fn catch_up(&mut self, budget: &mut WorkBudget, fx: &mut Effects) -> bool {
-        let watches = &mut self.watches;
-        // The scan's own events must not keep it from being delivered.
-        watches.memory.resize(&mut watches.scan_charge, 0);
-        if !watches.catch_up.is_active()
-            && watches.catch_up.may_find(&watches.registry)
-            && 0 < watches.registry.unsynced_count()
-            && watches.memory.is_low()
-        {
-            watches.waits_for_memory = true;
+    /// Runs one slice of a history scan. Returns false if no watch can be served now.
+    fn scan<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        budget: &mut WorkBudget,
+        fx: &mut Effects,
+    ) -> bool {
+        // The scan's own charge must not prevent the delivery of its events.
+        self.memory.resize(&mut self.scan_charge, 0);
+        if !self.catch_up.is_active() && !self.begin_scan(cx) {
             return false;
         }
-        if !self.watches.catch_up.is_active() && !self.begin_catch_up() {
-            // Those that were looked at have no credit; there may be others behind them.
-            self.needs_step |= self.watches.catch_up.may_find(&self.watches.registry);
-            return false;
-        }
-        let compacted_to = self.compacted_to();
-        let watches = &mut self.watches;
-        let (from, to) = (watches.catch_up.position(), watches.registry.revision());
-        let scanned = self.engine.history(from, to, budget, &mut watches.catch_up);
-        let progress = match scanned {
+        let (from, to) = (self.catch_up.position(), self.registry.revision());
+        let progress = match cx.engine.history(from, to, budget, &mut self.catch_up) {
             Ok(Ok(progress)) => progress,
-            // Compaction overtook the scan, or a page is broken: the next turn finds out who is
-            // concerned.
+            // Compaction overtook the scan. The next one cancels the watches that it affects.
             Ok(Err(_)) => {
-                watches.registry.compact(compacted_to);
-                watches.catch_up.abort(&mut watches.registry);
+                self.registry.compact(compact_revision(cx));
+                self.catch_up.abort(&mut self.registry);
                 return true;
             }
             Err(corruption) => {
-                self.on_broken_history(&corruption, fx);
+                self.on_corrupt_history(cx, &corruption, fx);
                 return false;
             }
         };
-        match watches.catch_up.on_scanned(progress, to) {
-            CatchUpState::Scanning => return true,
-            CatchUpState::TooLarge => {
-                self.on_revision_too_large(fx);
-                return true;
+        match self.catch_up.on_scanned(progress, to) {
+            CatchUpState::Scanning => {}
+            CatchUpState::TooLarge => self.on_revision_too_large(cx, fx),
+            CatchUpState::Ready => {
+                let Watches { registry, catch_up, streams, memory, .. } = self;
+                let mut batches = Batches::new(cx.term(), registry.revision(), memory);
+                catch_up.deliver(registry, &mut |delivery, events| {
+                    batches.deliver(streams, &delivery, events)
+                });
+                batches.send(&mut catch_up.take_events(), &mut cx.outbox);
             }
-            CatchUpState::Ready => {}
         }
-        let (raft_term, revision) = (self.raft.soft_state().term.0, watches.registry.revision());
-        let mut batches = Batches::new(raft_term, revision, &watches.memory);
-        let streams = &mut watches.streams;
-        watches.catch_up.deliver(&mut watches.registry, &mut |delivery, events| {
-            batches.deliver(streams, &delivery, events)
-        });
-        let mut events = watches.catch_up.take_events();
-        batches.send(&mut events, &mut self.outbox);
         true
     }
 
-    /// Who was being served is behind again, and is served when the page is mended: soon, or
-    /// perhaps never, which is said.
-    fn on_broken_history(&mut self, corruption: &Corruption, fx: &mut Effects) {
-        let is_mended = self.on_broken_page(corruption, Need::Read);
-        let watches = &mut self.watches;
-        watches.catch_up.abort(&mut watches.registry);
-        let wait_us = if is_mended { CATCH_UP_RETRY_US } else { CATCH_UP_BROKEN_US };
-        watches.catch_up_at_us = self.now_us + wait_us;
-        fx.wake_at(watches.catch_up_at_us);
-        if !is_mended {
-            let fields = vec![("error", json!(corruption.to_string()))];
-            let message = "watches that are behind are not served".to_string();
-            fx.log(LogLevel::Warn, message, fields);
+    fn begin_scan<M: PageMap>(&mut self, cx: &mut Context<M>) -> bool {
+        let Watches { registry, catch_up, streams, .. } = self;
+        if catch_up.may_find(registry) && 0 < registry.unsynced_count() && self.memory.is_low() {
+            self.waits_for_memory = true;
+            return false;
         }
-    }
-
-    fn begin_catch_up(&mut self) -> bool {
-        let watches = &mut self.watches;
         let mut compacted = Vec::new();
-        let streams = &watches.streams;
-        let begun = watches.catch_up.begin(
-            &mut watches.registry,
+        let has_begun = catch_up.begin(
+            registry,
             &mut |owner| streams.get(&owner).is_some_and(|stream| 0 < stream.credit_bytes),
             &mut |watcher| compacted.push(watcher),
         );
-        self.cancel_compacted(compacted, false);
-        begun
+        self.cancel_compacted(cx, compacted, false);
+        // The watches that were examined have no credit, but later ones may.
+        cx.needs_step |= !has_begun && self.catch_up.may_find(&self.registry);
+        has_begun
     }
 
-    /// The events of one revision exceed their share of the memory.
+    /// The scan's watches stay unsynced, and are served when the page is repaired.
+    fn on_corrupt_history<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        corruption: &Corruption,
+        fx: &mut Effects,
+    ) {
+        let is_repairing = cx.on_corrupt_page(corruption, Need::Read);
+        self.catch_up.abort(&mut self.registry);
+        let wait_us = if is_repairing { CATCH_UP_RETRY_US } else { CATCH_UP_CORRUPT_US };
+        self.catch_up_at_us = cx.now_us + wait_us;
+        fx.wake_at(self.catch_up_at_us);
+        if !is_repairing {
+            let message = "watches cannot catch up past a corrupt page; see docs/corruption.md";
+            fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+        }
+    }
+
     #[cold]
-    fn on_revision_too_large(&mut self, fx: &mut Effects) {
-        let (watches, mut canceled) = (&mut self.watches, Vec::new());
-        watches.catch_up.on_too_large(&mut watches.registry, &mut |watcher| canceled.push(watcher));
+    fn on_revision_too_large<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+        let mut canceled = Vec::new();
+        self.catch_up.on_too_large(&mut self.registry, &mut |watcher| canceled.push(watcher));
         if let Some(first) = canceled.first() {
             let fields = vec![
-                ("revision", json!((first.compact_revision - 1))),
+                ("revision", json!(first.compact_revision - 1)),
                 ("watches", json!(canceled.len())),
             ];
             let message = "canceled watches because the events of one revision exceed the memory for \
                            responses; change fewer keys at once or raise --response-memory-bytes";
-            fx.log(LogLevel::Warn, message.to_string(), fields);
+            fx.warn(message, fields);
         }
-        self.cancel_compacted(canceled, true);
+        self.cancel_compacted(cx, canceled, true);
     }
 
-    fn cancel_compacted(&mut self, watchers: Vec<CompactedWatcher>, is_too_large: bool) {
-        for gone in watchers {
-            let stream = self.watches.streams.get_mut(&gone.owner).expect("it has watches");
-            stream.on_compacted(gone.tag);
+    fn cancel_compacted<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        watchers: Vec<CompactedWatcher>,
+        is_too_large: bool,
+    ) {
+        for CompactedWatcher { owner, tag, compact_revision, .. } in watchers {
+            let stream = self.streams.get_mut(&owner).expect("a watch's stream exists");
+            stream.on_compacted(tag);
             let origin = stream.origin;
-            let compact_revision = gone.compact_revision;
-            let kind = WatchNoticeKind::Compacted { compact_revision, is_too_large };
-            self.notify(origin, gone.tag, kind);
+            self.notify(
+                cx,
+                origin,
+                tag,
+                WatchNoticeKind::Compacted { compact_revision, is_too_large },
+            );
         }
     }
+}
 
-    fn tell_waiting(&mut self) {
-        for owner in std::mem::take(&mut self.watches.waiting) {
-            let Some(stream) = self.watches.streams.get(&owner) else { continue };
-            let origin = stream.origin;
-            self.on_watch_progress(origin, true);
-        }
-    }
+/// The compact revision, or 0 before the first compaction.
+fn compact_revision<M: PageMap>(cx: &Context<M>) -> i64 {
+    cx.engine.compact_revision().max(0)
+}
 
-    fn tell_periodic(&mut self) {
-        let mut due = Vec::new();
-        self.watches.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
-        for (owner, tag) in due {
-            let origin = self.watches.streams[&owner].origin;
-            self.notify(origin, tag, WatchNoticeKind::Progress);
-        }
-    }
+/// A stream's name in the registry; connection numbers stay far below 2^48.
+fn owner_of(origin: Origin) -> WatchOwner {
+    assert!(origin.connection.0 < 1 << 48);
+    WatchOwner(u64::from(origin.core.0) << 48 | origin.connection.0, origin.stream)
 }

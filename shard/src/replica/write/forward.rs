@@ -1,11 +1,13 @@
-//! What this member cannot do itself: proposals and questions for the leader, and those of others.
+//! Forwards proposals and lease requests to the leader, and accepts forwarded proposals on the leader.
 //!
-//! Invariants: a proposal is sent to one leader, once, on one connection, for that leader's term; no
-//! other leader appends that copy of it, nor the same one in a later term. One that was not sent yet,
-//! that the receiver says it did not append, or whose term ended without it, is held, bounded, for
-//! the next leader: clients see a pause, not an error. The receiver never hands on.
-//! Source: replication.md, "Proposals from any member" 1 and 2;
-//! docs/decisions/2026-12-21-proposals-for-one-term.md.
+//! Invariants:
+//! - A proposal is sent once, to one leader, for that leader's term. No other leader appends that
+//!   copy, nor does the same leader in a later term.
+//! - A proposal that was not sent, was refused by the receiver, or whose term ended without it is
+//!   held for the next leader. Clients see a pause rather than an error. The held bytes are bounded.
+//! - A member never forwards a proposal that was forwarded to it.
+//!
+//! Source: docs/design/replication.md.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,44 +15,44 @@ use bytes::Bytes;
 use engine::command;
 use engine::page::map::PageMap;
 use net::peer::{
-    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse as PeerAnswer, NotAppended,
-    PeerMessage, SendError,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PeerMessage,
+    SendError,
 };
-use raft::{ChangeError, EntryKind, ProposeError, ReplicaId, Role, Term};
+use raft::{ChangeError, ProposeError, ReplicaId, Term};
 
 use super::add_gate::{NotInLog, PeerProposal, Proposer};
-use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, REMOTE_CORE, Unavailable};
-use crate::input::ConnectionId;
+use super::propose::Proposals;
+use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::peers::Peers;
-use crate::replica::auth::Identity;
-use crate::replica::{Replica, Stage};
+use crate::replica::context::{Context, Stage};
+use crate::replica::membership::change;
 use crate::wal::ShardWal;
 
-/// Bytes of proposals that wait for a leader; more are refused.
+/// The most bytes of proposals that wait for a leader. Further ones are refused.
 const HELD_SIZE_BYTES_MAX: usize = 64 << 20;
-/// Questions on their way to the leader; more are refused.
-const ASKS_MAX: usize = 64 * 1024;
-/// So many proposals in a leader's hands are too few to be searched for answered ones.
+/// The most requests on their way to the leader. Further ones are refused.
+const REQUESTS_MAX: usize = 64 * 1024;
+/// Fewer sent proposals than this are not searched for completed ones.
 const SWEEP_MIN: usize = 1024;
-/// What a leader refused is sent again after this long.
+/// The delay before something that a leader refused is sent again.
 const RETRY_US: u64 = 10_000;
 
-/// Proposals and questions on their way to another member.
+/// The proposals and requests that are on their way to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// Not sent to anybody yet, by counter.
+    /// Proposals that have not been sent, in the order of their counters.
     held: VecDeque<Held>,
     held_size_bytes: usize,
-    /// Sent and perhaps not applied yet, in the order in which they were sent.
+    /// Proposals that were sent and may not be applied yet, in the order of sending.
     sent: VecDeque<Sent>,
-    /// How many there were when it was last looked for answered ones among them.
+    /// The length of `sent` after the last search for completed proposals.
     sent_swept: usize,
     sent_to: Option<u64>,
-    /// Questions not sent yet.
-    asks: VecDeque<Ask>,
-    /// Sent to `sent_to`, by their sequence.
-    asked: BTreeMap<u64, Ask>,
-    next_ask: u64,
+    /// Requests that have not been sent.
+    unsent_requests: VecDeque<ForwardedRequest>,
+    /// Requests that were sent to `sent_to`, by sequence number.
+    sent_requests: BTreeMap<u64, ForwardedRequest>,
+    last_request: u64,
     retry_at_us: u64,
 }
 
@@ -60,38 +62,29 @@ struct Held {
     command: Bytes,
 }
 
-/// A proposal in a leader's hands.
 #[derive(Clone, Debug)]
 struct Sent {
-    /// Its number on the connection with `sent_to`; none once that ended.
+    /// Its number on the connection to `sent_to`, until that connection closes.
     sequence: Option<u64>,
-    /// The only term in which it may be appended; none if it may be in any, or if it may have been
-    /// applied without being seen.
+    /// The only term in which it may be appended. `None` if it may be appended in any term, or may
+    /// have been applied as part of a snapshot.
     term: Option<Term>,
     held: Held,
 }
 
+/// A client's call that only the leader can serve.
 #[derive(Clone, Copy, Debug)]
-struct Ask {
-    origin: Origin,
-    question: LeaderRequest,
-    deadline_us: u64,
+pub(crate) struct ForwardedRequest {
+    pub origin: Origin,
+    pub request: LeaderRequest,
+    pub deadline_us: u64,
 }
 
 impl Forwarding {
-    /// Whether nothing is here, nor with a leader; then it does not matter which one had something last.
-    fn is_idle(&self) -> bool {
-        let has_proposals = !self.held.is_empty() || !self.sent.is_empty();
-        let has_asks = !self.asks.is_empty() || !self.asked.is_empty();
-        !has_proposals && !has_asks
-    }
-
-    /// Whether a proposal of this size may wait.
-    pub fn has_room(&self, size_bytes: usize) -> bool {
+    pub fn has_capacity(&self, size_bytes: usize) -> bool {
         self.held.is_empty() || self.held_size_bytes + size_bytes <= HELD_SIZE_BYTES_MAX
     }
 
-    /// Whether proposals wait: later ones must not overtake them.
     pub fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
@@ -114,278 +107,270 @@ impl Forwarding {
         self.held.push_front(held);
     }
 
-    /// A state of the cluster took the place of the own one: what was sent may be in it.
-    pub fn on_store_replaced(&mut self) {
-        for sent in &mut self.sent {
-            sent.term = None;
-        }
+    fn has_requests(&self) -> bool {
+        !self.unsent_requests.is_empty() || !self.sent_requests.is_empty()
     }
 
-    /// A connection ended. What was proposed by it may still commit; questions are asked again.
-    pub fn on_closed(&mut self, member: u64) {
-        if self.sent_to == Some(member) {
+    /// Stops expecting anything from `sent_to`. Its proposals may still commit, and its requests
+    /// will be sent again.
+    fn disconnect(&mut self) {
+        if self.sent_to.take().is_some() {
             self.sent.retain_mut(|sent| {
                 sent.sequence = None;
                 sent.term.is_some()
             });
-            self.asks.extend(std::mem::take(&mut self.asked).into_values());
-            self.sent_to = None;
+            self.unsent_requests.extend(std::mem::take(&mut self.sent_requests).into_values());
         }
+    }
+
+    fn send_requests(&mut self, leader: u64, peers: &mut Peers) {
+        while let Some(forwarded) = self.unsent_requests.pop_front() {
+            self.last_request += 1;
+            let (sequence, request) = (self.last_request, forwarded.request);
+            if peers.send(leader, &PeerMessage::LeaderRequest { sequence, request }).is_err() {
+                return self.unsent_requests.push_front(forwarded);
+            }
+            self.sent_requests.insert(sequence, forwarded);
+        }
+    }
+
+    #[inline(never)]
+    fn fail_overdue_requests<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let why = if cx.leader().is_some() { Unavailable::TimedOut } else { Unavailable::NoLeader };
+        while let Some(first) = self.unsent_requests.front()
+            && first.deadline_us <= cx.now_us
+        {
+            cx.fail(first.origin, why);
+            self.unsent_requests.pop_front();
+        }
+        while let Some(first) = self.sent_requests.first_entry()
+            && first.get().deadline_us <= cx.now_us
+        {
+            cx.fail(first.remove().origin, why);
+        }
+    }
+
+    #[inline(never)]
+    fn next_wake_us(&self, now_us: u64) -> Option<u64> {
+        let unsent = self.unsent_requests.front().map(|first| first.deadline_us);
+        let sent = self.sent_requests.first_key_value().map(|(_, first)| first.deadline_us);
+        let retry = (self.is_holding() && now_us < self.retry_at_us).then_some(self.retry_at_us);
+        [unsent, sent, retry].into_iter().flatten().min()
     }
 }
 
-impl<M: PageMap> Replica<M> {
-    /// A question that only the leader answers.
-    pub(crate) fn ask_leader(&mut self, origin: Origin, question: LeaderRequest, deadline_us: u64) {
+impl Proposals {
+    /// Whether any proposal or request is held here or is with a leader.
+    #[inline]
+    pub fn is_forwarding(&self) -> bool {
+        let forwarding = &self.forwarding;
+        forwarding.is_holding() || !forwarding.sent.is_empty() || forwarding.has_requests()
+    }
+
+    #[inline]
+    pub fn next_forwarding_us(&self, now_us: u64) -> Option<u64> {
+        if self.is_forwarding() { self.forwarding.next_wake_us(now_us) } else { None }
+    }
+
+    /// Queues a request for the leader.
+    pub fn forward_request<M: PageMap>(&mut self, cx: &mut Context<M>, request: ForwardedRequest) {
         let forwarding = &mut self.forwarding;
-        if ASKS_MAX <= forwarding.asks.len() + forwarding.asked.len() {
-            return self.fail(origin, Unavailable::TooManyRequests);
+        if REQUESTS_MAX <= forwarding.unsent_requests.len() + forwarding.sent_requests.len() {
+            return cx.fail(request.origin, Unavailable::TooManyRequests);
         }
-        forwarding.asks.push_back(Ask { origin, question, deadline_us });
+        forwarding.unsent_requests.push_back(request);
     }
 
-    /// Sends what waits to the leader, if there is one and it is not this member.
-    pub(crate) fn run_forwarding(&mut self, wal: &ShardWal, peers: &mut Peers) {
-        if !self.forwarding.is_idle() {
-            self.forward(wal, peers);
-        }
-    }
-
+    /// Sends what is held to the leader. If this member has become the leader, it appends the
+    /// proposals itself, and returns the requests for the caller to serve.
     #[inline(never)]
-    fn forward(&mut self, wal: &ShardWal, peers: &mut Peers) {
-        let oldest = self.pending.counter_first();
-        while self.forwarding.sent.front().is_some_and(|sent| sent.held.counter < oldest) {
-            self.forwarding.sent.pop_front();
-        }
-        if self.forwarding.sent_swept * 2 + SWEEP_MIN <= self.forwarding.sent.len() {
-            self.forget_answered();
-        }
-        let soft = self.raft.soft_state();
-        match soft.leader.map(|leader| leader.0) {
-            // A start that is not written down may have its number again, and an entry of this one would
-            // answer somebody else's call.
-            Some(_) if soft.role != Role::Leader && !wal.is_run_durable() => {}
-            Some(leader) if soft.role != Role::Leader => self.forward_to(leader, peers),
-            Some(_) => self.propose_held(),
-            None => {}
-        }
-        if !self.forwarding.asks.is_empty() || !self.forwarding.asked.is_empty() {
-            self.fail_overdue_asks();
-        }
-    }
-
-    /// Behind a proposal that was lost others are applied; without this they stayed until its time-out.
-    #[cold]
-    #[inline(never)]
-    fn forget_answered(&mut self) {
-        let Forwarding { sent, sent_swept, .. } = &mut self.forwarding;
-        sent.retain(|sent| self.pending.is_waiting(sent.held.counter));
-        *sent_swept = sent.len();
-    }
-
-    fn forward_to(&mut self, leader: u64, peers: &mut Peers) {
-        if self.forwarding.sent_to != Some(leader) {
-            // What an earlier leader got it may still commit; what it was asked is asked again.
-            if let Some(earlier) = self.forwarding.sent_to {
-                self.forwarding.on_closed(earlier);
+    pub fn forward<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        wal: &ShardWal,
+        peers: &mut Peers,
+    ) -> VecDeque<ForwardedRequest> {
+        self.drop_completed();
+        let mut own_requests = VecDeque::new();
+        match cx.leader() {
+            Some(_) if cx.is_leader() => {
+                self.append_held(cx);
+                own_requests = std::mem::take(&mut self.forwarding.unsent_requests);
             }
-            self.forwarding.sent_to = Some(leader);
+            // Until this start is durable, a crash could reuse its incarnation. An entry proposed
+            // now would then complete a different client's call.
+            Some(leader) if wal.is_run_durable() => self.send_held(cx, leader, peers),
+            Some(_) | None => {}
         }
-        if !peers.is_open(leader) || self.now_us < self.forwarding.retry_at_us {
+        if self.forwarding.has_requests() {
+            self.forwarding.fail_overdue_requests(cx);
+        }
+        own_requests
+    }
+
+    fn drop_completed(&mut self) {
+        let Forwarding { sent, sent_swept, .. } = &mut self.forwarding;
+        let oldest = self.pending.counter_first();
+        while sent.front().is_some_and(|sent| sent.held.counter < oldest) {
+            sent.pop_front();
+        }
+        // One lost proposal at the front would keep all completed ones behind it until its deadline.
+        if *sent_swept * 2 + SWEEP_MIN <= sent.len() {
+            sent.retain(|sent| self.pending.is_waiting(sent.held.counter));
+            *sent_swept = sent.len();
+        }
+    }
+
+    fn send_held<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, peers: &mut Peers) {
+        let forwarding = &mut self.forwarding;
+        if forwarding.sent_to != Some(leader) {
+            forwarding.disconnect();
+            forwarding.sent_to = Some(leader);
+        }
+        if !peers.is_open(leader) || cx.now_us < forwarding.retry_at_us {
             return;
         }
-        while let Some(held) = self.forwarding.take_held() {
+        while let Some(held) = forwarding.take_held() {
             if !self.pending.is_waiting(held.counter) {
                 continue;
             }
-            let term = self.raft.soft_state().term;
-            match send_proposal(leader, term, held, peers) {
+            match send_proposal(leader, Term(cx.term()), held, peers) {
                 Ok(sent) => {
-                    self.pending.set_term(sent.held.counter, term.0);
-                    self.forwarding.sent.push_back(sent);
+                    self.pending.set_term(sent.held.counter, cx.term());
+                    forwarding.sent.push_back(sent);
                 }
                 Err(held) => {
-                    self.forwarding.put_back(held);
+                    forwarding.put_back(held);
                     break;
                 }
             }
         }
-        while let Some(ask) = self.forwarding.asks.pop_front() {
-            self.forwarding.next_ask += 1;
-            let sequence = self.forwarding.next_ask;
-            let message = PeerMessage::LeaderRequest { sequence, request: ask.question };
-            if peers.send(leader, &message).is_err() {
-                self.forwarding.asks.push_front(ask);
-                break;
-            }
-            self.forwarding.asked.insert(sequence, ask);
-        }
+        forwarding.send_requests(leader, peers);
     }
 
-    /// The first entry of a term was applied: what earlier leaders had in hand is applied too, or
-    /// never will be. What was sent for such a term goes to the next leader; of the rest nobody knows
-    /// what became of it.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_term_begun(&mut self, term: Term) {
-        let sent = std::mem::take(&mut self.forwarding.sent);
-        for sent in sent {
-            if sent.term.is_none_or(|of| term <= of) {
-                self.forwarding.sent.push_back(sent);
-                continue;
-            }
-            let Held { counter, command } = sent.held;
-            if self.pending.is_waiting(counter) && self.forwarding.has_room(command.len()) {
-                self.pending.set_term(counter, 0);
-                self.forwarding.hold(counter, command);
-                self.needs_step = true;
-            }
-        }
-        for waiter in self.pending.take_lost(term.0) {
-            self.on_proposal_lost(waiter, Unavailable::LeaderFailed);
-        }
-    }
-
-    /// This member leads: what it held for a leader it proposes itself.
-    #[cold]
-    #[inline(never)]
-    fn propose_held(&mut self) {
-        if let Some(earlier) = self.forwarding.sent_to {
-            self.forwarding.on_closed(earlier);
-        }
+    fn append_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        self.forwarding.disconnect();
         while let Some(mut held) = self.forwarding.take_held() {
             if !self.pending.is_waiting(held.counter) {
                 continue;
             }
-            match self.append(&mut held.command) {
-                Ok(()) => self.pending.set_term(held.counter, self.raft.soft_state().term.0),
+            match self.append(cx, &mut held.command) {
+                Ok(()) => self.pending.set_term(held.counter, cx.term()),
                 Err(NotInLog::Refused(ProposeError::Change(error))) => {
-                    self.refuse_held(&held, self.refusal_of_change(error, &held.command));
+                    let why = change::refusal_of_error(&cx.config, error, &held.command);
+                    self.refuse(cx, held.counter, why);
                 }
                 Err(NotInLog::TooEarly) => {
-                    let own = Proposer::Own { counter: held.counter };
-                    if !self.growth.hold(own, held.command.clone()) {
-                        self.refuse_held(&held, Unavailable::TooManyRequests);
+                    if !self.add_gate.hold(Proposer::Own { counter: held.counter }, held.command) {
+                        self.refuse(cx, held.counter, Unavailable::TooManyRequests);
                     }
                 }
-                Err(NotInLog::Refused(_)) => {
-                    self.forwarding.put_back(held);
-                    break;
-                }
+                Err(NotInLog::Refused(_)) => return self.forwarding.put_back(held),
             }
         }
-        for ask in std::mem::take(&mut self.forwarding.asks) {
-            let call = call_of(ask.question);
-            // Whether it may be asked was seen to before.
-            self.reads.arrive(ask.origin, call, Identity::Member, ask.deadline_us);
+    }
+
+    /// Fails a proposal that no leader will append.
+    fn refuse<M: PageMap>(&mut self, cx: &mut Context<M>, counter: u64, why: Unavailable) {
+        if let Some(waiter) = self.pending.take(counter) {
+            self.on_lost(cx, waiter, why);
         }
     }
 
-    /// A proposal that no leader will append.
-    fn refuse_held(&mut self, held: &Held, why: Unavailable) {
-        if let Some(waiter) = self.pending.take(held.counter) {
-            self.on_proposal_lost(waiter, why);
-        }
-    }
-
-    /// Appends to this leader's own log, which may take the command; where it refuses, the command is still there.
-    pub(crate) fn append(&mut self, command: &mut Bytes) -> Result<(), NotInLog> {
-        if command::changes_configuration(command) {
-            return self.append_change(command.clone());
-        }
-        self.raft.propose_taking(EntryKind::Command, command)?;
-        self.has_appended = true;
-        Ok(())
-    }
-
-    #[inline(never)]
-    fn fail_overdue_asks(&mut self) {
-        let now_us = self.now_us;
-        let mut overdue = Vec::new();
-        let asks = &mut self.forwarding.asks;
-        while asks.front().is_some_and(|ask| ask.deadline_us <= now_us) {
-            overdue.extend(asks.pop_front());
-        }
-        while let Some(entry) = self.forwarding.asked.first_entry() {
-            if now_us < entry.get().deadline_us {
-                break;
-            }
-            overdue.push(entry.remove());
-        }
-        let why = match self.raft.soft_state().leader {
-            Some(_) => Unavailable::TimedOut,
-            None => Unavailable::NoLeader,
-        };
-        for ask in overdue {
-            self.fail(ask.origin, why);
-        }
-    }
-
-    /// When something here is to be looked at again.
-    pub(crate) fn next_forwarding_us(&self) -> Option<u64> {
-        if self.forwarding.is_idle() { None } else { self.forwarding_due_us() }
-    }
-
-    #[inline(never)]
-    fn forwarding_due_us(&self) -> Option<u64> {
-        let asks = self.forwarding.asks.front().map(|ask| ask.deadline_us);
-        let asked = self.forwarding.asked.first_key_value().map(|(_, ask)| ask.deadline_us);
-        let waits = self.forwarding.is_holding() && self.now_us < self.forwarding.retry_at_us;
-        let retry = waits.then_some(self.forwarding.retry_at_us);
-        [asks, asked, retry].into_iter().flatten().min()
-    }
-
-    /// The leader says that it did not append a proposal of this member.
+    /// The first entry of `term` was applied, so whatever earlier leaders had is applied or never
+    /// will be. Proposals that were bound to an earlier term go to the new leader; the others fail.
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_not_appended(&mut self, member: u64, sequence: u64, reason: NotAppended) {
-        if self.forwarding.sent_to != Some(member) {
+    pub fn on_term_begun<M: PageMap>(&mut self, cx: &mut Context<M>, term: Term) {
+        for sent in std::mem::take(&mut self.forwarding.sent) {
+            if sent.term.is_none_or(|bound| term <= bound) {
+                self.forwarding.sent.push_back(sent);
+                continue;
+            }
+            let Held { counter, command } = sent.held;
+            if self.pending.is_waiting(counter) && self.forwarding.has_capacity(command.len()) {
+                self.pending.set_term(counter, 0);
+                self.forwarding.hold(counter, command);
+                cx.needs_step = true;
+            }
+        }
+        for waiter in self.pending.take_lost(term.0) {
+            self.on_lost(cx, waiter, Unavailable::LeaderFailed);
+        }
+    }
+
+    /// A snapshot replaced the store. It may contain sent proposals, so they are never sent again.
+    pub fn on_store_replaced(&mut self) {
+        for sent in &mut self.forwarding.sent {
+            sent.term = None;
+        }
+    }
+
+    pub fn on_peer_closed(&mut self, member: u64) {
+        if self.forwarding.sent_to == Some(member) {
+            self.forwarding.disconnect();
+        }
+    }
+
+    /// The leader reports that it did not append one of this member's proposals.
+    #[cold]
+    #[inline(never)]
+    pub fn on_not_appended<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        member: u64,
+        sequence: u64,
+        reason: NotAppended,
+    ) {
+        let forwarding = &mut self.forwarding;
+        if forwarding.sent_to != Some(member) {
             return;
         }
-        let slot = self.forwarding.sent.iter().position(|sent| sent.sequence == Some(sequence));
-        let Some(Sent { held, .. }) = slot.and_then(|slot| self.forwarding.sent.remove(slot))
-        else {
+        let slot = forwarding.sent.iter().position(|sent| sent.sequence == Some(sequence));
+        let Some(Sent { held, .. }) = slot.and_then(|slot| forwarding.sent.remove(slot)) else {
             return;
         };
-        match reason {
-            NotAppended::Full => self.refuse_held(&held, Unavailable::TooManyRequests),
-            NotAppended::LearnerNotReady => self.refuse_held(&held, Unavailable::LearnerNotReady),
-            NotAppended::ChangeRefused => {
-                self.refuse_held(&held, self.refusal_of_command(&held.command));
-            }
+        let why = match reason {
+            NotAppended::Full => Unavailable::TooManyRequests,
+            NotAppended::LearnerNotReady => Unavailable::LearnerNotReady,
+            NotAppended::ChangeRefused => change::refusal_of_command(&cx.config, &held.command),
             NotAppended::NotLeader { .. }
             | NotAppended::TransferRunning
             | NotAppended::Stopping => {
-                self.forwarding.retry_at_us = self.now_us + RETRY_US;
+                forwarding.retry_at_us = cx.now_us + RETRY_US;
                 self.pending.set_term(held.counter, 0);
-                self.forwarding.hold(held.counter, held.command);
+                return forwarding.hold(held.counter, held.command);
             }
-        }
+        };
+        self.refuse(cx, held.counter, why);
     }
 
-    /// Another member's proposal.
+    /// Appends a proposal that another member forwarded, or tells that member why not.
     #[inline(never)]
-    pub(crate) fn on_remote_proposal(
+    pub fn on_peer_proposal<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
         proposal: PeerProposal,
         mut command: Bytes,
         peers: &mut Peers,
     ) {
         let PeerProposal { member, connection, sequence, term } = proposal;
-        let soft = self.raft.soft_state();
-        let reason = if self.stage == Stage::Stopping {
+        let soft = cx.raft.soft_state();
+        let reason = if cx.stage == Stage::Stopping {
             NotAppended::Stopping
         } else if term.is_some_and(|term| term != soft.term) {
-            // Its sender may know by now that it was lost, and have sent it again.
+            // The sender may have concluded that it was lost, and sent it again.
             NotAppended::NotLeader { leader: soft.leader }
-        } else if self.is_wal_full || command::decode(&command).is_err() {
-            // What this version cannot read it must not let into the log.
+        } else if cx.is_wal_full || command::decode(&command).is_err() {
+            // A command that this release cannot decode must not enter the log.
             NotAppended::Full
         } else {
-            match self.append(&mut command) {
-                Ok(()) => return self.raft.expedite_commit(ReplicaId(member)),
+            match self.append(cx, &mut command) {
+                Ok(()) => return cx.raft.expedite_commit(ReplicaId(member)),
                 Err(NotInLog::TooEarly) => {
-                    if self.growth.hold(Proposer::Peer(proposal), command) {
+                    if self.add_gate.hold(Proposer::Peer(proposal), command) {
                         return;
                     }
                     NotAppended::Full
@@ -393,56 +378,69 @@ impl<M: PageMap> Replica<M> {
                 Err(NotInLog::Refused(error)) => reason_of(error),
             }
         };
-        let message = PeerMessage::NotAppended { sequence, reason };
-        // Lost with its connection: the origin waits for the time-out, as for any other loss.
-        let _ = peers.send_on(connection, &message);
+        // If this is lost with its connection, the proposal times out at the sender.
+        let _ = peers.send_on(connection, &PeerMessage::NotAppended { sequence, reason });
     }
 
-    /// Another member's question: a read like any other, whose answer leaves by its connection.
+    #[inline]
+    pub fn has_held_additions(&self) -> bool {
+        !self.add_gate.is_empty()
+    }
+
+    /// Retries the held additions: the checkpoint is durable, or another member leads.
+    #[cold]
     #[inline(never)]
-    pub(crate) fn on_remote_question(
-        &mut self,
-        connection: ConnectionId,
-        sequence: u64,
-        question: LeaderRequest,
-    ) {
-        let origin = Origin { core: REMOTE_CORE, connection, stream: sequence };
-        if !self.is_leader() {
-            return self.fail(origin, Unavailable::NotLeader);
+    pub fn release_additions<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut Peers) {
+        for (proposer, command) in self.add_gate.take() {
+            match proposer {
+                Proposer::Own { counter } => self.forwarding.hold(counter, command),
+                Proposer::Peer(proposal) => self.on_peer_proposal(cx, proposal, command, peers),
+            }
         }
-        self.run_call(origin, call_of(question), Identity::Member);
+        cx.needs_step = true;
     }
 
-    /// The leader's answer to a question of this member.
+    /// Passes the leader's response to the client, or queues the request again.
     #[inline(never)]
-    pub(crate) fn on_reply(&mut self, sequence: u64, answer: PeerAnswer) {
-        let Some(ask) = self.forwarding.asked.remove(&sequence) else { return };
-        let origin = ask.origin;
-        let revision = self.engine.revision();
-        match answer {
-            PeerAnswer::KeepAlive { ttl_s } => {
-                let LeaderRequest::LeaseKeepAlive { id } = ask.question else { return };
-                self.answer(origin, Outcome::LeaseKeepAlive { revision, id, ttl_s });
+    pub fn on_leader_response<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        sequence: u64,
+        response: LeaderResponse,
+    ) {
+        let forwarding = &mut self.forwarding;
+        let Some(forwarded) = forwarding.sent_requests.remove(&sequence) else { return };
+        let revision = cx.engine.revision();
+        let outcome = match response {
+            LeaderResponse::KeepAlive { ttl_s } => {
+                let LeaderRequest::LeaseKeepAlive { id } = forwarded.request else { return };
+                Outcome::LeaseKeepAlive { revision, id, ttl_s }
             }
-            PeerAnswer::TimeToLive { ttl_s, granted_ttl_s, keys } => {
-                let LeaderRequest::LeaseTimeToLive { id, .. } = ask.question else { return };
+            LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys } => {
+                let LeaderRequest::LeaseTimeToLive { id, .. } = forwarded.request else { return };
                 let keys = keys.iter().map(|key| key.to_vec()).collect();
-                let lease = LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, keys };
-                self.answer(origin, Outcome::LeaseTimeToLive(lease));
+                Outcome::LeaseTimeToLive(LeaseTimeToLive {
+                    revision,
+                    id,
+                    ttl_s,
+                    granted_ttl_s,
+                    keys,
+                })
             }
-            PeerAnswer::Moved => self.answer(origin, Outcome::Done),
-            PeerAnswer::Failed { reason } => match reason {
+            LeaderResponse::Moved => Outcome::Done,
+            LeaderResponse::Failed { reason } => Outcome::Failed(match reason {
                 LeaderRequestError::NotLeader
                 | LeaderRequestError::NoLeader
                 | LeaderRequestError::LeaderChanged => {
-                    self.forwarding.retry_at_us = self.now_us + RETRY_US;
-                    self.forwarding.asks.push_back(ask);
+                    forwarding.retry_at_us = cx.now_us + RETRY_US;
+                    return forwarding.unsent_requests.push_back(forwarded);
                 }
-                LeaderRequestError::TimedOut => self.fail(origin, Unavailable::TimedOut),
-                LeaderRequestError::TooMany => self.fail(origin, Unavailable::TooManyRequests),
-                LeaderRequestError::Stopped => self.fail(origin, Unavailable::Stopped),
-            },
-        }
+                LeaderRequestError::TimedOut => Unavailable::TimedOut,
+                LeaderRequestError::TooMany => Unavailable::TooManyRequests,
+                LeaderRequestError::Stopped => Unavailable::Stopped,
+            }),
+        };
+        cx.respond(forwarded.origin, outcome);
     }
 }
 
@@ -478,9 +476,9 @@ fn reason_of(error: ProposeError) -> NotAppended {
     }
 }
 
-/// The call that a question stands for.
-fn call_of(question: LeaderRequest) -> Call {
-    match question {
+/// The call that a request stands for.
+pub(crate) fn call_of(request: LeaderRequest) -> Call {
+    match request {
         LeaderRequest::LeaseKeepAlive { id } => Call::LeaseKeepAlive { id },
         LeaderRequest::LeaseTimeToLive { id, keys } => {
             Call::LeaseTimeToLive { id, keys: keys == KeysWanted::Yes }
@@ -489,8 +487,8 @@ fn call_of(question: LeaderRequest) -> Call {
     }
 }
 
-/// The question that stands for a call, if only the leader answers it.
-pub(crate) fn question_of(call: &Call) -> Option<LeaderRequest> {
+/// The request that stands for a call, if only the leader answers it.
+pub(crate) fn leader_request_of(call: &Call) -> Option<LeaderRequest> {
     match call {
         Call::LeaseKeepAlive { id } => Some(LeaderRequest::LeaseKeepAlive { id: *id }),
         Call::LeaseTimeToLive { id, keys } => {
@@ -502,16 +500,16 @@ pub(crate) fn question_of(call: &Call) -> Option<LeaderRequest> {
 }
 
 /// An answer for another member, as it travels.
-pub(crate) fn reply_of(outcome: Outcome) -> PeerAnswer {
+pub(crate) fn leader_response_of(outcome: Outcome) -> LeaderResponse {
     match outcome {
-        Outcome::LeaseKeepAlive { ttl_s, .. } => PeerAnswer::KeepAlive { ttl_s },
-        Outcome::LeaseTimeToLive(lease) => PeerAnswer::TimeToLive {
+        Outcome::LeaseKeepAlive { ttl_s, .. } => LeaderResponse::KeepAlive { ttl_s },
+        Outcome::LeaseTimeToLive(lease) => LeaderResponse::TimeToLive {
             ttl_s: lease.ttl_s,
             granted_ttl_s: lease.granted_ttl_s,
             keys: lease.keys.into_iter().map(Bytes::from).collect(),
         },
-        Outcome::Done => PeerAnswer::Moved,
-        Outcome::Failed(why) => PeerAnswer::Failed {
+        Outcome::Done => LeaderResponse::Moved,
+        Outcome::Failed(why) => LeaderResponse::Failed {
             reason: match why {
                 Unavailable::TooManyRequests | Unavailable::ResponseTooLarge => {
                     LeaderRequestError::TooMany
@@ -523,6 +521,6 @@ pub(crate) fn reply_of(outcome: Outcome) -> PeerAnswer {
                 _ => LeaderRequestError::TimedOut,
             },
         },
-        other => unreachable!("{other:?} answers no question of another member"),
+        other => unreachable!("{other:?} answers no request of another member"),
     }
 }

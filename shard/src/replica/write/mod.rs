@@ -1,8 +1,173 @@
-//! The modules of this folder.
+//! The write path of a replica, from a client's command to the leader's log.
+//!
+//! A command passes these stages in order:
+//! 1. [`Writes::submit`] checks capacity, names the caller, and checks the quota (`quota.rs`).
+//! 2. `preflight.rs` verifies the pages that the command needs, if any may be corrupt.
+//! 3. `propose.rs` appends it on the leader, or `forward.rs` sends it there.
+//! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.
+//!
+//! Invariant: a command that is refused here was not appended to any log.
 
-pub(crate) mod add_gate;
-pub(crate) mod apply;
-pub(crate) mod forward;
-pub(crate) mod pending;
-pub(crate) mod preflight;
-pub(crate) mod propose;
+pub(super) mod add_gate;
+pub(super) mod forward;
+pub(super) mod pending;
+mod preflight;
+pub(super) mod propose;
+pub(super) mod quota;
+
+use api::{ClusterVersion, Command, RequestOp, TxnRequest};
+use bytes::BytesMut;
+use engine::command;
+use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
+use engine::page::map::PageMap;
+use pending::Waiter;
+use preflight::Preflights;
+use propose::Proposals;
+use quota::Quota;
+
+use super::auth::access::{Identity, with_caller};
+use super::context::Context;
+use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
+use crate::config::Config;
+
+#[derive(Debug)]
+pub(crate) struct Writes {
+    pub proposals: Proposals,
+    pub quota: Quota,
+    preflights: Preflights,
+}
+
+impl Writes {
+    pub fn new(config: &Config, incarnation: u64) -> Writes {
+        let proposals = Proposals::new(config, incarnation);
+        Writes { proposals, quota: Quota::default(), preflights: Preflights::default() }
+    }
+
+    /// Proposes a client's encoded command, or sends the client a refusal.
+    pub fn submit<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        command: BytesMut,
+        class: ProposalClass,
+        identity: &Identity,
+    ) {
+        // A stopping member still accepts it: the sessions stop sending a moment later.
+        if !self.proposals.has_capacity(cx) {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        }
+        let command = match with_caller(cx, command, identity) {
+            Ok(command) => command,
+            Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
+        };
+        if cx.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(&command) {
+            return cx.fail(origin, Unavailable::ClusterVersionTooOld);
+        }
+        if let ProposalClass::Write { cost_bytes } = class
+            && quota::is_exceeded(cx, cost_bytes)
+        {
+            return self.quota.refuse(cx, &mut self.proposals, origin);
+        }
+        let waiter = Waiter::Call { origin, class };
+        if let Err(why) = self.propose(cx, command, waiter) {
+            self.proposals.on_lost(cx, waiter, why);
+        }
+    }
+
+    /// Proposes a command once it is known that this member can apply it.
+    #[inline]
+    pub fn propose<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        command: BytesMut,
+        waiter: Waiter,
+    ) -> Result<(), Unavailable> {
+        if cx.scrub.is_none() || !cx.store.is_open() {
+            return self.proposals.propose_within_capacity(cx, command, waiter);
+        }
+        self.preflights.begin(cx, &mut self.proposals, command, waiter)
+    }
+
+    #[inline]
+    pub fn run_preflight<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        if !self.preflights.is_empty() {
+            self.preflights.run(cx, &mut self.proposals);
+        }
+    }
+
+    /// Resumes the commands that waited for a page, which has been repaired or replaced.
+    pub fn resume(&mut self, page: u64) {
+        self.preflights.resume(page);
+    }
+
+    /// Fails the commands that wait for a page that could not be repaired.
+    pub fn fail_waiting_for<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        page: u64,
+        why: Unavailable,
+    ) {
+        for waiter in self.preflights.take_waiting_for(page) {
+            self.proposals.on_lost(cx, waiter, why);
+        }
+    }
+
+    /// Fails every command, because the store is out of service.
+    pub fn fail_all<M: PageMap>(&mut self, cx: &mut Context<M>, why: Unavailable) {
+        for waiter in self.preflights.take_all() {
+            self.proposals.on_lost(cx, waiter, why);
+        }
+        // These may be in the log and take effect later, so they time out rather than fail.
+        self.proposals.fail_overdue(cx, u64::MAX);
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.proposals.len() == 0 && self.preflights.is_empty()
+    }
+}
+
+/// Whether an entry may put a value that a member of cluster version 1 cannot store.
+fn has_value_beyond_v1(entry: &[u8]) -> bool {
+    fn in_command(command: &Command<'_>) -> bool {
+        match command {
+            Command::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
+            Command::Txn(txn) => in_txn(txn),
+            Command::AsUser { command, .. } => in_command(command),
+            _ => false,
+        }
+    }
+    fn in_txn(txn: &TxnRequest<'_>) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
+            RequestOp::Txn(nested) => in_txn(nested),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
+        })
+    }
+    VALUE_SIZE_BYTES_MAX_OF_V1 < entry.len()
+        && command::decode(entry).is_ok_and(|(_, command)| in_command(&command))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{Caller, PutRequest};
+
+    use super::propose::encoded;
+    use super::*;
+
+    #[test]
+    fn a_value_beyond_version_1_is_found_wherever_it_is() {
+        let bytes = vec![7; VALUE_SIZE_BYTES_MAX_OF_V1 + 1];
+        for (value, expected) in [(&bytes[1..], false), (&bytes[..], true)] {
+            let put = PutRequest { key: b"k", value, ..PutRequest::default() };
+            let inner = TxnRequest { failure: vec![RequestOp::Put(put)], ..TxnRequest::default() };
+            let outer =
+                TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() };
+            for command in [Command::Put(put), Command::Txn(outer)] {
+                assert_eq!(has_value_beyond_v1(&encoded(&command)), expected);
+                let caller = Caller { name: "ann", revision: 1 };
+                let named = Command::AsUser { caller, command: Box::new(command) };
+                assert_eq!(has_value_beyond_v1(&encoded(&named)), expected);
+            }
+        }
+    }
+}

@@ -1,12 +1,15 @@
-//! Commands that are looked at before they are proposed: in a page file that this process did not
-//! write itself, a page may not be what its parent says.
+//! Verifies the pages that a command will need before it is proposed.
 //!
-//! Invariants: a command whose application would meet a broken page waits until the page is mended
-//! from another member, or is refused where there is none, since once in the log it could not be
-//! applied; a long look is cut into slices; what waits is bounded. A command may overtake one that
-//! is looked at for longer: both are under way at the same time, so either order is one that their
-//! callers have to expect.
-//! Source: storage.md, "Reading through the map" 1 and 4.
+//! An entry that hits a corrupt page cannot be applied, and cannot be taken out of the log either.
+//! So while the scrub has not verified all pages, each command is checked first.
+//!
+//! Invariants:
+//! - A command that would hit a corrupt page waits until the page is repaired, or is refused.
+//! - A long check runs in slices, and the commands that wait are bounded in number and size.
+//! - A command may overtake one whose check takes longer. The two are concurrent, so their clients
+//!   must expect either order.
+//!
+//! Source: docs/design/repair.md.
 
 use std::collections::VecDeque;
 
@@ -14,182 +17,152 @@ use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
 use engine::page::map::{Corruption, PageMap};
-use raft::Term;
 
 use super::pending::Waiter;
+use super::propose::Proposals;
 use crate::call::Unavailable;
-use crate::replica::Replica;
+use crate::replica::context::Context;
 use crate::replica::repair::pages::Need;
 
-/// Commands looked at in slices; more are refused.
-const LOOKS_MAX: usize = 64;
-/// Bytes of them.
-const LOOKS_SIZE_BYTES_MAX: usize = 16 << 20;
-/// Units of engine work that a command's first slice gets, and all others together in a step.
-const LOOK_WORK_UNITS: u32 = 1_000;
+/// The most commands that are checked in slices at a time. Further ones are refused.
+const CHECKS_MAX: usize = 64;
+/// The most bytes of such commands.
+const CHECKS_SIZE_BYTES_MAX: usize = 16 << 20;
+/// The engine work for a command's first slice, and for all later slices of a step together.
+const CHECK_WORK_UNITS: u32 = 1_000;
 
-/// Commands that are not proposed yet.
+/// The commands that are being checked.
 #[derive(Debug, Default)]
-pub(crate) struct LookAhead {
-    /// In turn.
-    looks: VecDeque<Look>,
-    /// Met a broken page, by its number, and wait until it is mended.
-    waiting: Vec<(u64, Look)>,
+pub(super) struct Preflights {
+    /// Served round-robin.
+    running: VecDeque<Check>,
+    /// Each waits for the repair of the page with this number.
+    waiting: Vec<(u64, Check)>,
     size_bytes: usize,
 }
 
 #[derive(Debug)]
-struct Look {
+struct Check {
     command: BytesMut,
     waiter: Waiter,
-    run: Preflight,
+    progress: Preflight,
     deadline_us: u64,
-    /// In which it was begun.
-    term: Term,
+    /// The term in which the check began.
+    term: u64,
 }
 
-impl LookAhead {
-    /// Whether nothing is being looked at.
+impl Preflights {
     pub fn is_empty(&self) -> bool {
-        self.looks.is_empty() && self.waiting.is_empty()
+        self.running.is_empty() && self.waiting.is_empty()
     }
 
-    fn has_room(&self, size_bytes: usize) -> bool {
-        let count = self.looks.len() + self.waiting.len();
-        count == 0 || (count < LOOKS_MAX && self.size_bytes + size_bytes <= LOOKS_SIZE_BYTES_MAX)
+    fn has_capacity(&self, size_bytes: usize) -> bool {
+        let count = self.running.len() + self.waiting.len();
+        count == 0 || (count < CHECKS_MAX && self.size_bytes + size_bytes <= CHECKS_SIZE_BYTES_MAX)
     }
 
-    /// A page was mended: what waits for it goes on.
-    pub fn resume(&mut self, page: u64) {
-        let is_concerned = |waiting: &mut (u64, Look)| waiting.0 == page;
-        self.looks.extend(self.waiting.extract_if(.., is_concerned).map(|(_, look)| look));
-    }
-
-    /// Takes what waited too long for a page, or waits for one that is given up.
-    fn take_refused(&mut self, page: Option<u64>, now_us: u64) -> Vec<Look> {
-        let is_refused = |waiting: &mut (u64, Look)| match page {
-            Some(page) => waiting.0 == page,
-            None => waiting.1.deadline_us <= now_us,
-        };
-        let refused = self.waiting.extract_if(.., is_refused).map(|(_, look)| look);
-        let refused: Vec<Look> = refused.collect();
-        self.size_bytes -= refused.iter().map(|look| look.command.len()).sum::<usize>();
-        refused
-    }
-}
-
-impl<M: PageMap> Replica<M> {
-    /// Proposes a command, once it is known that it can be applied here.
-    #[inline]
-    pub(crate) fn propose_checked(&mut self, command: BytesMut, waiter: Waiter) {
-        if !self.may_have_broken_pages() || self.is_store_away() {
-            // Pages that are being replaced are not to be read.
-            return self.propose_looked_at(command, waiter);
-        }
-        self.look_at(command, waiter);
-    }
-
-    /// The first slice of a look, with which most are over.
-    fn look_at(&mut self, command: BytesMut, waiter: Waiter) {
-        let mut budget = WorkBudget::new(LOOK_WORK_UNITS);
-        let mut run = Preflight::default();
-        match self.engine.preflight_step(&command, &mut run, &mut budget) {
-            Ok(true) => self.propose_looked_at(command, waiter),
-            looked if self.look_ahead.has_room(command.len()) => {
-                let deadline_us = self.now_us + self.request_timeout_us();
-                self.look_ahead.size_bytes += command.len();
-                let term = self.raft.soft_state().term;
-                self.look_again(Look { command, waiter, run, deadline_us, term }, looked.err());
+    /// Runs the first slice of a check, which completes most of them.
+    pub fn begin<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        command: BytesMut,
+        waiter: Waiter,
+    ) -> Result<(), Unavailable> {
+        let mut budget = WorkBudget::new(CHECK_WORK_UNITS);
+        let mut progress = Preflight::default();
+        match cx.engine.preflight_step(&command, &mut progress, &mut budget) {
+            Ok(true) => proposals.propose_within_capacity(cx, command, waiter),
+            checked if self.has_capacity(command.len()) => {
+                let (deadline_us, term) = (cx.request_deadline_us(), cx.term());
+                self.keep(cx, Check { command, waiter, progress, deadline_us, term }, checked.err())
             }
-            Ok(false) => self.on_proposal_lost(waiter, Unavailable::TooManyRequests),
-            Err(corruption) => {
-                let why = self.refusal_of(&corruption);
-                self.on_proposal_lost(waiter, why);
-            }
+            Ok(false) => Err(Unavailable::TooManyRequests),
+            Err(corruption) => Err(cx.refusal_of(&corruption)),
         }
     }
 
-    /// A look that is not over goes on in the next step, or when the page that it met is mended.
-    fn look_again(&mut self, look: Look, met: Option<Corruption>) {
-        match met {
+    /// Keeps an unfinished check for the next step, or until the page that it hit is repaired.
+    fn keep<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        check: Check,
+        hit: Option<Corruption>,
+    ) -> Result<(), Unavailable> {
+        let size_bytes = check.command.len();
+        match hit {
             None => {
-                self.look_ahead.looks.push_back(look);
-                self.needs_step = true;
+                self.running.push_back(check);
+                cx.needs_step = true;
             }
-            Some(corruption) if self.on_broken_page(&corruption, Need::Read) => {
-                self.look_ahead.waiting.push((corruption.page.0, look));
+            Some(corruption) if cx.on_corrupt_page(&corruption, Need::Read) => {
+                self.waiting.push((corruption.page.0, check));
             }
-            Some(corruption) => {
-                self.look_ahead.size_bytes -= look.command.len();
-                let why = self.refusal_of(&corruption);
-                self.on_proposal_lost(look.waiter, why);
-            }
+            Some(corruption) => return Err(cx.refusal_of(&corruption)),
         }
+        self.size_bytes += size_bytes;
+        Ok(())
     }
 
-    /// A broken page could not be mended: what needs it is refused.
-    pub(crate) fn refuse_looks_at(&mut self, page: u64, why: Unavailable) {
-        for look in self.look_ahead.take_refused(Some(page), self.now_us) {
-            self.on_proposal_lost(look.waiter, why);
-        }
-    }
-
-    /// The store is out of service: no command is proposed.
-    pub(crate) fn refuse_all_looks(&mut self, why: Unavailable) {
-        let LookAhead { looks, waiting, .. } = std::mem::take(&mut self.look_ahead);
-        for look in looks.into_iter().chain(waiting.into_iter().map(|(_, look)| look)) {
-            self.on_proposal_lost(look.waiter, why);
-        }
-    }
-
-    /// One more slice for those that wait.
-    pub(crate) fn run_look_ahead(&mut self) {
-        if !self.look_ahead.is_empty() {
-            self.look_on();
-        }
-    }
-
+    /// Gives the unfinished checks one more slice.
     #[cold]
     #[inline(never)]
-    fn look_on(&mut self) {
-        for look in self.look_ahead.take_refused(None, self.now_us) {
-            self.on_proposal_lost(look.waiter, Unavailable::TimedOut);
+    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+        let now_us = cx.now_us;
+        for waiter in self.take_waiting(|_, check| check.deadline_us <= now_us) {
+            proposals.on_lost(cx, waiter, Unavailable::TimedOut);
         }
-        let mut budget = WorkBudget::new(LOOK_WORK_UNITS);
+        let mut budget = WorkBudget::new(CHECK_WORK_UNITS);
         while !budget.is_spent()
-            && let Some(mut look) = self.look_ahead.looks.pop_front()
+            && let Some(mut check) = self.running.pop_front()
         {
-            if look.waiter.is_bound_to_term() && look.term != self.raft.soft_state().term {
-                // Leadership began anew since: so did the lease, which may have been renewed.
-                self.look_ahead.size_bytes -= look.command.len();
-                if let Waiter::Mirror = look.waiter {
-                    self.on_followed(false);
+            self.size_bytes -= check.command.len();
+            let waiter = check.waiter;
+            if waiter.is_bound_to_term() && check.term != cx.term() {
+                // An expiry is dropped silently: the leases were reloaded with the new term, and this
+                // one may have been renewed since.
+                if waiter == Waiter::Mirror {
+                    proposals.on_lost(cx, waiter, Unavailable::LeaderChanged);
                 }
                 continue;
             }
-            if look.deadline_us <= self.now_us {
-                self.look_ahead.size_bytes -= look.command.len();
-                self.on_proposal_lost(look.waiter, Unavailable::TimedOut);
-                continue;
-            }
-            match self.engine.preflight_step(&look.command, &mut look.run, &mut budget) {
-                Ok(true) => {
-                    self.look_ahead.size_bytes -= look.command.len();
-                    self.propose_looked_at(look.command, look.waiter);
+            let result = if check.deadline_us <= now_us {
+                Err(Unavailable::TimedOut)
+            } else {
+                match cx.engine.preflight_step(&check.command, &mut check.progress, &mut budget) {
+                    Ok(true) => proposals.propose_within_capacity(cx, check.command, waiter),
+                    checked => self.keep(cx, check, checked.err()),
                 }
-                looked => self.look_again(look, looked.err()),
+            };
+            if let Err(why) = result {
+                proposals.on_lost(cx, waiter, why);
             }
         }
-        self.needs_step |= !self.look_ahead.looks.is_empty();
+        cx.needs_step |= !self.running.is_empty();
     }
 
-    fn propose_looked_at(&mut self, command: BytesMut, waiter: Waiter) {
-        let is_call = matches!(waiter, Waiter::Call { .. });
-        if is_call && (!self.pending.has_capacity() || self.is_wal_full) {
-            return self.on_proposal_lost(waiter, Unavailable::TooManyRequests);
+    /// Resumes the checks that wait for `page`.
+    pub fn resume(&mut self, page: u64) {
+        let resumed = self.waiting.extract_if(.., |(awaited, _)| *awaited == page);
+        self.running.extend(resumed.map(|(_, check)| check));
+    }
+
+    pub fn take_waiting_for(&mut self, page: u64) -> Vec<Waiter> {
+        self.take_waiting(|awaited, _| awaited == page)
+    }
+
+    pub fn take_all(&mut self) -> Vec<Waiter> {
+        let Preflights { running, waiting, .. } = std::mem::take(self);
+        let waiting = waiting.into_iter().map(|(_, check)| check);
+        running.into_iter().chain(waiting).map(|check| check.waiter).collect()
+    }
+
+    fn take_waiting(&mut self, is_taken: impl Fn(u64, &Check) -> bool) -> Vec<Waiter> {
+        let mut waiters = Vec::new();
+        for (_, check) in self.waiting.extract_if(.., |(page, check)| is_taken(*page, check)) {
+            self.size_bytes -= check.command.len();
+            waiters.push(check.waiter);
         }
-        if let Err(why) = self.propose(command, waiter) {
-            self.on_proposal_lost(waiter, why);
-        }
+        waiters
     }
 }

@@ -1,56 +1,95 @@
-//! The way of a command into the log.
+//! Appends commands to the leader's log, and tracks this member's proposals until they are applied
+//! or lost.
 //!
-//! Invariants: a proposal is made once; what is refused was not appended; the bytes that are
-//! replicated are those that the front laid out, with their proposal id stamped in.
+//! Besides clients' commands, a replica proposes tasks of its own, such as checkpoints and
+//! compaction steps, and alarms. At most one task and one alarm are in flight.
+//!
+//! Invariants:
+//! - A proposal is appended at most once.
+//! - The replicated bytes are those that the session encoded, with the proposal ID filled in.
+//! - A proposal does not overtake one that is held for the next leader.
 
-use api::{AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, RequestOp, TxnRequest};
+use std::collections::VecDeque;
+
+use api::{AlarmAction, AlarmType, Caller, Command, ProposalId, Response};
 use bytes::{Bytes, BytesMut};
+use engine::auth::ROOT;
 use engine::command;
-use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use engine::page::map::PageMap;
-use raft::ProposeError;
+use raft::{EntryKind, ProposeError};
 
-use super::add_gate::{NotInLog, Proposer};
-use super::pending::Waiter;
-use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
-use crate::effect::{Effects, LogLevel};
-use crate::limits::{QUOTA_DEFAULT_BYTES, REQUEST_TIMEOUT_BASE_US};
-use crate::replica::Replica;
-use crate::replica::auth::Identity;
+use super::add_gate::{self, AddGate, NotInLog, Proposer};
+use super::forward::Forwarding;
+use super::pending::{PendingProposals, Waiter};
+use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
+use crate::config::Config;
+use crate::replica::context::Context;
+use crate::replica::membership::change;
 
-/// Refusals that wait for their alarm; more are told at once.
-const REFUSED_MAX: usize = 4096;
+/// This member's proposals. The methods that involve another member are in `forward.rs`.
+#[derive(Debug)]
+pub(crate) struct Proposals {
+    pub(super) pending: PendingProposals,
+    pub(super) forwarding: Forwarding,
+    pub(super) add_gate: AddGate,
+    /// The replica's own proposals that were lost, until the parts that made them are notified.
+    lost: VecDeque<Waiter>,
+    is_task_pending: bool,
+    is_alarm_pending: bool,
+    /// This leader appended a command in the current step.
+    has_appended: bool,
+}
 
-impl<M: PageMap> Replica<M> {
-    pub(crate) fn on_propose(
-        &mut self,
-        origin: Origin,
-        command: BytesMut,
-        class: ProposalClass,
-        identity: &Identity,
-    ) {
-        // Also while the member stops: sessions see to it that nothing new comes, a moment later.
-        if !self.pending.has_capacity() || self.is_wal_full {
-            return self.fail(origin, Unavailable::TooManyRequests);
+impl Proposals {
+    pub fn new(config: &Config, incarnation: u64) -> Proposals {
+        Proposals {
+            pending: PendingProposals::new(config.member_id, incarnation, config.seed),
+            forwarding: Forwarding::default(),
+            add_gate: AddGate::default(),
+            lost: VecDeque::new(),
+            is_task_pending: false,
+            is_alarm_pending: false,
+            has_appended: false,
         }
-        let command = match self.named(command, identity) {
-            Ok(command) => command,
-            Err(reject) => return self.answer(origin, Outcome::Refused(reject)),
-        };
-        if self.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(&command) {
-            return self.fail(origin, Unavailable::ClusterVersionTooOld);
-        }
-        if let ProposalClass::Write { cost_bytes } = class
-            && self.exceeds_quota(cost_bytes)
-        {
-            return self.refuse_for_space(origin);
-        }
-        self.propose_checked(command, Waiter::Call { origin, class });
     }
 
-    /// Proposes an encoded command.
-    pub(crate) fn propose(
+    pub fn begin_step(&mut self) {
+        self.has_appended = false;
+    }
+
+    /// Whether this leader appended a command in the current step, so that a WAL write follows.
+    pub fn has_appended(&self) -> bool {
+        self.has_appended
+    }
+
+    /// The number of proposals that wait to be applied.
+    pub fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Whether another client's proposal may be accepted.
+    #[inline]
+    pub fn has_capacity<M>(&self, cx: &Context<M>) -> bool {
+        self.pending.has_capacity() && !cx.is_wal_full
+    }
+
+    /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
+    /// because the replica bounds its own.
+    pub fn propose_within_capacity<M: PageMap>(
         &mut self,
+        cx: &mut Context<M>,
+        command: BytesMut,
+        waiter: Waiter,
+    ) -> Result<(), Unavailable> {
+        if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(cx) {
+            return Err(Unavailable::TooManyRequests);
+        }
+        self.propose(cx, command, waiter)
+    }
+
+    fn propose<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
         mut command: BytesMut,
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
@@ -59,206 +98,190 @@ impl<M: PageMap> Replica<M> {
         let mut command = command.freeze();
         let may_wait = !waiter.is_bound_to_term();
         if !self.forwarding.is_holding() || !may_wait {
-            match self.append(&mut command) {
+            match self.append(cx, &mut command) {
                 Ok(()) => {
-                    self.insert_pending(waiter, self.raft.soft_state().term.0);
+                    self.pending.insert(waiter, cx.request_deadline_us(), cx.term());
                     return Ok(());
                 }
                 Err(NotInLog::TooEarly) if may_wait => {
-                    if !self.growth.hold(Proposer::Own { counter: id.counter }, command) {
+                    if !self.add_gate.hold(Proposer::Own { counter: id.counter }, command) {
                         return Err(Unavailable::TooManyRequests);
                     }
-                    self.insert_pending(waiter, 0);
+                    self.pending.insert(waiter, cx.request_deadline_us(), 0);
                     return Ok(());
                 }
                 Err(NotInLog::Refused(ProposeError::TooManyUncommitted)) => {
                     return Err(Unavailable::TooManyRequests);
                 }
                 Err(NotInLog::Refused(ProposeError::Change(error))) => {
-                    return Err(self.refusal_of_change(error, &command));
+                    return Err(change::refusal_of_error(&cx.config, error, &command));
                 }
                 Err(NotInLog::TooEarly | NotInLog::Refused(_)) => {}
             }
         }
         if !may_wait {
-            // It is proposed in the leader's own term or not at all.
+            // It is appended in the leader's own term or not at all.
             return Err(Unavailable::NoLeader);
         }
-        if !self.forwarding.has_room(command.len()) {
+        if !self.forwarding.has_capacity(command.len()) {
             return Err(Unavailable::TooManyRequests);
         }
         self.forwarding.hold(id.counter, command);
-        self.insert_pending(waiter, 0);
-        self.needs_step = true;
+        self.pending.insert(waiter, cx.request_deadline_us(), 0);
+        cx.needs_step = true;
         Ok(())
     }
 
-    fn insert_pending(&mut self, waiter: Waiter, term: u64) {
-        let deadline_us = self.now_us + self.request_timeout_us();
-        self.pending.insert(waiter, deadline_us, term);
+    /// Appends to this leader's log. The log takes the bytes on success, and leaves them otherwise.
+    pub(super) fn append<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        command: &mut Bytes,
+    ) -> Result<(), NotInLog> {
+        if command::changes_configuration(command) {
+            return append_change(cx, command.clone());
+        }
+        cx.raft.propose_taking(EntryKind::Command, command)?;
+        self.has_appended = true;
+        Ok(())
     }
 
-    /// Proposes a command of this member's own.
-    pub(crate) fn propose_own(&mut self, command: &Command<'_>, waiter: Waiter) -> bool {
-        self.propose(encoded(command), waiter).is_ok()
+    /// Proposes a command of the replica's own. Returns whether it was accepted.
+    pub fn propose_own<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        command: &Command<'_>,
+        waiter: Waiter,
+    ) -> bool {
+        self.propose(cx, encoded(command), waiter).is_ok()
     }
 
-    /// A proposal will not be answered by its entry any more.
+    pub fn is_task_pending(&self) -> bool {
+        self.is_task_pending
+    }
+
+    /// Proposes a background task. The caller has checked that none is pending.
+    pub fn propose_task<M: PageMap>(&mut self, cx: &mut Context<M>, command: &Command<'_>) {
+        self.is_task_pending = self.propose_own(cx, command, Waiter::Background);
+    }
+
+    /// Proposes an automatic compaction, which does not wait for other tasks.
+    pub fn propose_compaction<M: PageMap>(&mut self, cx: &mut Context<M>, revision: i64) {
+        self.is_task_pending |= self.propose_as_root(cx, Command::Compact { revision });
+    }
+
+    pub fn is_alarm_pending(&self) -> bool {
+        self.is_alarm_pending
+    }
+
+    /// Proposes to raise an alarm, unless a proposal of one is pending.
     #[cold]
-    #[inline(never)]
-    pub(crate) fn on_proposal_lost(&mut self, waiter: Waiter, why: Unavailable) {
-        match waiter {
-            Waiter::Call { origin, class } => {
-                self.figures.on_proposal_failed();
-                if let ProposalClass::Members(MemberChangeKind::Promoted) = class {
-                    self.figures.on_promotion_refused(why);
-                }
-                self.answer(origin, Outcome::Failed(why));
-            }
-            Waiter::Expiry { lease } => self.leases.put_back(lease),
-            Waiter::Renewals { batch } => self.on_renewals_lost(batch),
-            Waiter::LeaseTick => {}
-            Waiter::Mirror => self.on_followed(false),
-            Waiter::Background => {
-                self.background.on_proposal_lost();
-                self.tell_refused();
-            }
+    pub fn propose_alarm<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        member_id: u64,
+        alarm: AlarmType,
+    ) {
+        if !self.is_alarm_pending {
+            let command = Command::Alarm { action: AlarmAction::Activate, member_id, alarm };
+            self.is_alarm_pending = self.propose_as_root(cx, command);
         }
     }
 
-    /// What may be stored; `None` is no bound.
-    pub(crate) fn quota_bytes(&self) -> Option<u64> {
-        match self.config.storage.quota_backend_bytes {
-            0 => Some(QUOTA_DEFAULT_BYTES),
-            quota => u64::try_from(quota).ok(),
-        }
-    }
-
-    /// etcd's 5 s and two election timeouts.
-    pub(crate) fn request_timeout_us(&self) -> u64 {
-        REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us
-    }
-
-    /// What is in use counts, not what is allocated: freed pages are taken again, nobody has to
-    /// defragment first.
-    fn exceeds_quota(&self, cost_bytes: u64) -> bool {
-        let in_use = self.engine.in_use_size_bytes();
-        self.quota_bytes().is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
-    }
-
-    /// The refusal is told once the alarm is up: who was refused finds it there.
-    #[cold]
-    #[inline(never)]
-    fn refuse_for_space(&mut self, origin: Origin) {
-        if self.has_space_alarm() {
-            return self.fail(origin, Unavailable::NoSpace);
-        }
-        self.propose_space_alarm();
-        if self.background.is_alarm_proposed && self.background.refused.len() < REFUSED_MAX {
-            self.background.refused.push(origin);
-        } else {
-            self.fail(origin, Unavailable::NoSpace);
-        }
-    }
-
-    /// A member whose disk is full but for its reserve says so while it still can: from then on no
-    /// member takes in what needs space (storage.md, Pages 7). The alarm stays until somebody
-    /// disarms it, and comes back if that was too early.
-    ///
-    /// So does a member whose quota is used up by writes that other members accepted.
-    pub(crate) fn raise_space_alarm(&mut self) {
-        let is_over_quota = std::mem::take(&mut self.background.has_grown) && self.exceeds_quota(0);
-        if (self.background.is_space_short || is_over_quota) && !self.has_space_alarm() {
-            self.propose_space_alarm();
-        }
-    }
-
-    /// The driver tells how the disk stands.
-    #[cold]
-    #[inline(never)]
-    pub fn on_space_short(&mut self, is_short: bool, fx: &mut Effects) {
-        assert!(is_short != self.background.is_space_short, "told when it changes");
-        self.background.is_space_short = is_short;
-        let (level, message) = match is_short {
-            true => (LogLevel::Warn, "the disk is full: the member lives on its space reserve"),
-            false => (LogLevel::Info, "the disk has room again: the space reserve is whole"),
+    /// Proposes a command that needs a caller while authentication is on.
+    fn propose_as_root<M: PageMap>(&mut self, cx: &mut Context<M>, command: Command<'_>) -> bool {
+        let caller = Caller { name: ROOT, revision: cx.rules().revision() };
+        let command = match cx.rules().is_enabled() {
+            true => Command::AsUser { caller, command: Box::new(command) },
+            false => command,
         };
-        fx.log(level, message.to_string(), Vec::new());
+        self.propose_own(cx, &command, Waiter::Background)
     }
 
-    fn has_space_alarm(&self) -> bool {
-        self.engine.alarms().contains(&(self.config.member_id, AlarmType::NoSpace))
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn propose_space_alarm(&mut self) {
-        if self.background.is_alarm_proposed {
-            return;
+    /// A task or an alarm was applied.
+    pub fn on_task_applied(&mut self, response: &Response) {
+        match response {
+            Response::Alarm { .. } => self.is_alarm_pending = false,
+            // An earlier entry enabled authentication. The response does not say which of the two it was.
+            Response::Rejected { .. } => self.forget_tasks(),
+            _ => self.is_task_pending = false,
         }
-        let (member_id, alarm) = (self.config.member_id, AlarmType::NoSpace);
-        let command = Command::Alarm { action: AlarmAction::Activate, member_id, alarm };
-        self.background.is_alarm_proposed = self.propose_as_root(command);
     }
 
-    /// The alarm is up, or it was not to be had.
+    /// Stops waiting for the pending task and alarm, so that they can be proposed again.
+    pub fn forget_tasks(&mut self) {
+        (self.is_task_pending, self.is_alarm_pending) = (false, false);
+    }
+
+    /// The entry with this ID was applied. Returns its waiter, if this member has one.
+    #[inline]
+    pub fn complete(&mut self, id: ProposalId) -> Option<Waiter> {
+        self.pending.complete(id)
+    }
+
+    /// A proposal will get no response from its entry. A client is failed at once; other waiters
+    /// are returned by [`Proposals::next_lost`].
     #[cold]
     #[inline(never)]
-    pub(crate) fn tell_refused(&mut self) {
-        for origin in std::mem::take(&mut self.background.refused) {
-            self.fail(origin, Unavailable::NoSpace);
+    pub(super) fn on_lost<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        waiter: Waiter,
+        why: Unavailable,
+    ) {
+        if let Waiter::Call { origin, class } = waiter {
+            cx.counters.on_proposal_failed();
+            if let ProposalClass::Members(MemberChangeKind::Promoted) = class {
+                cx.counters.on_promotion_refused(why);
+            }
+            return cx.fail(origin, why);
+        }
+        if waiter == Waiter::Background {
+            self.forget_tasks();
+        }
+        self.lost.push_back(waiter);
+    }
+
+    #[inline]
+    pub fn next_lost(&mut self) -> Option<Waiter> {
+        self.lost.pop_front()
+    }
+
+    pub fn next_deadline_us(&self) -> Option<u64> {
+        self.pending.next_deadline_us()
+    }
+
+    /// Times out the proposals whose deadline is at or before `until_us`.
+    #[cold]
+    #[inline(never)]
+    pub fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>, until_us: u64) {
+        while let Some(waiter) = self.pending.take_overdue(until_us) {
+            // An expiry is in this term's log: it will be applied, or a new leader reloads the leases.
+            // Proposed twice, it could revoke a lease with the same ID that was granted in between.
+            if !matches!(waiter, Waiter::Expiry { .. }) {
+                self.on_lost(cx, waiter, Unavailable::TimedOut);
+            }
         }
     }
 }
 
-/// A command of the replica's own as it is proposed; its id is stamped then.
+#[cold]
+#[inline(never)]
+fn append_change<M: PageMap>(cx: &mut Context<M>, command: Bytes) -> Result<(), NotInLog> {
+    let change = change::configuration_change(&command).expect("the command was decoded before");
+    if cx.is_leader() {
+        change::check_as_leader(cx, &change).map_err(ProposeError::Change)?;
+        if add_gate::is_too_early(cx, &change) {
+            return Err(NotInLog::TooEarly);
+        }
+    }
+    cx.raft.propose_configuration(&change, command)?;
+    Ok(())
+}
+
+/// Encodes a command with an empty proposal ID.
 pub(crate) fn encoded(command: &Command<'_>) -> BytesMut {
     let mut bytes = Vec::new();
     command::encode(command, ProposalId::default(), &mut bytes);
     Bytes::from(bytes).into()
-}
-
-/// Whether an entry may put a value that a member of cluster version 1 cannot store.
-fn has_value_beyond_v1(entry: &[u8]) -> bool {
-    fn in_command(command: &Command<'_>) -> bool {
-        match command {
-            Command::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
-            Command::Txn(txn) => in_txn(txn),
-            Command::AsUser { command, .. } => in_command(command),
-            _ => false,
-        }
-    }
-    fn in_txn(txn: &TxnRequest<'_>) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|op| match op {
-            RequestOp::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
-            RequestOp::Txn(nested) => in_txn(nested),
-            RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
-        })
-    }
-    VALUE_SIZE_BYTES_MAX_OF_V1 < entry.len()
-        && command::decode(entry).is_ok_and(|(_, command)| in_command(&command))
-}
-
-#[cfg(test)]
-mod tests {
-    use api::{Caller, PutRequest};
-
-    use super::*;
-
-    #[test]
-    fn a_value_beyond_version_1_is_found_wherever_it_is() {
-        let bytes = vec![7; VALUE_SIZE_BYTES_MAX_OF_V1 + 1];
-        for (value, expected) in [(&bytes[1..], false), (&bytes[..], true)] {
-            let put = PutRequest { key: b"k", value, ..PutRequest::default() };
-            let inner = TxnRequest { failure: vec![RequestOp::Put(put)], ..TxnRequest::default() };
-            let outer =
-                TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() };
-            for command in [Command::Put(put), Command::Txn(outer)] {
-                assert_eq!(has_value_beyond_v1(&encoded(&command)), expected);
-                let caller = Caller { name: "ann", revision: 1 };
-                let named = Command::AsUser { caller, command: Box::new(command) };
-                assert_eq!(has_value_beyond_v1(&encoded(&named)), expected);
-            }
-        }
-    }
 }

@@ -1,0 +1,337 @@
+//! Applies committed entries to the store, and passes each result to the parts that wait for it:
+//! the proposer, the watches, the leases and the membership.
+//!
+//! Invariants:
+//! - Entries are applied in order, each once. A long entry is applied in slices over several steps.
+//! - An entry's response and events are sent in the step that applies its last slice.
+
+use api::{Reject, Response, ResponseOp, TxnResponse};
+use engine::command;
+use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
+use engine::lease::LeaseChange;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::map::PageMap;
+use raft::{Entry, EntryKind, Index};
+use serde_json::json;
+
+use super::Replica;
+use super::context::Stage;
+use super::membership::members::verify_records;
+use super::write::pending::Waiter;
+use crate::call::{Origin, Outcome, ProposalClass};
+use crate::effect::Effects;
+use crate::limits::SEAL_PAGES_PER_STEP_MAX;
+use crate::metrics::{Metrics, Scalar};
+use crate::wal::ShardWal;
+
+/// Applied entries are dropped from memory this many at a time.
+const LOG_TRIM_STRIDE: u64 = 256;
+
+impl<M: PageMap> Replica<M> {
+    /// Applies what is committed, within the step's budget, unless a WAL write goes first.
+    pub(super) fn apply_committed(
+        &mut self,
+        wal: &ShardWal,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let cx = &mut self.cx;
+        if !cx.store.is_open() {
+            return;
+        }
+        if cx.committed.is_empty() && cx.engine.is_idle() {
+            return cx.disk.observe_apply(false, cx.now_us);
+        }
+        if self.overlap.postpones_apply(cx.committed.len(), wal.is_write_due()) {
+            cx.needs_step = true;
+            return;
+        }
+        self.apply_entries(metrics, fx);
+    }
+
+    #[inline(never)]
+    fn apply_entries(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+        let mut budget = WorkBudget::new(self.cx.work_units_left);
+        let mut prefetched = 0;
+        while self.cx.engine.is_applying() || !self.cx.committed.is_empty() {
+            if !self.cx.store.is_open() {
+                return;
+            }
+            if budget.is_spent() {
+                self.cx.needs_step = true;
+                break;
+            }
+            if self.cx.engine.is_applying() {
+                self.apply_slice(None, &mut budget, metrics, fx);
+                continue;
+            }
+            let cx = &mut self.cx;
+            if !self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics) {
+                break;
+            }
+            let next = &cx.committed.front().expect("checked above").data;
+            if command::is_compaction(next) && self.reads.has_open_txn() {
+                // The transaction is still reading versions that the compaction would remove.
+                break;
+            }
+            if prefetched == 0 {
+                prefetched = cx.engine.prefetch(cx.committed.iter().map(|entry| &entry.data[..]));
+            }
+            prefetched -= 1;
+            let entry = cx.committed.pop_front().expect("checked above");
+            self.apply_entry(&entry, &mut budget, metrics, fx);
+        }
+        let cx = &mut self.cx;
+        cx.work_units_left = budget.units_left();
+        cx.engine.checksum_ahead(SEAL_PAGES_PER_STEP_MAX as usize);
+        if cx.store.is_open() && !cx.engine.is_applying() && cx.committed.is_empty() {
+            // A full interval ends even if no entry follows.
+            self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics);
+        }
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        budget: &mut WorkBudget,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let index = entry.index.0;
+        assert!(index == self.cx.engine.applied_index() + 1, "entries are applied in order");
+        match entry.kind {
+            EntryKind::Command => self.apply_slice(Some(entry), budget, metrics, fx),
+            EntryKind::ConfigChange if !entry.data.is_empty() => {
+                self.apply_slice(Some(entry), budget, metrics, fx);
+                assert!(!self.cx.engine.is_applying(), "a membership change fits in one slice");
+            }
+            EntryKind::Empty | EntryKind::ConfigChange => {
+                self.cx.engine.skip(index, entry.term.0);
+                self.on_applied(index);
+                if entry.kind == EntryKind::Empty {
+                    self.writes.proposals.on_term_begun(&mut self.cx, entry.term);
+                    self.settle_lost_proposals();
+                }
+            }
+        }
+    }
+
+    /// Applies the first slice of `entry`, or the next slice of the entry in progress.
+    fn apply_slice(
+        &mut self,
+        entry: Option<&Entry>,
+        budget: &mut WorkBudget,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let engine = &mut self.cx.engine;
+        let last_applied = engine.applied_index();
+        let applied = match entry {
+            Some(entry) => {
+                self.schedule.on_entry(&entry.data, self.cx.now_us);
+                let events = self.watches.begin_entry();
+                engine.apply(entry.index.0, entry.term.0, &entry.data, budget, events)
+            }
+            None => engine.apply_more(budget, self.watches.entry_events()),
+        };
+        if let Ok(Applied::Done(EntryOutcome { members_changed: true, .. })) = &applied
+            && let Err(corruption) = verify_records(engine)
+        {
+            return self.begin_replay(last_applied, &corruption);
+        }
+        match applied {
+            Ok(Applied::Done(outcome)) => {
+                let is_accepted = is_done(&outcome.response);
+                self.on_entry_done(outcome, metrics, fx);
+                if let Some(entry) = entry
+                    && entry.kind == EntryKind::ConfigChange
+                    && is_accepted
+                {
+                    self.membership.apply_configuration(&mut self.cx, &entry.data, fx);
+                }
+                self.watches.end_entry();
+                self.on_applied(self.cx.engine.applied_index());
+            }
+            Ok(Applied::More) => metrics.add(Scalar::SlowApply, u64::from(entry.is_some())),
+            Err(ApplyError::Corruption(corruption)) => {
+                self.watches.end_entry();
+                self.begin_replay(last_applied, &corruption);
+            }
+            // Skipping the entry would make this store differ from the others.
+            Err(ApplyError::Malformed(malformed)) => panic!(
+                "log entry {} was written by a newer release; upgrade this member: {malformed}",
+                last_applied + 1
+            ),
+            Err(ApplyError::Genesis) => {
+                panic!(
+                    "log entry {} has storage settings that this release lacks",
+                    last_applied + 1
+                )
+            }
+        }
+    }
+
+    fn on_applied(&mut self, index: u64) {
+        let cx = &mut self.cx;
+        cx.raft.applied(Index(index));
+        if cx.stage == Stage::Starting {
+            cx.needs_step = true;
+        }
+        if index.is_multiple_of(LOG_TRIM_STRIDE) {
+            cx.durable.trim_log(&mut cx.raft, index, &cx.config);
+        }
+    }
+
+    fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
+        if outcome.auth_changed {
+            self.auth.on_rules_changed(&mut self.cx, &outcome.response);
+        }
+        count(&outcome.response, metrics);
+        self.writes.quota.on_applied(takes_space(&outcome.response));
+        if outcome.members_changed && is_done(&outcome.response) {
+            self.membership.reload(&mut self.cx);
+        }
+        let cx = &mut self.cx;
+        let is_complete = outcome.events == EventsState::Complete;
+        self.watches.publish(cx, is_complete, outcome.changed_ranges.as_deref());
+        match outcome.lease_change {
+            Some(LeaseChange::Granted(lease)) => {
+                metrics.add(Scalar::LeasesGranted, 1);
+                self.leases.clock.start(lease.id, lease.ttl_s, cx.now_us);
+            }
+            Some(LeaseChange::Revoked(id)) => {
+                metrics.add(Scalar::LeasesRevoked, 1);
+                self.leases.clock.forget(id);
+                cx.needs_step |= self.reads.release_renewals();
+            }
+            None => {}
+        }
+        if let Response::Compact { .. } = outcome.response {
+            self.on_compacted(fx);
+        }
+        match self.writes.proposals.complete(outcome.proposal) {
+            Some(Waiter::Call { origin, class }) => self.respond_to_write(origin, class, outcome),
+            Some(waiter) => self.on_own_applied(waiter, &outcome.response, metrics),
+            None => {}
+        }
+    }
+
+    #[inline]
+    fn respond_to_write(&mut self, origin: Origin, class: ProposalClass, outcome: EntryOutcome) {
+        let cx = &mut self.cx;
+        match class {
+            ProposalClass::Write { .. } | ProposalClass::Other => {}
+            ProposalClass::PhysicalCompaction => {
+                let is_accepted = matches!(outcome.response, Response::Compact { .. });
+                if is_accepted && cx.engine.compact_pending().is_some() {
+                    return self.compaction.hold(cx, origin, outcome.response);
+                }
+            }
+            ProposalClass::Members(kind) => {
+                cx.counters.on_change_applied(kind, &outcome.response);
+                if is_done(&outcome.response) {
+                    let members = cx.members.list().to_vec();
+                    return cx.respond(origin, Outcome::MembersChanged { kind, members });
+                }
+            }
+            ProposalClass::ClusterUpgrade => {
+                return cx.respond(origin, Outcome::Upgraded(cx.engine.cluster_version()));
+            }
+        }
+        self.reads.respond_to_write(cx, origin, outcome);
+    }
+
+    /// A proposal that the replica made for itself was applied.
+    #[inline(never)]
+    fn on_own_applied(&mut self, waiter: Waiter, response: &Response, metrics: &mut Metrics) {
+        let cx = &mut self.cx;
+        match waiter {
+            Waiter::Call { .. } => unreachable!("a client's proposal gets a response"),
+            Waiter::Expiry { lease } => match response {
+                Response::Rejected { reject: Reject::LeaseNotFound, .. } => {
+                    self.leases.clock.forget(lease);
+                }
+                // An alarm forbids it, or authentication was enabled by an earlier entry.
+                Response::Rejected { .. } => self.leases.clock.put_back(lease),
+                _ => metrics.add(Scalar::LeasesExpired, 1),
+            },
+            Waiter::Renewals { batch } => {
+                self.leases.on_renewals_applied(cx, &mut self.reads, batch, metrics);
+            }
+            Waiter::Mirror => self.membership.mirror.on_change_ended(cx, is_done(response)),
+            Waiter::Background => {
+                self.writes.proposals.on_task_applied(response);
+                if let Response::Alarm { .. } | Response::Rejected { .. } = response {
+                    self.writes.quota.fail_refused(cx);
+                }
+                cx.needs_step = true;
+            }
+            Waiter::LeaseTick => {}
+        }
+    }
+
+    /// Notifies the parts whose proposals will not be applied. Call it after anything that can
+    /// lose a proposal.
+    #[inline]
+    pub(super) fn settle_lost_proposals(&mut self) {
+        while let Some(waiter) = self.writes.proposals.next_lost() {
+            self.on_own_lost(waiter);
+        }
+    }
+
+    #[cold]
+    fn on_own_lost(&mut self, waiter: Waiter) {
+        let cx = &mut self.cx;
+        match waiter {
+            Waiter::Call { .. } => unreachable!("a client's proposal is failed at once"),
+            Waiter::Expiry { lease } => self.leases.clock.put_back(lease),
+            Waiter::Renewals { batch } => self.leases.on_renewals_lost(cx, &mut self.reads, batch),
+            Waiter::Mirror => self.membership.mirror.on_change_ended(cx, false),
+            Waiter::Background => self.writes.quota.fail_refused(cx),
+            Waiter::LeaseTick => {}
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn on_compacted(&mut self, fx: &mut Effects) {
+        // The removal of old versions begins in the next step.
+        self.cx.needs_step = true;
+        if self.cx.stage != Stage::Starting {
+            let fields = vec![
+                ("compact-revision", json!(self.cx.engine.compact_revision())),
+                ("current-revision", json!(self.cx.engine.revision())),
+            ];
+            fx.info("compacted the history; old versions are removed in the background", fields);
+        }
+    }
+}
+
+fn is_done(response: &Response) -> bool {
+    matches!(response, Response::Done { .. })
+}
+
+/// Whether an entry was a write of the kind that the quota refuses.
+fn takes_space(response: &Response) -> bool {
+    fn has_put(txn: &TxnResponse) -> bool {
+        txn.responses.iter().any(|op| match op {
+            ResponseOp::Put(_) => true,
+            ResponseOp::Txn(nested) => has_put(nested),
+            ResponseOp::Range(_) | ResponseOp::DeleteRange(_) => false,
+        })
+    }
+    match response {
+        Response::Put(_) | Response::LeaseGrant { .. } => true,
+        Response::Txn(txn) => has_put(txn),
+        _ => false,
+    }
+}
+
+fn count(response: &Response, metrics: &mut Metrics) {
+    match response {
+        Response::Put(_) => metrics.add(Scalar::Puts, 1),
+        Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
+        Response::Txn(_) => metrics.add(Scalar::Txns, 1),
+        _ => {}
+    }
+}

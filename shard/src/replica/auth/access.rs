@@ -1,0 +1,154 @@
+//! Decides whether a caller may make a call, by the users and roles that are applied on this member.
+//!
+//! A read is authorized when it executes, by the state that it reads. A write is authorized when its
+//! entry is applied, by every member alike, so the entry names the caller.
+//!
+//! Invariant: other members, and the replica itself, may do everything.
+
+use std::sync::Arc;
+
+use api::{Access, Caller, Command, Reject, TxnRequest};
+use bytes::{Bytes, BytesMut};
+use engine::auth::Auth;
+use engine::command;
+use engine::page::map::{Corruption, PageMap};
+
+use crate::call::{AuthCall, Call, Credentials};
+use crate::replica::context::Context;
+
+/// The authenticated origin of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Identity {
+    /// Another member, or the replica itself.
+    Member,
+    /// A client without credentials.
+    Anonymous,
+    /// A user, with the auth revision at which it was authenticated.
+    User(Arc<str>, u64),
+}
+
+impl Identity {
+    fn caller(&self) -> Option<Caller<'_>> {
+        match self {
+            Identity::User(name, revision) => Some(Caller { name, revision: *revision }),
+            Identity::Member | Identity::Anonymous => None,
+        }
+    }
+}
+
+/// Adds the caller's name to an encoded command, if authentication is on.
+#[inline]
+pub(crate) fn with_caller<M: PageMap>(
+    cx: &Context<M>,
+    command: BytesMut,
+    identity: &Identity,
+) -> Result<BytesMut, Reject> {
+    if !cx.rules().is_enabled() || *identity == Identity::Member {
+        return Ok(command);
+    }
+    let caller = identity.caller().ok_or(Reject::UserEmpty)?;
+    let mut bytes = Vec::with_capacity(command.len() + caller.name.len() + 16);
+    command::encode_with_caller(&caller, &command, &mut bytes);
+    Ok(Bytes::from(bytes).into())
+}
+
+/// Checks a call against the current rules. Checking a lease reads its keys, and so may hit a
+/// corrupt page.
+pub(crate) fn authorize<M: PageMap>(
+    cx: &Context<M>,
+    identity: &Identity,
+    call: &Call,
+) -> Result<Result<(), Reject>, Corruption> {
+    let (auth, engine) = (cx.rules(), &cx.engine);
+    if !auth.is_enabled()
+        || *identity == Identity::Member
+        || call.properties().credentials != Credentials::Required
+    {
+        return Ok(Ok(()));
+    }
+    let caller = identity.caller();
+    let caller = caller.as_ref();
+    Ok(match call {
+        Call::Range(range) => {
+            let request = range.request();
+            auth.check_range(caller, Access::Read, (request.key, request.range_end))
+        }
+        Call::ReadTxn { command, .. } => auth.check_txn(caller, &txn_of(command)),
+        Call::WatchCreate(watch) => {
+            auth.check_range(caller, Access::Read, (&watch.key, &watch.range_end))
+        }
+        Call::LeaseKeepAlive { id } => engine.check_lease(caller, Access::Write, *id)?,
+        Call::LeaseTimeToLive { id, keys: true } => {
+            engine.check_lease(caller, Access::Read, *id)?
+        }
+        Call::LeaseLeases if auth.check_root(caller).is_err() => {
+            let mut result = auth.check_authenticated(caller);
+            for lease in engine.leases()? {
+                if result.is_err() {
+                    break;
+                }
+                result = engine.check_lease(caller, Access::Read, lease.id)?;
+            }
+            result
+        }
+        Call::Auth(call) => authorize_auth_call(auth, caller, call),
+        Call::Hash
+        | Call::HashKv { .. }
+        | Call::Backup
+        | Call::MemberChange(_)
+        | Call::MoveLeader { .. }
+        | Call::ClusterUpgrade
+        | Call::Defragment
+        | Call::Downgrade(_) => auth.check_root(caller),
+        Call::Propose { .. }
+        | Call::LeaseTimeToLive { keys: false, .. }
+        | Call::LeaseLeases
+        | Call::Status
+        | Call::AlarmList { .. }
+        | Call::MemberList { .. } => auth.check_authenticated(caller),
+        Call::Claimed(_, call) => return authorize(cx, identity, call),
+        Call::Health { .. }
+        | Call::WatchCancel { .. }
+        | Call::WatchProgress { .. }
+        | Call::WatchCredit { .. }
+        | Call::WatchStreamClosed
+        | Call::Abandon
+        | Call::AbandonAll => Ok(()),
+    })
+}
+
+/// A user may read its own record and its own roles. Everything else needs root.
+fn authorize_auth_call(
+    auth: &Auth,
+    caller: Option<&Caller<'_>>,
+    call: &AuthCall,
+) -> Result<(), Reject> {
+    let user = caller.and_then(|caller| auth.users().get(caller.name));
+    match call {
+        AuthCall::Status | AuthCall::Authenticate { .. } | AuthCall::Login { .. } => Ok(()),
+        AuthCall::UserGet { name } if caller.is_some_and(|caller| caller.name == name) => {
+            auth.check_authenticated(caller)
+        }
+        AuthCall::RoleGet { role } if user.is_some_and(|user| user.roles.contains(role)) => Ok(()),
+        AuthCall::UserGet { .. }
+        | AuthCall::RoleGet { .. }
+        | AuthCall::UserList
+        | AuthCall::RoleList
+        | AuthCall::UserAdd { .. }
+        | AuthCall::UserChangePassword { .. } => auth.check_root(caller),
+    }
+}
+
+/// Whether authentication is on and `password_hash` is still the user's.
+pub(super) fn is_current_password(auth: &Auth, name: &str, password_hash: &str) -> bool {
+    let user = auth.users().get(name);
+    auth.is_enabled() && user.is_some_and(|user| user.password_hash == password_hash)
+}
+
+/// Decodes the command of a `Call::ReadTxn`.
+pub(crate) fn txn_of(bytes: &[u8]) -> TxnRequest<'_> {
+    match command::decode(bytes) {
+        Ok((_, Command::Txn(txn))) => txn,
+        _ => unreachable!("a session of this member encoded the transaction"),
+    }
+}

@@ -1,0 +1,179 @@
+//! Paces the page writes of a checkpoint, because the WAL's syncs queue behind them on the disk.
+//!
+//! Invariant: pages are written in small pieces, and all are written before the next interval ends.
+
+use engine::page::checkpoint::CheckpointPlan;
+use engine::page::map::PAGE_SIZE_BYTES;
+use raft::Configuration;
+
+use super::holes::Holes;
+use crate::effect::{Effect, Effects};
+use crate::limits::CHECKPOINT_PAGES_PER_STEP_MAX;
+
+/// All pages are written by the time that this much of the next interval is used.
+const PRESSING_PERMILLE: u64 = 800;
+/// The time between two pieces.
+pub(super) const PIECE_DISTANCE_US: u64 = 2_000;
+/// The usual pace, 16 MB/s. The pages are scattered, so each is a disk request of its own.
+pub(super) const PAGES_PER_MS: u64 = 4;
+/// The pace if something waits for the checkpoint, or no client writes: 64 MB/s.
+pub(super) const PAGES_PER_MS_AWAITED: u64 = 16;
+
+/// A checkpoint that is being written.
+#[derive(Debug)]
+pub(super) struct Flight {
+    pub plan: CheckpointPlan,
+    pub writes_done: usize,
+    pub stage: FlightStage,
+    pub applied_term: u64,
+    /// The Raft configuration at the checkpoint's last entry.
+    pub configuration: Configuration,
+    pub started_us: u64,
+    /// When the last piece was written.
+    pub piece_us: u64,
+    /// The time up to which the pace is used up.
+    pub paced_us: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FlightStage {
+    WritingPages,
+    SyncingPages,
+    /// The pages are durable, but the WAL is not yet durable up to the checkpoint's last entry.
+    WaitingForWal,
+    SyncingMeta,
+}
+
+impl Flight {
+    /// Hands over the next piece when it is due: what `pace` allows, in pages a millisecond, or more where
+    /// the next interval, so far used up, is about to end. True when all pages have left.
+    pub fn write_pages(
+        &mut self,
+        now_us: u64,
+        pace: u64,
+        used_permille: u64,
+        holes: &mut Holes,
+        fx: &mut Effects,
+    ) -> bool {
+        let is_pressing = PRESSING_PERMILLE <= used_permille;
+        let is_early = now_us - self.piece_us < PIECE_DISTANCE_US;
+        if 0 < self.writes_done && is_early && !is_pressing {
+            return false;
+        }
+        // Little at first, and everything in time.
+        let used_permille = used_permille.min(PRESSING_PERMILLE);
+        let due_permille = 1_000 * used_permille.pow(2) / PRESSING_PERMILLE.pow(2);
+        let due = self.plan.writes.len() * due_permille as usize / 1_000;
+        let rests = now_us < self.paced_us;
+        let allowed = if rests { 0 } else { ((now_us - self.paced_us) * pace / 1_000).max(1) };
+        let (mut pages, mut pages_early) = (0, 0);
+        while let Some(write) = self.plan.writes.get(self.writes_done) {
+            let is_late = self.writes_done < due;
+            let pages_max = CHECKPOINT_PAGES_PER_STEP_MAX;
+            if pages_max <= pages || !is_late && allowed <= pages {
+                break;
+            }
+            let count = (write.bytes.len() / PAGE_SIZE_BYTES) as u64;
+            holes.remove(write.first.0, count);
+            fx.push(Effect::PageWrite { first: write.first.0, bytes: write.bytes.clone() });
+            self.writes_done += 1;
+            pages += count;
+            pages_early += if is_late { 0 } else { count };
+        }
+        if 0 < pages {
+            self.piece_us = now_us;
+        }
+        // A long run is one write: what it took beyond its time is waited for behind it.
+        if !rests {
+            self.paced_us = now_us + pages_early.saturating_sub(allowed) * 1_000 / pace;
+        }
+        self.writes_done == self.plan.writes.len()
+    }
+
+    pub fn write_meta(&mut self, fx: &mut Effects) {
+        assert!(self.stage == FlightStage::WaitingForWal);
+        self.stage = FlightStage::SyncingMeta;
+        fx.push(Effect::MetaWrite {
+            interval: self.plan.interval,
+            slot: self.plan.meta_slot.0,
+            bytes: self.plan.meta.clone(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use engine::page::checkpoint::{PageBytes, PageWrite};
+    use engine::page::map::PageNumber;
+
+    use super::*;
+
+    /// Runs of so many pages, each apart from the next.
+    fn flight(runs: u64, run_pages: u64) -> Flight {
+        let page: PageBytes = vec![0; PAGE_SIZE_BYTES].into();
+        let bytes: PageBytes = vec![0; run_pages as usize * PAGE_SIZE_BYTES].into();
+        let first_of = |run| PageNumber(2 + (run_pages + 1) * run);
+        let write = |run| PageWrite { first: first_of(run), bytes: bytes.clone() };
+        let plan = CheckpointPlan {
+            interval: 1,
+            applied_index: 1,
+            page_count: first_of(runs).0,
+            writes: (0..runs).map(write).collect(),
+            meta_slot: PageNumber(1),
+            meta: page.clone(),
+        };
+        Flight {
+            plan,
+            writes_done: 0,
+            stage: FlightStage::WritingPages,
+            applied_term: 1,
+            configuration: Configuration::default(),
+            started_us: 0,
+            piece_us: 0,
+            paced_us: 0,
+        }
+    }
+
+    /// Steps each 100 us while the next interval fills evenly within `interval_us`: the most pages that left
+    /// within `window_us`, and how much of that interval was used up when the last page left.
+    fn write_all(mut flight: Flight, interval_us: u64, window_us: u64) -> (u64, u64) {
+        let mut holes = Holes::default();
+        let (mut largest, mut left) = (0, VecDeque::new());
+        for now_us in (0..).step_by(100) {
+            let mut fx = Effects::default();
+            let used_permille = (now_us * 1_000 / interval_us).min(1_000);
+            let is_done =
+                flight.write_pages(now_us, PAGES_PER_MS, used_permille, &mut holes, &mut fx);
+            let pages = fx.list.iter().map(|effect| match effect {
+                Effect::PageWrite { bytes, .. } => (bytes.len() / PAGE_SIZE_BYTES) as u64,
+                other => panic!("only pages are written: {other:?}"),
+            });
+            left.push_back(pages.sum::<u64>());
+            left.drain(..left.len().saturating_sub((window_us / 100) as usize));
+            largest = largest.max(left.iter().sum());
+            if is_done {
+                return (largest, used_permille);
+            }
+        }
+        unreachable!("the time does not end")
+    }
+
+    #[test]
+    fn pages_leave_in_small_pieces_and_before_the_next_interval_ends() {
+        let small = PAGES_PER_MS * PIECE_DISTANCE_US / 1_000;
+        let lone = 100;
+        let (largest, used_permille) = write_all(flight(4_000, 1), 60_000_000, lone);
+        assert_eq!((largest, used_permille), (small, 16), "nobody writes much");
+        let (largest, used_permille) = write_all(flight(16, 250), 60_000_000, 20_000);
+        assert_eq!((largest, used_permille), (250, 15), "runs take their time");
+        for (runs, pages, window_us, most) in
+            [(4_000, 1, lone, 8 * small), (42, 384, 20_000, 2_048)]
+        {
+            let (largest, used_permille) = write_all(flight(runs, pages), 640_000, window_us);
+            assert!(largest < most, "{largest} pages of runs of {pages}");
+            assert!(used_permille <= PRESSING_PERMILLE, "{used_permille} of the next interval");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Decides when the leader proposes a checkpoint before its interval is full.
+//!
+//! There are two reasons. An idle store is checkpointed so that its dirty pages leave memory, a
+//! restart has nothing to replay, and free space can be released. And small writes, each taking a
+//! block of the WAL, fill the WAL long before they fill an interval.
+
+use api::{AlarmType, Command};
+use engine::command;
+use engine::page::map::PageMap;
+use engine::wal::limits::SEGMENTS_MAX;
+
+use super::Checkpoints;
+use super::space::QUIET_CHECKPOINTS;
+use crate::replica::context::Context;
+use crate::replica::write::propose::Proposals;
+use crate::wal::ShardWal;
+
+/// A store is idle when nothing has changed it for this long.
+const IDLE_US: u64 = 1_000_000;
+/// An idle store gets one checkpoint with its last changes, and then the quiet ones.
+const IDLE_CHECKPOINTS: u32 = QUIET_CHECKPOINTS + 1;
+/// The WAL segments that one interval may fill. Two intervals are kept, and other members' WALs
+/// differ a little.
+const SEGMENTS_PER_INTERVAL_MAX: u64 = SEGMENTS_MAX as u64 / 16;
+/// The limit while a disk is full. Its space reserve holds few segments, and refused writes use
+/// the WAL too.
+const SEGMENTS_PER_INTERVAL_MAX_FULL: u64 = 1;
+
+#[derive(Debug, Default)]
+pub(crate) struct Schedule {
+    /// When an entry last changed the store.
+    active_us: u64,
+    /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
+    idle_checkpoints: u32,
+}
+
+impl Schedule {
+    /// Records an entry that is being applied. Checkpoints and lease time do not count as activity.
+    #[inline]
+    pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
+        if command::is_checkpoint(entry) {
+            self.idle_checkpoints = self.idle_checkpoints.saturating_add(1);
+        } else if !command::is_lease_time(entry) {
+            self.on_activity(now_us);
+        }
+    }
+
+    pub fn on_activity(&mut self, now_us: u64) {
+        *self = Schedule { active_us: now_us, idle_checkpoints: 0 };
+    }
+
+    pub fn is_idle(&self, now_us: u64) -> bool {
+        self.active_us + IDLE_US <= now_us
+    }
+
+    /// Proposes a checkpoint if one is due. Only the settled leader calls this.
+    pub fn run<M: PageMap>(
+        &self,
+        cx: &mut Context<M>,
+        checkpoints: &mut Checkpoints,
+        proposals: &mut Proposals,
+        is_disk_full: bool,
+        wal: &ShardWal,
+    ) {
+        let is_idle = self.idle_checkpoints < IDLE_CHECKPOINTS && self.is_idle(cx.now_us);
+        let is_full = is_disk_full
+            || cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
+        let segments_max =
+            if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
+        let wal_bytes_max = segments_max * cx.config.storage.wal_segment_sizes.other_bytes;
+        let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
+        let is_due = (is_idle || is_wal_long)
+            && !proposals.is_task_pending()
+            && !cx.engine.interval_is_full();
+        if is_due && !checkpoints.is_busy() {
+            proposals.propose_task(cx, &Command::Checkpoint);
+        }
+    }
+}

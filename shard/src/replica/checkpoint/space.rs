@@ -1,0 +1,117 @@
+//! Returns the space of free pages to the file system, by punching holes in the page file.
+//!
+//! It runs when the store is idle, when most of the file is free, and on `etcdctl defrag`.
+//!
+//! Invariant: a page is released only when neither meta page refers to it.
+
+use engine::engine::Engine;
+use engine::page::limits::PUNCH_PAGES_MIN;
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+
+use super::holes::Holes;
+use crate::effect::{Effect, Effects};
+use crate::replica::context::Context;
+
+/// Space is released after this many checkpoints without a change, when neither meta page refers to
+/// the pages that were freed last.
+pub(super) const QUIET_CHECKPOINTS: u32 = 2;
+/// A store that is never idle releases space if this much more is free, and more than is in use.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+/// The most free runs that one step examines.
+const RUNS_PER_STEP_MAX: usize = 256;
+/// Short runs are released this many at a time, with a pause between. Each takes the file system
+/// 0.2 to 0.8 ms, during which no page is written.
+const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
+const SHORT_RUNS_PAUSE_US: u64 = 5_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct FreeSpace {
+    pub(super) holes: Holes,
+    /// The page from which releasing continues, while it runs.
+    next_page: Option<PageNumber>,
+    paused_until_us: u64,
+    /// An operator requested it, so single pages are released too, until an idle store has released all.
+    is_thorough: bool,
+    /// The number of consecutive checkpoints without a change.
+    quiet_checkpoints: u32,
+    /// The free space that was left after the last release, because its runs were too short.
+    unreleased_bytes: u64,
+}
+
+impl FreeSpace {
+    #[inline]
+    pub fn is_releasing(&self) -> bool {
+        self.next_page.is_some()
+    }
+
+    /// Releases all free pages, so that the file takes as much space as the pages in use.
+    pub fn release_all(&mut self) {
+        self.is_thorough = true;
+        self.next_page = Some(PageNumber(0));
+    }
+
+    pub fn stop(&mut self) {
+        self.next_page = None;
+    }
+
+    /// The store went back to a checkpoint with this many pages.
+    pub fn on_truncated(&mut self, page_count: u64) {
+        self.holes.cut(page_count);
+    }
+
+    /// The disk space of the page file. Pages in use count even if they are still in a hole, as
+    /// they are until the next checkpoint.
+    pub fn db_size_bytes<M: PageMap>(&self, engine: &Engine<M>) -> u64 {
+        let holes_bytes = self.holes.pages() * PAGE_SIZE_BYTES as u64;
+        assert!(holes_bytes <= engine.db_size_bytes());
+        (engine.db_size_bytes() - holes_bytes).max(engine.in_use_size_bytes())
+    }
+
+    fn free_size_bytes<M: PageMap>(&self, engine: &Engine<M>) -> u64 {
+        self.db_size_bytes(engine).saturating_sub(engine.in_use_size_bytes())
+    }
+
+    /// A checkpoint is durable. It `is_quiet` if it adds only its own command to the one before.
+    pub(super) fn on_checkpoint<M: PageMap>(&mut self, engine: &Engine<M>, is_quiet: bool) {
+        self.quiet_checkpoints = if is_quiet { self.quiet_checkpoints + 1 } else { 0 };
+        let free_bytes = self.free_size_bytes(engine);
+        let is_mostly_free = engine.in_use_size_bytes() <= free_bytes
+            && self.unreleased_bytes + FREE_BYTES_MIN <= free_bytes;
+        if QUIET_CHECKPOINTS <= self.quiet_checkpoints || is_mostly_free {
+            self.next_page.get_or_insert(PageNumber(0));
+        }
+    }
+
+    /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
+    pub(super) fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+        let Some(mut from) = self.next_page.filter(|_| cx.engine.store().may_end_interval()) else {
+            return;
+        };
+        if cx.now_us < self.paused_until_us {
+            return fx.wake_at(self.paused_until_us);
+        }
+        self.next_page = None;
+        let mut short_runs = 0;
+        let pages_min = if self.is_thorough { 1 } else { u64::from(PUNCH_PAGES_MIN) };
+        for _ in 0..RUNS_PER_STEP_MAX {
+            let Some((first, pages)) = cx.engine.store().release_free_run(from) else {
+                self.unreleased_bytes = self.free_size_bytes(&cx.engine);
+                // The pages that were freed last can be released once the store is idle.
+                self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
+                return;
+            };
+            if pages_min <= pages && !self.holes.has(first.0, pages) {
+                short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
+                fx.push(Effect::PunchHole { first: first.0, pages });
+                self.holes.add(first.0, pages);
+            }
+            from = PageNumber(first.0 + pages);
+            if short_runs == SHORT_RUNS_PER_STEP_MAX {
+                self.paused_until_us = cx.now_us + SHORT_RUNS_PAUSE_US;
+                break;
+            }
+        }
+        self.next_page = Some(from);
+        cx.needs_step = true;
+    }
+}

@@ -1,0 +1,192 @@
+//! Drives compaction on the leader: it proposes automatic compactions, and the steps that remove
+//! compacted versions from the store.
+//!
+//! Invariants:
+//! - Removal changes replicated state, so each step of it is a log entry, one at a time.
+//! - A physical compaction gets its response when the removal is complete, or has stalled.
+
+use std::collections::VecDeque;
+
+use api::{Command, ProposalId, Response};
+use engine::command;
+use engine::engine::CompactMark;
+use engine::page::map::PageMap;
+use serde_json::json;
+
+use super::context::Context;
+use super::repair::pages::Need;
+use super::write::propose::Proposals;
+use crate::call::{Origin, Outcome, Unavailable};
+use crate::config::AutoCompaction;
+use crate::effect::Effects;
+
+/// The interval of compaction by revision: five minutes, as in etcd.
+const REVISION_COMPACTION_US: u64 = 300_000_000;
+/// Periodic compaction samples the revision ten times per retention period, and at least this often.
+const SAMPLE_INTERVAL_US_MAX: u64 = 360_000_000;
+/// Periodic compaction runs at least this often.
+const PERIODIC_COMPACTION_US_MAX: u64 = 3_600_000_000;
+/// The most physical compactions that may wait for their responses.
+const HELD_COMPACTIONS_MAX: usize = 1_024;
+/// The interval between removal steps that need a WAL sync of their own. Thousands of extra syncs
+/// per second would stall the disk for all writers.
+const REMOVAL_INTERVAL_US: u64 = 2_000;
+/// The delay before a removal step is retried while its corrupt page is being repaired.
+const REMOVAL_RETRY_US: u64 = 50_000;
+/// The delay if the page cannot be repaired.
+const REMOVAL_CORRUPT_US: u64 = 10_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    /// When a removal that hit a corrupt page is retried.
+    next_removal_us: u64,
+    /// When the removal continues even if no client's write shares its sync.
+    lone_removal_us: u64,
+    next_auto_us: u64,
+    next_sample_us: u64,
+    /// Times and their revisions. The first is the newest that periodic compaction may reach.
+    samples: VecDeque<(u64, i64)>,
+    /// The responses of physical compactions, which wait for the removal.
+    held: Vec<(Origin, Response)>,
+    /// How far the removal had come when it was last checked for them.
+    held_mark: Option<CompactMark>,
+    /// They fail unless the removal advances before this time.
+    held_deadline_us: u64,
+}
+
+impl Compaction {
+    /// Proposes what is due. Only the settled leader calls this.
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) {
+        if let Some(mark) = cx.engine.compact_pending() {
+            self.remove_compacted(cx, proposals, mark, fx);
+        }
+        if let Some(revision) = self.automatic_revision(cx)
+            && 0 < revision
+            && cx.engine.compact_revision() < revision
+        {
+            proposals.propose_compaction(cx, revision);
+        }
+    }
+
+    /// Proposes the next removal step. It is preflighted, because an entry that hits a corrupt page
+    /// cannot be taken out of the log again.
+    #[inline(never)]
+    fn remove_compacted<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        mark: CompactMark,
+        fx: &mut Effects,
+    ) {
+        if proposals.is_task_pending() || cx.now_us < self.next_removal_us {
+            return;
+        }
+        // A small compaction takes two steps, and its client should not wait between them.
+        let is_second = (mark.main, mark.sub) == (cx.engine.compact_revision(), 0);
+        let may_wait = !is_second && !proposals.has_appended();
+        if may_wait && cx.now_us < self.lone_removal_us {
+            return fx.wake_at(self.lone_removal_us);
+        }
+        let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
+        if cx.scrub.is_some() {
+            let mut entry = Vec::new();
+            command::encode(&step, ProposalId::default(), &mut entry);
+            if let Err(corruption) = cx.engine.preflight(&entry) {
+                let is_repairing = cx.on_corrupt_page(&corruption, Need::Read);
+                let wait_us = if is_repairing { REMOVAL_RETRY_US } else { REMOVAL_CORRUPT_US };
+                self.next_removal_us = cx.now_us + wait_us;
+                if !is_repairing {
+                    let message = "compaction is paused by a corrupt page; see docs/corruption.md";
+                    fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+                }
+                return;
+            }
+        }
+        self.lone_removal_us = cx.now_us + REMOVAL_INTERVAL_US;
+        proposals.propose_task(cx, &step);
+    }
+
+    /// The revision to compact to, if an automatic compaction is due.
+    fn automatic_revision<M: PageMap>(&mut self, cx: &Context<M>) -> Option<i64> {
+        match cx.config.storage.auto_compaction {
+            AutoCompaction::Off => None,
+            _ if cx.now_us < self.next_auto_us => None,
+            AutoCompaction::Revision { retention } => {
+                self.next_auto_us = cx.now_us + REVISION_COMPACTION_US;
+                Some(cx.engine.revision() - retention)
+            }
+            AutoCompaction::Periodic { retention_us } => {
+                let (at_us, revision) = *self.samples.front()?;
+                if cx.now_us < at_us + retention_us {
+                    return None;
+                }
+                self.next_auto_us = cx.now_us + retention_us.min(PERIODIC_COMPACTION_US_MAX);
+                Some(revision)
+            }
+        }
+    }
+
+    /// Records the current revision for periodic compaction. Followers do too, since they may lead.
+    pub fn sample_revision<M: PageMap>(&mut self, cx: &Context<M>) {
+        let AutoCompaction::Periodic { retention_us } = cx.config.storage.auto_compaction else {
+            return;
+        };
+        if cx.now_us < self.next_sample_us {
+            return;
+        }
+        self.next_sample_us =
+            cx.now_us + (retention_us / 10).clamp(1_000_000, SAMPLE_INTERVAL_US_MAX);
+        self.samples.push_back((cx.now_us, cx.engine.revision()));
+        let is_old = |(at_us, _): &(u64, i64)| at_us + retention_us <= cx.now_us;
+        while self.samples.get(1).is_some_and(is_old) {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Holds the response of an applied physical compaction until its versions are removed.
+    #[cold]
+    #[inline(never)]
+    pub fn hold<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, response: Response) {
+        if HELD_COMPACTIONS_MAX <= self.held.len() {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        }
+        self.held.push((origin, response));
+    }
+
+    /// Sends the held responses if the removal is complete. Fails them if it has stalled, at a
+    /// corrupt page or without a quorum.
+    #[inline]
+    pub fn respond_to_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        if !self.held.is_empty() {
+            self.check_removal(cx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn check_removal<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let mark = cx.engine.compact_pending();
+        if self.held_mark != mark {
+            (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
+        }
+        if mark.is_some() && cx.now_us < self.held_deadline_us {
+            return;
+        }
+        for (origin, response) in std::mem::take(&mut self.held) {
+            match mark {
+                None => cx.respond(origin, Outcome::Applied(response)),
+                Some(_) => cx.fail(origin, Unavailable::TimedOut),
+            }
+        }
+        self.held_mark = None;
+    }
+
+    pub fn next_wake_us(&self) -> Option<u64> {
+        (!self.held.is_empty()).then_some(self.held_deadline_us)
+    }
+}

@@ -1,0 +1,392 @@
+//! Routes what reaches a replica from outside to the part that handles it: calls from sessions,
+//! messages from peers and other keyspaces, and the results of password and token jobs.
+//!
+//! Invariants:
+//! - A call is authenticated before it is routed. Reads are authorized when they execute, writes
+//!   when they are applied, and all other calls here.
+//! - The matches over [`Call`] and [`PeerMessage`] are exhaustive, so a new variant does not compile
+//!   until it is routed.
+
+use api::{ClusterVersion, Reject};
+use engine::page::map::PageMap;
+use net::peer::PeerMessage;
+use raft::{Body, CommitNoticeMode, Message, ReplicaId};
+
+use super::auth::Admission;
+use super::auth::access::{Identity, authorize};
+use super::membership::change;
+use super::read::maintenance;
+use super::write::add_gate::PeerProposal;
+use super::write::forward::call_of;
+use super::{Replica, messages, repair};
+use crate::call::{
+    Call, CallResponse, Need, Origin, Outcome, REMOTE_CORE, Unavailable, WatchNoticeKind,
+};
+use crate::effect::Effects;
+use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
+use crate::peers::{PeerEvent, Peers};
+
+impl<M: PageMap> Replica<M> {
+    /// Handles a call. An anonymous write, the most frequent one, skips the general path.
+    #[inline]
+    pub fn on_call(&mut self, origin: Origin, call: Call) {
+        let is_path_clear = !self.membership.removal.is_removed()
+            && !self.auth.has_held_calls()
+            && self.cx.store.outage().is_none();
+        match call {
+            Call::Propose { command, class } if is_path_clear => {
+                self.writes.submit(&mut self.cx, origin, command, class, &Identity::Anonymous);
+            }
+            call => self.on_other_call(origin, call),
+        }
+    }
+
+    #[inline(never)]
+    fn on_other_call(&mut self, origin: Origin, call: Call) {
+        let (claim, call) = call.split_claim();
+        // The peers of a removed member may still need its vote, but its data is out of date.
+        if self.membership.removal.has_stopped_serving(self.cx.now_us) {
+            if call.has_response() {
+                return self.reads.fail(&mut self.cx, origin, &call, Unavailable::Stopped);
+            }
+            if let Call::WatchCreate(_) = call {
+                return self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedStopped);
+            }
+        }
+        let admission = self.auth.admit(&mut self.cx, &self.reads, origin, claim, call);
+        self.on_admission(origin, admission);
+    }
+
+    /// Starts password and token jobs, and resumes the calls that waited for a token.
+    pub(super) fn run_auth(&mut self, fx: &mut Effects) {
+        if self.cx.kept_rules.is_some() && self.cx.store.is_open() {
+            self.cx.kept_rules = None;
+        }
+        if !self.auth.is_idle() {
+            self.resume_held_calls(fx);
+        }
+        self.auth.open_keyspace.check(&mut self.cx, fx);
+    }
+
+    #[inline(never)]
+    fn resume_held_calls(&mut self, fx: &mut Effects) {
+        self.auth.start_jobs(fx);
+        for due in self.auth.take_due(&self.cx) {
+            let origin = due.origin;
+            let admission = self.auth.resume(&mut self.cx, &self.reads, due);
+            self.on_admission(origin, admission);
+        }
+    }
+
+    #[inline]
+    fn on_admission(&mut self, origin: Origin, admission: Admission) {
+        match admission {
+            Admission::Admitted(call, identity) => self.run_call(origin, call, identity),
+            Admission::Held => {}
+            Admission::Refused(call, reject) => self.refuse(origin, &call, reject),
+            Admission::Busy(Call::WatchCreate(_)) => {
+                self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedTooMany);
+            }
+            Admission::Busy(call) => {
+                self.reads.drop_backup(origin, &call);
+                if call.has_response() {
+                    self.cx.fail(origin, Unavailable::TooManyRequests);
+                }
+            }
+        }
+    }
+
+    fn run_call(&mut self, origin: Origin, call: Call, identity: Identity) {
+        let properties = call.properties();
+        if self.cx.store.outage().is_some() && self.intercept_in_outage(origin, &call, &identity) {
+            return;
+        }
+        if properties.need == Need::Response {
+            self.consensus.thrifty.on_read(self.cx.now_us);
+        }
+        if let Some(consistency) = properties.read {
+            let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
+            return self.reads.submit(cx, proposals, origin, (call, identity), consistency);
+        }
+        if properties.need == Need::Write {
+            return self.run_authorized(origin, call, identity);
+        }
+        match authorize(&self.cx, &identity, &call) {
+            Ok(Ok(())) => self.run_authorized(origin, call, identity),
+            Ok(Err(reject)) => self.refuse(origin, &call, reject),
+            Err(corruption) => {
+                let why = self.cx.refusal_of(&corruption);
+                self.reads.fail(&mut self.cx, origin, &call, why);
+            }
+        }
+    }
+
+    /// Runs a call that is not a read.
+    fn run_authorized(&mut self, origin: Origin, call: Call, identity: Identity) {
+        let (cx, writes) = (&mut self.cx, &mut self.writes);
+        match call {
+            Call::Propose { command, class } => {
+                writes.submit(cx, origin, command, class, &identity)
+            }
+            Call::Auth(call) => self.auth.set_password(cx, writes, origin, call, identity),
+            Call::Status => {
+                let status = maintenance::status(cx, &self.checkpoints);
+                cx.respond(origin, status);
+            }
+            Call::Defragment => {
+                self.checkpoints.space.release_all();
+                cx.needs_step = true;
+                cx.respond(origin, Outcome::Done);
+            }
+            Call::Downgrade(Ok(())) => cx.respond(origin, Outcome::NoDowngrade),
+            Call::Downgrade(Err(why)) => cx.fail(origin, why),
+            Call::MemberChange(_) | Call::ClusterUpgrade if cx.config.follows_default() => {
+                cx.fail(origin, Unavailable::NotDefaultKeyspace);
+            }
+            Call::MemberChange(request) => {
+                match change::prepare(cx, &request, self.membership.draw_member_id()) {
+                    Ok((command, class)) => {
+                        writes.submit(cx, origin, command, class, &Identity::Member)
+                    }
+                    Err(why) => cx.fail(origin, why),
+                }
+            }
+            Call::ClusterUpgrade => self.membership.versions.upgrade(cx, writes, origin),
+            Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
+            Call::WatchCreate(create) => self.watches.create(cx, origin, &create),
+            Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
+            Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
+            Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
+            Call::WatchStreamClosed => self.watches.on_stream_closed(origin),
+            Call::Abandon => self.reads.abandon(origin),
+            Call::AbandonAll => self.reads.abandon_connection(origin),
+            Call::Range(_)
+            | Call::ReadTxn { .. }
+            | Call::LeaseKeepAlive { .. }
+            | Call::LeaseTimeToLive { .. }
+            | Call::LeaseLeases
+            | Call::Hash
+            | Call::HashKv { .. }
+            | Call::Backup
+            | Call::AlarmList { .. }
+            | Call::MemberList { .. }
+            | Call::Health { .. } => unreachable!("{call:?} is a read, and goes to the read queue"),
+            Call::Claimed(..) => unreachable!("the claim was split off"),
+        }
+    }
+
+    /// During an outage, serves the calls that explain it and fails those that need the store.
+    /// Returns false for a call that can be handled as usual.
+    #[cold]
+    #[inline(never)]
+    fn intercept_in_outage(&mut self, origin: Origin, call: &Call, identity: &Identity) -> bool {
+        let cx = &mut self.cx;
+        let why = cx.store.outage().expect("the caller checked").refusal();
+        // Failing is the safe default for a new call, so this match has a wildcard.
+        let outcome = match call {
+            Call::Status => return false,
+            Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
+            Call::MemberList { serializable: true } => maintenance::member_list(cx),
+            Call::WatchCreate(_) => {
+                self.watches.refuse(cx, origin, WatchNoticeKind::RefusedStopped);
+                return true;
+            }
+            _ if !call.has_response() => return false,
+            _ => {
+                self.reads.fail(cx, origin, call, why);
+                return true;
+            }
+        };
+        match authorize(cx, identity, call) {
+            Ok(Ok(())) => cx.respond(origin, outcome),
+            Ok(Err(reject)) => self.refuse(origin, call, reject),
+            Err(_) => cx.fail(origin, why),
+        }
+        true
+    }
+
+    /// Refuses a call whose caller is not authenticated or not authorized.
+    fn refuse(&mut self, origin: Origin, call: &Call, reject: Reject) {
+        self.reads.drop_backup(origin, call);
+        if let Call::WatchCreate(_) = call {
+            self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedAuth(reject));
+        } else if call.has_response() {
+            self.cx.respond(origin, Outcome::Refused(reject));
+        }
+    }
+
+    /// A password job has finished.
+    pub fn on_password(&mut self, number: u64, outcome: PasswordOutcome) {
+        self.auth.on_password(&mut self.cx, &mut self.writes, number, outcome);
+    }
+
+    /// A token job has finished.
+    pub fn on_token(&mut self, number: u64, outcome: TokenOutcome) {
+        self.auth.on_token(&mut self.cx, number, outcome);
+    }
+
+    /// The disk has become full, or has space again.
+    pub fn on_disk_space(&mut self, is_low: bool, fx: &mut Effects) {
+        self.writes.quota.on_disk_space(is_low, fx);
+    }
+
+    /// The default keyspace's members or cluster version may have changed.
+    pub fn on_default_changed(&mut self, is_removed: bool, cluster_version: ClusterVersion) {
+        assert!(self.cx.config.follows_default());
+        self.membership.versions.on_default_version(cluster_version);
+        self.membership.mirror.on_default_changed(is_removed, self.cx.now_us);
+        self.cx.needs_step = true;
+    }
+
+    /// The default keyspace turned authentication on or off.
+    pub fn on_default_auth(&mut self, is_enabled: bool) {
+        self.auth.open_keyspace.on_default_auth(is_enabled);
+    }
+
+    /// The default keyspace responded to this replica's request for its members.
+    #[cold]
+    pub fn on_default_response(&mut self, response: &CallResponse, peers: &Peers) {
+        let (writes, checkpoints) = (&mut self.writes, &mut self.checkpoints);
+        self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response, peers);
+    }
+
+    /// The keyspace on `core` reported which members hold its data.
+    pub fn on_keyspace_members(&mut self, core: CoreId, ids: Vec<u64>) {
+        assert!(!self.cx.config.follows_default());
+        self.cx.members.set_keyspace_holders(core, ids);
+    }
+
+    /// A peer sent a message, or its connection changed.
+    #[inline(never)]
+    pub fn on_peer_event(&mut self, event: PeerEvent, peers: &mut Peers, fx: &mut Effects) {
+        let (cx, rollback) = (&mut self.cx, &mut self.consensus.rollback);
+        match event {
+            PeerEvent::Message { member, connection, message } => {
+                self.on_peer_message(member, connection, message, peers, fx);
+            }
+            PeerEvent::Witnessed { member, watermark } => {
+                rollback.on_witnessed(member, watermark, &mut cx.raft, fx);
+            }
+            PeerEvent::DataDirectoryMismatch { member } => {
+                messages::on_directory_mismatch(cx, rollback, member, fx);
+            }
+            PeerEvent::Opened { member, cluster_version_max } => {
+                self.membership.versions.on_opened(member, cluster_version_max);
+                rollback.on_opened(member);
+                cx.members.on_connected(member, cx.now_us);
+                self.comparison.on_connected(cx.config.member_id, member, peers);
+            }
+            PeerEvent::Closed { member } => {
+                cx.members.on_disconnected(member);
+                self.membership.versions.on_closed(member);
+                rollback.on_closed(member, &mut cx.raft);
+                cx.raft.report_closed(ReplicaId(member));
+                self.writes.proposals.on_peer_closed(member);
+                self.consensus.thrifty.on_peer_closed(member);
+                cx.raft.set_commit_notice_mode(ReplicaId(member), CommitNoticeMode::Immediate);
+            }
+            PeerEvent::Removed => self.membership.removal.on_confirmed(cx, fx),
+            PeerEvent::Gone { member } => cx.raft.peer_unreachable_hint(ReplicaId(member)),
+            PeerEvent::SnapshotLinkOpened { member, connection } => {
+                self.receiver.on_opened(cx, member, connection, peers, fx);
+            }
+            PeerEvent::SnapshotLinkClosed { member, connection } => {
+                if self.receiver.is_own(member, connection) {
+                    self.receiver.on_closed(cx, peers, fx);
+                } else {
+                    self.sender.on_closed(member, connection, cx.now_us);
+                }
+            }
+        }
+    }
+
+    fn on_peer_message(
+        &mut self,
+        member: u64,
+        connection: ConnectionId,
+        message: PeerMessage,
+        peers: &mut Peers,
+        fx: &mut Effects,
+    ) {
+        let (cx, rollback) = (&mut self.cx, &mut self.consensus.rollback);
+        let proposals = &mut self.writes.proposals;
+        match message {
+            PeerMessage::Raft(_)
+            | PeerMessage::RecoveryRequest
+            | PeerMessage::RecoveryReport(_)
+                if cx.is_out_of_raft() => {}
+            // An offer of a snapshot that is already committed here goes to Raft, which declines it.
+            PeerMessage::Raft(Message { from, body: Body::Snapshot { snapshot }, .. })
+                if cx.raft.commit() < snapshot.last.index =>
+            {
+                self.receiver.on_offer(cx, from.0, &snapshot);
+            }
+            PeerMessage::Raft(message) => {
+                if let Body::HeartbeatResponse { round, .. } = message.body {
+                    peers.on_heartbeat_response(member, round);
+                }
+                messages::receive(cx, rollback, message, fx);
+            }
+            PeerMessage::CommitNoticeMode { mode } => {
+                cx.raft.set_commit_notice_mode(ReplicaId(member), mode);
+            }
+            PeerMessage::Watermark(watermark) => {
+                rollback.on_watermark(member, watermark, &mut cx.raft);
+                peers.on_watermark(member, watermark);
+            }
+            PeerMessage::RecoveryRequest => {
+                let report = Box::new(cx.raft.recovery_report(ReplicaId(member)));
+                // The member repeats its request if the report is lost.
+                let _ = peers.send_on(connection, &PeerMessage::RecoveryReport(report));
+            }
+            PeerMessage::RecoveryReport(report) => {
+                cx.raft.on_recovery_report(ReplicaId(member), *report);
+            }
+            PeerMessage::Propose { sequence, term, command } => {
+                let proposal = PeerProposal { member, connection, sequence, term };
+                proposals.on_peer_proposal(cx, proposal, command, peers);
+            }
+            PeerMessage::NotAppended { sequence, reason } => {
+                proposals.on_not_appended(cx, member, sequence, reason);
+                self.settle_lost_proposals();
+            }
+            PeerMessage::LeaderRequest { sequence, request } => {
+                let origin = Origin { core: REMOTE_CORE, connection, stream: sequence };
+                if cx.is_leader() {
+                    self.run_call(origin, call_of(request), Identity::Member);
+                } else {
+                    cx.fail(origin, Unavailable::NotLeader);
+                }
+            }
+            PeerMessage::LeaderResponse { sequence, response } => {
+                proposals.on_leader_response(cx, sequence, response);
+            }
+            PeerMessage::MetaRequest => {
+                self.sender.on_meta_request(cx, member, connection, peers, fx)
+            }
+            PeerMessage::Meta { last, configuration, meta } => {
+                let offered = raft::Snapshot { last, configuration };
+                self.receiver.on_meta(cx, connection, offered, &meta, peers, fx);
+            }
+            PeerMessage::PageRequest { sequence, pages } => {
+                let request = super::snapshot::send::Request { connection, sequence, pages };
+                self.sender.on_page_request(cx, member, request, peers, fx);
+            }
+            PeerMessage::Pages { sequence, pages } if self.receiver.has(connection) => {
+                self.receiver.on_pages(cx, connection, sequence, &pages, peers, fx);
+            }
+            PeerMessage::Pages { sequence, pages } => {
+                cx.page_repair.on_response(member, sequence, &pages);
+            }
+            PeerMessage::EntriesRequest { sequence, first, last } => {
+                self.consensus.entry_server.respond(cx, connection, sequence, [first, last], peers);
+            }
+            PeerMessage::Entries { sequence, entries } => {
+                repair::log::on_entries(cx, member, sequence, entries);
+            }
+            PeerMessage::Checkpoint { last, checksum } => {
+                self.comparison.on_checkpoint(cx, member, last, checksum, fx);
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Publishes a replica's gauges. They are sampled on a timer, because most steps change them.
+
+use api::ClusterVersion;
+use engine::page::map::PageMap;
+
+use super::checkpoint::Checkpoints;
+use super::context::Context;
+use super::write::quota::quota_bytes;
+use crate::metrics::{Metrics, Scalar};
+
+const INTERVAL_US: u64 = 20_000;
+
+#[inline(never)]
+pub(super) fn publish<M: PageMap>(
+    cx: &mut Context<M>,
+    checkpoints: &Checkpoints,
+    pending_proposals: usize,
+    is_recovering: bool,
+    metrics: &mut Metrics,
+) {
+    cx.next_gauges_us = cx.now_us + INTERVAL_US;
+    let engine = &cx.engine;
+    metrics.set(Scalar::HasLeader, cx.leader().is_some().into());
+    metrics.set(Scalar::IsLeader, cx.is_leader().into());
+    metrics.set(Scalar::IsLearner, cx.members.is_learner().into());
+    metrics.set(Scalar::ClusterVersion, engine.cluster_version().number().into());
+    metrics.set(Scalar::ClusterVersionMax, ClusterVersion::NEWEST.number().into());
+    metrics.set(Scalar::RollbackRecovery, is_recovering.into());
+    metrics.set(Scalar::SnapshotApplying, cx.store.is_installing().into());
+    metrics.set(Scalar::StoreCorrupt, cx.is_store_corrupt().into());
+    metrics.set(Scalar::ProposalsCommitted, cx.raft.commit().0);
+    metrics.set(Scalar::ProposalsApplied, engine.applied_index());
+    metrics.set(Scalar::ProposalsPending, pending_proposals as u64);
+    metrics.set(Scalar::Revision, engine.revision() as u64);
+    metrics.set(Scalar::CompactRevision, engine.compact_revision().max(0) as u64);
+    metrics.set(Scalar::AuthRevision, engine.auth().revision());
+    metrics.set(Scalar::Keys, engine.keys_count());
+    metrics.set(Scalar::DbSize, checkpoints.space.db_size_bytes(engine));
+    metrics.set(Scalar::DbSizeInUse, engine.in_use_size_bytes());
+    metrics.set(Scalar::QuotaBytes, quota_bytes(&cx.config).unwrap_or(u64::MAX));
+}

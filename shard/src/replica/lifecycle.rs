@@ -1,0 +1,339 @@
+//! Moves a replica's store between the states in `store_state.rs`, and updates the parts that each
+//! transition affects.
+//!
+//! The steps of each state are in `repair/` and `snapshot/`. This file has what crosses parts: an
+//! outage fails the waiting requests, and a new store resets the watches, leases and tokens.
+//!
+//! Invariant: data that cannot be verified is never served, and never the basis of a vote.
+//!
+//! Source: docs/design/repair.md.
+
+use engine::engine::OpenError;
+use engine::page::map::{Corruption, PageMap};
+use raft::{ReadyNumber, Snapshot};
+use serde_json::json;
+
+use super::Replica;
+use super::checkpoint::Checkpoints;
+use super::checkpoint::durable::Durable;
+use super::repair::alarm::CorruptPages;
+use super::repair::opening::{self, reopen};
+use super::repair::outage::{self, Cause};
+use super::repair::replay::{self, Replayed};
+use super::repair::{pages, reseed};
+use super::snapshot::install::{self, Installed};
+use super::store_state::StoreState;
+use crate::call::Unavailable;
+use crate::effect::{Effect, Effects};
+use crate::input::Input;
+use crate::metrics::Metrics;
+use crate::peers::Peers;
+use crate::wal::ShardWal;
+
+impl<M: PageMap> Replica<M> {
+    /// An operation on the page file or the staging file has completed.
+    #[inline(never)]
+    pub fn on_page_input(
+        &mut self,
+        input: &Input,
+        wal: &mut ShardWal,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let cx = &mut self.cx;
+        match (input, &mut cx.store) {
+            (Input::PagesSynced { interval }, _) => {
+                self.checkpoints.on_pages_synced(*interval, wal, fx)
+            }
+            (Input::MetaSynced { interval }, StoreState::Installing(..)) => {
+                self.on_install_durable(*interval, wal, fx);
+            }
+            (Input::MetaSynced { interval }, _) => {
+                self.checkpoints.on_meta_synced(cx, *interval, wal, metrics);
+            }
+            (Input::StagingSynced { number }, _) => self.receiver.on_synced(*number, cx.now_us),
+            (Input::StagingOutOfSpace { number }, _) => self.receiver.on_out_of_space(*number),
+            (Input::PagesInstalled, StoreState::Installing(install, _)) => install.on_copied(fx),
+            (Input::PagesInstalled, _) => {
+                let repaired = cx.page_repair.on_written(metrics, fx);
+                cx.needs_step = true;
+                self.resume_waiting_for(repaired);
+            }
+            _ => unreachable!("the shard passes on page completions only"),
+        }
+    }
+
+    /// Advances the repair of pages, and whichever state keeps the store unavailable.
+    pub(super) fn run_repairs(
+        &mut self,
+        peers: &mut Peers,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        if self.cx.page_repair.has_work() {
+            self.repair_pages(peers, metrics, fx);
+        }
+        if !self.cx.store.is_open() {
+            self.restore_store(metrics, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn repair_pages(&mut self, peers: &mut Peers, metrics: &mut Metrics, fx: &mut Effects) {
+        let Some(overdue) = pages::give_up_overdue(&mut self.cx, metrics, fx) else { return };
+        let cx = &mut self.cx;
+        if !overdue.needed.is_empty() {
+            self.receiver.request_store(cx);
+        }
+        // Applying goes on waiting for these pages, but clients do not.
+        for page in overdue.needed {
+            self.reads.fail_waiting_for(cx, page, Unavailable::TimedOut);
+        }
+        for (page, why) in overdue.given_up {
+            self.reads.fail_waiting_for(&mut self.cx, page, why);
+            self.writes.fail_waiting_for(&mut self.cx, page, why);
+            self.settle_lost_proposals();
+        }
+        pages::fetch_and_write(&mut self.cx, &mut self.receiver, peers, fx);
+    }
+
+    fn resume_waiting_for(&mut self, pages: Vec<u64>) {
+        for page in pages {
+            self.reads.resume(page);
+            self.writes.resume(page);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn restore_store(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+        if opening::run(&mut self.cx, &mut self.receiver, fx) {
+            self.checkpoints = Checkpoints::default();
+            self.membership.reload(&mut self.cx);
+            self.watches.reset(&self.cx);
+        }
+        match replay::run(&mut self.cx, &mut self.checkpoints, fx) {
+            Ok(replayed) => self.on_replayed(replayed, fx),
+            Err(corruption) => self.abandon_corrupt_store(&corruption),
+        }
+        outage::run(&mut self.cx, &mut self.writes.proposals, &mut self.receiver, metrics, fx);
+    }
+
+    /// Applying the entry after `last_applied` hit a corrupt page.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn begin_replay(&mut self, last_applied: u64, corruption: &Corruption) {
+        if !replay::begin(&mut self.cx, last_applied, corruption) {
+            self.abandon_corrupt_store(corruption);
+        }
+    }
+
+    fn on_replayed(&mut self, replayed: Replayed, fx: &mut Effects) {
+        if replayed == Replayed::NewStore {
+            self.on_store_replaced();
+            self.membership.check_removed(&mut self.cx, fx);
+        }
+    }
+
+    /// Loads the lease deadlines from the store.
+    pub(super) fn restart_leases(&mut self) {
+        if let Err(corruption) = self.leases.restart(&mut self.cx) {
+            self.abandon_corrupt_store(&corruption);
+        }
+    }
+
+    /// The store needs a corrupt page, and cannot wait for its repair.
+    #[cold]
+    #[inline(never)]
+    fn abandon_corrupt_store(&mut self, corruption: &Corruption) {
+        if self.cx.has_peers() {
+            return self.begin_outage(Cause::Unreplayable(*corruption));
+        }
+        self.cx.on_page_lost_alone(corruption);
+        self.begin_outage(Cause::Halted(*corruption));
+    }
+
+    /// The store differs from that of `majority`.
+    pub(super) fn abandon_diverged_store(&mut self, majority: Vec<u64>) {
+        self.begin_outage(Cause::Diverged(majority));
+    }
+
+    fn begin_outage(&mut self, cause: Cause) {
+        let why = outage::begin(&mut self.cx, cause);
+        self.writes.fail_all(&mut self.cx, why);
+        self.settle_lost_proposals();
+        self.reads.fail_all(&mut self.cx, why);
+        self.watches.cancel_all(&mut self.cx);
+    }
+
+    /// Advances the snapshot that this member is fetching, and installs it when it is staged.
+    pub(super) fn run_receiver(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+        if !self.receiver.is_idle() {
+            self.receive_snapshot(wal, peers, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn receive_snapshot(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+        let (cx, receiver) = (&mut self.cx, &mut self.receiver);
+        let Some(staged) = receiver.run(cx, &mut self.checkpoints, peers, fx) else { return };
+        assert!(
+            !self.checkpoints.is_under_way(),
+            "no checkpoint begins while a snapshot is fetched"
+        );
+        if cx.is_out_of_raft() {
+            reseed::begin(cx, receiver, wal);
+        } else if staged.replaces_store && staged.last.index <= cx.raft.commit().0 {
+            install::begin_keeping_log(cx, receiver, wal);
+        } else {
+            receiver.offer_to_raft(cx);
+        }
+    }
+
+    /// Raft replaced its log with the staged snapshot. Returns the WAL record that says so.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn begin_install(
+        &mut self,
+        snapshot: &Snapshot,
+        number: ReadyNumber,
+    ) -> engine::wal::record::Install {
+        assert!(
+            !self.checkpoints.is_under_way(),
+            "no checkpoint begins while a snapshot is fetched"
+        );
+        self.watches.end_entry();
+        install::begin_replacing_log(&mut self.cx, &mut self.receiver, snapshot, number)
+    }
+
+    pub(super) fn run_snapshots(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
+        if self.receiver.holds_pages() {
+            self.receiver.drop_if_obsolete(&mut self.cx, peers, fx);
+        }
+        if let StoreState::Installing(install, _) = &mut self.cx.store {
+            install.run(wal, fx);
+        }
+        self.sender.run(&mut self.cx, &self.checkpoints, peers, fx);
+    }
+
+    /// The snapshot's meta page is durable, so the store continues from the snapshot.
+    fn on_install_durable(&mut self, interval: u64, wal: &mut ShardWal, fx: &mut Effects) {
+        let cx = &mut self.cx;
+        let mut install = cx.store.take_install();
+        let corruption = match reopen(&mut cx.engine, &install.durable_meta(interval)) {
+            Ok(()) => None,
+            // Copying again does not restore a page that was kept rather than received.
+            Err(OpenError::Corruption(page)) if !install.may_copy_again() => Some(page),
+            Err(error) => {
+                cx.needs_step |= install.copy_again(&error, fx);
+                return cx.store.begin_install(install);
+            }
+        };
+        let installed = install.finish();
+        let index = installed.manifest.last.index;
+        self.forget_old_store(fx);
+        if self.cx.is_out_of_raft() {
+            self.continue_start(&installed, corruption, wal, fx);
+        } else if installed.keeps_log {
+            self.continue_with_own_log(installed, corruption.is_none(), wal, fx);
+        } else {
+            self.continue_after_snapshot(installed, corruption.is_none(), wal);
+        }
+        let cx = &mut self.cx;
+        cx.disk.report(&mut cx.raft, corruption.is_some());
+        cx.needs_step = true;
+        if let Some(corruption) = corruption {
+            let message =
+                "the installed snapshot has a corrupt page; repairing it from other members";
+            return fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+        }
+        let fields = vec![("index", json!(index)), ("revision", json!(cx.engine.revision()))];
+        fx.info("installed a snapshot", fields);
+        self.membership.check_removed(cx, fx);
+    }
+
+    /// Drops everything that described the store that a snapshot has replaced.
+    fn forget_old_store(&mut self, fx: &mut Effects) {
+        let cx = &mut self.cx;
+        self.auth.forget_tokens();
+        self.writes.proposals.on_store_replaced();
+        fx.push(Effect::StagingDiscard);
+        self.receiver.on_staging_discarded();
+        self.comparison.on_store_replaced(cx.config.member_id);
+        self.checkpoints = Checkpoints::default();
+        cx.counters.on_receive_installed(cx.now_us);
+        cx.scrub = Some(Box::default());
+        cx.corrupt_pages = CorruptPages::default();
+        cx.store = match std::mem::take(&mut cx.store) {
+            StoreState::Outage(_, replay) => StoreState::Replaying(replay),
+            state => state,
+        };
+        let obsolete = cx.page_repair.clear();
+        self.resume_waiting_for(obsolete);
+    }
+
+    /// The snapshot completes a start that lacked pages or entries.
+    fn continue_start(
+        &mut self,
+        installed: &Installed,
+        corruption: Option<Corruption>,
+        wal: &mut ShardWal,
+        fx: &mut Effects,
+    ) {
+        let manifest = &installed.manifest;
+        let Some(kept) = reseed::finish(&mut self.cx, manifest, corruption, wal, fx) else {
+            return;
+        };
+        self.on_store_replaced();
+        let fields = vec![("index", json!(manifest.last.index)), ("entries-kept", json!(kept))];
+        fx.warn("re-seeded this member from another member's snapshot; check this disk", fields);
+    }
+
+    /// The snapshot replaced pages that could not be repaired. The log is intact and contains it.
+    fn continue_with_own_log(
+        &mut self,
+        Installed { manifest, snapshot, .. }: Installed,
+        is_open: bool,
+        wal: &mut ShardWal,
+        fx: &mut Effects,
+    ) {
+        // The other meta page refers to pages that were overwritten, so a restart must not choose it.
+        wal.on_checkpoint(manifest.last);
+        self.cx.durable.replace(manifest.last, snapshot.configuration.clone(), manifest.meta_page);
+        let replayed = replay::continue_from_snapshot(&mut self.cx, &snapshot, is_open, fx);
+        self.on_replayed(replayed, fx);
+        self.cx.raft.checkpointed(snapshot);
+    }
+
+    /// The snapshot replaced both the store and the log of a follower that had fallen behind.
+    fn continue_after_snapshot(
+        &mut self,
+        Installed { manifest, snapshot, .. }: Installed,
+        is_open: bool,
+        wal: &mut ShardWal,
+    ) {
+        let (cx, last) = (&mut self.cx, manifest.last);
+        wal.append_installed();
+        assert!(cx.durable.last().index < last.index);
+        cx.durable =
+            Durable::new(last, last.index, Some(manifest.meta_page), snapshot.configuration);
+        if is_open {
+            cx.store = StoreState::Open;
+            cx.disk.observe_apply(false, cx.now_us);
+            self.on_store_replaced();
+        } else {
+            replay::open_after_repair(cx, last.index);
+        }
+    }
+
+    /// The store has jumped ahead of the entries that were applied here one by one.
+    fn on_store_replaced(&mut self) {
+        self.membership.reload(&mut self.cx);
+        self.watches.reset(&self.cx);
+        self.restart_leases();
+        // This member's proposals may be in the snapshot. They get no response, and time out.
+        self.writes.proposals.forget_tasks();
+    }
+}

@@ -1,0 +1,99 @@
+//! Proposes the entries that must be applied before a member serves: a new group's storage settings,
+//! cluster version and initial members, and then this member's name and client URLs.
+//!
+//! Invariant: the entries are proposed one at a time, each after the previous one is applied.
+
+use api::{Command, Member};
+use engine::page::map::PageMap;
+
+use super::cluster_version::Versions;
+use crate::bootstrap;
+use crate::config::{InitialMember, MemberOrigin};
+use crate::replica::context::Context;
+use crate::replica::write::propose::Proposals;
+
+/// How far a start has come.
+pub(crate) enum Progress {
+    Waiting,
+    /// This member was removed from the cluster.
+    Removed,
+    /// The member list has this member's current name and URLs.
+    Published,
+}
+
+/// Proposes the next entry that the start needs. `is_recovering` is the rollback guard's state.
+pub(crate) fn advance<M: PageMap>(
+    cx: &mut Context<M>,
+    proposals: &mut Proposals,
+    versions: &Versions,
+    is_recovering: bool,
+) -> Progress {
+    if cx.members.is_forcing {
+        return Progress::Waiting;
+    }
+    if cx.members.was_removed(cx.config.member_id) {
+        return Progress::Removed;
+    }
+    if is_recovering
+        || cx.leader().is_none()
+        || proposals.is_task_pending()
+        || !cx.committed.is_empty()
+    {
+        return Progress::Waiting;
+    }
+    if cx.engine.genesis().is_none() || cx.members.list().is_empty() {
+        if cx.is_leader() && cx.has_applied_own_term() {
+            propose_first_entry(cx, proposals, versions);
+        }
+        return Progress::Waiting;
+    }
+    let config = &cx.config;
+    // An added member that is not on its own list has not caught up with its addition yet.
+    let Some(own) = cx.members.list().iter().find(|member| member.id == config.member_id) else {
+        return Progress::Waiting;
+    };
+    let Member { name, client_urls, binary_urls, .. } = own;
+    if (name, client_urls, binary_urls) == (&config.name, &config.client_urls, &config.binary_urls)
+    {
+        return Progress::Published;
+    }
+    let config = config.clone();
+    let publish = Command::MemberPublish {
+        member_id: config.member_id,
+        name: &config.name,
+        client_urls: config.client_urls.iter().map(String::as_str).collect(),
+        binary_urls: config.binary_urls.iter().map(String::as_str).collect(),
+    };
+    proposals.propose_task(cx, &publish);
+    Progress::Waiting
+}
+
+/// Proposes the next of a new group's first entries.
+pub(super) fn propose_first_entry<M: PageMap>(
+    cx: &mut Context<M>,
+    proposals: &mut Proposals,
+    versions: &Versions,
+) {
+    let config = cx.config.clone();
+    if cx.engine.genesis().is_none() {
+        return proposals.propose_task(cx, &bootstrap::genesis(&config));
+    }
+    let version = versions.for_new_group(config.follows_default());
+    if cx.engine.cluster_version() < version {
+        return proposals.propose_task(cx, &Command::ClusterUpgrade(version));
+    }
+    let members = match config.origin {
+        // The other members were lost before this one received anything.
+        _ if config.raft.is_force_new_cluster => {
+            vec![InitialMember {
+                id: config.member_id,
+                name: config.name,
+                peer_urls: config.peer_urls,
+            }]
+        }
+        MemberOrigin::Initial { members } => members,
+        // A member that joins finds the list in the snapshot that it is sent.
+        MemberOrigin::Joined { .. } => return,
+    };
+    proposals.propose_task(cx, &bootstrap::members(&members));
+}

@@ -1,0 +1,224 @@
+//! Checks requests to add, remove, update or promote a member, and turns them into commands.
+//!
+//! The member that receives a request makes etcd's checks. The leader then checks what only it
+//! knows, and every replica checks the rest when it applies the entry.
+//!
+//! Source: etcd's server/etcdserver/server.go (`mayAddMember`, `mayRemoveMember`, `mayPromoteMember`).
+
+use api::{Command, Member};
+use bytes::BytesMut;
+use engine::command;
+use engine::page::map::PageMap;
+use raft::{
+    ChangeError, ChangeStep, ConfigurationChange, MEMBERS_COUNT_MAX, RaftNode, ReplicaId,
+    Transition,
+};
+
+use super::members::Members;
+use crate::call::{MemberChange, MemberChangeKind, ProposalClass, Unavailable};
+use crate::config::Config;
+use crate::replica::context::Context;
+use crate::replica::write::propose::encoded;
+
+/// A member counts as reachable once it has been connected for this long, as in etcd.
+const CONNECTED_US_MIN: u64 = 5_000_000;
+/// A learner may be promoted when it has this percentage of the leader's log.
+const LEARNER_READY_PERCENT: u64 = 90;
+
+/// Checks a client's request and encodes its command. An added member gets the ID `added_id`.
+pub(crate) fn prepare<M: PageMap>(
+    cx: &mut Context<M>,
+    change: &MemberChange,
+    added_id: u64,
+) -> Result<(BytesMut, ProposalClass), Unavailable> {
+    if let Err(why) = check(cx, change) {
+        if let MemberChange::Promote { .. } = change {
+            cx.counters.on_promotion_refused(why);
+        }
+        return Err(why);
+    }
+    let (command, kind) = match *change {
+        MemberChange::Add { ref peer_urls, is_learner } => {
+            let peer_urls = peer_urls.iter().map(String::as_str).collect();
+            let command = Command::MemberAdd { member_id: added_id, peer_urls, is_learner };
+            (command, MemberChangeKind::Added { id: added_id })
+        }
+        MemberChange::Update { id, ref peer_urls } => {
+            let peer_urls = peer_urls.iter().map(String::as_str).collect();
+            (Command::MemberUpdate { member_id: id, peer_urls }, MemberChangeKind::Updated)
+        }
+        MemberChange::Remove { id } => {
+            (Command::MemberRemove { member_id: id }, MemberChangeKind::Removed)
+        }
+        MemberChange::Promote { id } => {
+            (Command::MemberPromote { member_id: id }, MemberChangeKind::Promoted)
+        }
+    };
+    Ok((encoded(&command), ProposalClass::Members(kind)))
+}
+
+fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
+    if let MemberChange::Remove { id: 0 } | MemberChange::Promote { id: 0 } = change {
+        // No member has this ID, and Raft refuses a change that names it.
+        return Err(Unavailable::MemberNotFound);
+    }
+    if let MemberChange::Promote { id } = change
+        && cx.is_leader()
+        && is_lagging_learner(&cx.raft, *id)
+    {
+        // etcd checks this first. A follower cannot know it, and gets the refusal from the leader.
+        return Err(Unavailable::LearnerNotReady);
+    }
+    if cx.config.raft.is_strict_reconfig {
+        check_quorum(cx, change)?;
+    }
+    if let MemberChange::Add { peer_urls, is_learner: true } = change
+        && cx.config.raft.learners_max <= cx.members.learners_count()
+    {
+        // A client that retries after a lost response recognises its first attempt by this error.
+        let has_url = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+        return Err(match cx.members.list().iter().any(has_url) {
+            true => Unavailable::PeerUrlExists,
+            false => Unavailable::TooManyLearners,
+        });
+    }
+    Ok(())
+}
+
+/// The checks of `--strict-reconfig-check`: the group must keep a quorum after the change.
+fn check_quorum<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
+    let members = &cx.members;
+    let voters_count = members.voters().count();
+    let started_count = members.voters().filter(has_started).count();
+    let reachable_count = members.voters().filter(|member| is_reachable(cx, member.id)).count();
+    match change {
+        MemberChange::Add { is_learner, .. } => {
+            let grown = voters_count + 1;
+            let is_first_growth = started_count == 1 && grown == 2;
+            if !is_learner && !is_first_growth && started_count < grown / 2 + 1 {
+                return Err(Unavailable::NotEnoughStarted);
+            }
+            // There must be a quorum even if the new member, voter or not, never starts.
+            if 1 < voters_count && reachable_count < grown / 2 + 1 {
+                return Err(Unavailable::Unhealthy);
+            }
+        }
+        MemberChange::Remove { id } if members.voters().any(|member| member.id == *id) => {
+            if !is_quorum_started_without(members, *id) {
+                return Err(Unavailable::NotEnoughStarted);
+            }
+            // A member that is down may always go. One that is up must not be needed for the quorum.
+            let is_up = *id == cx.config.member_id || members.is_connected(*id);
+            if is_up && reachable_count <= (voters_count - 1) / 2 + 1 {
+                return Err(Unavailable::Unhealthy);
+            }
+        }
+        MemberChange::Promote { id } => {
+            let is_learner =
+                members.list().iter().any(|member| member.id == *id && member.is_learner);
+            // The learner counts as started, because it is promoted only if it has caught up.
+            if is_learner && started_count + 1 < voters_count.div_ceil(2) + 1 {
+                return Err(Unavailable::NotEnoughStarted);
+            }
+        }
+        MemberChange::Remove { .. } | MemberChange::Update { .. } => {}
+    }
+    Ok(())
+}
+
+/// A member publishes its name at its first start.
+fn has_started(member: &&Member) -> bool {
+    !member.name.is_empty()
+}
+
+/// Whether a majority of the voters other than `id` has ever started.
+fn is_quorum_started_without(members: &Members, id: u64) -> bool {
+    let left = members.voters().filter(|member| member.id != id);
+    let (count, started_count) = (left.clone().count(), left.filter(has_started).count());
+    0 < count && count / 2 < started_count
+}
+
+fn is_reachable<M: PageMap>(cx: &Context<M>, id: u64) -> bool {
+    let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= cx.now_us;
+    id == cx.config.member_id || cx.members.connected_since_us(id).is_some_and(is_stable)
+}
+
+/// Checks what only the leader knows: how far a learner is, what the other keyspaces need, and what
+/// has changed since the proposing member checked.
+pub(crate) fn check_as_leader<M: PageMap>(
+    cx: &Context<M>,
+    change: &ConfigurationChange,
+) -> Result<(), ChangeError> {
+    let ConfigurationChange::Change { steps, .. } = change else { return Ok(()) };
+    let (config, members) = (&cx.config, &cx.members);
+    let is_needed = |id: ReplicaId| {
+        let is_voter = cx.raft.configuration().voters.contains(&id);
+        members.is_needed_by_other_keyspace(config, id.0)
+            || (config.raft.is_strict_reconfig
+                && is_voter
+                && !is_quorum_started_without(members, id.0))
+    };
+    match steps[..] {
+        [ChangeStep::AddVoter(id)] if is_lagging_learner(&cx.raft, id.0) => {
+            Err(ChangeError::Inconsistent)
+        }
+        [ChangeStep::Remove(id)] if is_needed(id) => Err(ChangeError::NoVoters),
+        [ChangeStep::AddLearner(_)] if config.raft.learners_max <= members.learners_count() => {
+            Err(ChangeError::TooManyMembers)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether `id` is a learner that has not caught up with this leader.
+pub(super) fn is_lagging_learner(raft: &RaftNode, id: u64) -> bool {
+    let id = ReplicaId(id);
+    if !raft.configuration().learners.contains(&id) {
+        return false;
+    }
+    let status = raft.status();
+    let learner = status.peers.iter().find(|peer| peer.id == id);
+    learner.is_none_or(|peer| 100 * peer.matched.0 < LEARNER_READY_PERCENT * status.last.index.0)
+}
+
+/// The client's error for a change that this leader refused.
+pub(crate) fn refusal_of_error(config: &Config, error: ChangeError, entry: &[u8]) -> Unavailable {
+    match error {
+        ChangeError::Inconsistent => Unavailable::LearnerNotReady,
+        ChangeError::TooManyMembers => refusal_of_command(config, entry),
+        ChangeError::InvalidReplica => Unavailable::MemberNotFound,
+        ChangeError::NoVoters | ChangeError::AlreadyJoint | ChangeError::NotJoint => {
+            Unavailable::NotEnoughStarted
+        }
+    }
+}
+
+/// The client's error for a change that a leader refused without giving the reason, inferred from the
+/// kind of change.
+pub(crate) fn refusal_of_command(config: &Config, entry: &[u8]) -> Unavailable {
+    match command::decode(entry) {
+        Ok((_, Command::MemberRemove { .. })) => Unavailable::NotEnoughStarted,
+        Ok((_, Command::MemberAdd { is_learner: true, .. }))
+            if config.raft.learners_max < MEMBERS_COUNT_MAX =>
+        {
+            Unavailable::TooManyLearners
+        }
+        _ => Unavailable::TooManyMembers,
+    }
+}
+
+/// The change that an entry asks for, if it is one of the configuration.
+pub(crate) fn configuration_change(entry: &[u8]) -> Option<ConfigurationChange> {
+    let (_, command) = command::decode(entry).ok()?;
+    let step = match command {
+        Command::MemberAdd { member_id, is_learner: true, .. } => {
+            ChangeStep::AddLearner(ReplicaId(member_id))
+        }
+        Command::MemberAdd { member_id, .. } | Command::MemberPromote { member_id } => {
+            ChangeStep::AddVoter(ReplicaId(member_id))
+        }
+        Command::MemberRemove { member_id } => ChangeStep::Remove(ReplicaId(member_id)),
+        _ => return None,
+    };
+    Some(ConfigurationChange::Change { steps: vec![step], transition: Transition::Auto })
+}

@@ -1,0 +1,150 @@
+//! The group's members as applied on this member, and which of them are connected.
+//!
+//! Invariant: the list is a copy of the store's member records, so reading it cannot hit a corrupt page.
+
+use std::collections::BTreeMap;
+
+use api::Member;
+use engine::engine::Engine;
+use engine::page::map::{Corruption, PageMap};
+use raft::{Configuration, ReplicaId};
+
+use crate::config::{Config, MemberOrigin};
+use crate::input::CoreId;
+
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    /// Empty until the initial members are applied.
+    list: Vec<Member>,
+    is_learner: bool,
+    removed_ids: Vec<u64>,
+    /// Since when each connected peer has been connected without interruption.
+    connected_since_us: BTreeMap<u64, u64>,
+    /// In the default keyspace: the members that hold each other keyspace's data, by its core.
+    keyspace_holders: BTreeMap<CoreId, Vec<u64>>,
+    /// `--force-new-cluster` is removing the other members. Until it is done, only this one votes.
+    pub is_forcing: bool,
+    /// The peer connections have not been given the current list.
+    pub are_peers_behind: bool,
+    /// The other keyspaces have not been sent the current list.
+    pub are_keyspaces_behind: bool,
+    /// A configuration change took effect, so the commit index must be written to the WAL.
+    pub is_configuration_new: bool,
+}
+
+impl Members {
+    pub fn new(config: &Config) -> Members {
+        Members {
+            is_forcing: config.raft.is_force_new_cluster,
+            are_peers_behind: true,
+            are_keyspaces_behind: true,
+            ..Members::default()
+        }
+    }
+
+    /// Copies the member records from the store.
+    pub fn load<M: PageMap>(&mut self, engine: &Engine<M>, own: u64) -> Result<(), Corruption> {
+        self.list = engine.members()?;
+        self.is_learner = self.list.iter().any(|member| member.id == own && member.is_learner);
+        self.removed_ids = engine.removed_ids()?;
+        (self.are_peers_behind, self.are_keyspaces_behind) = (true, true);
+        Ok(())
+    }
+
+    pub fn list(&self) -> &[Member] {
+        &self.list
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.list.iter().filter(|member| !member.is_learner)
+    }
+
+    pub fn learners_count(&self) -> usize {
+        self.list.iter().filter(|member| member.is_learner).count()
+    }
+
+    pub fn contains(&self, id: u64) -> bool {
+        self.list.iter().any(|member| member.id == id)
+    }
+
+    /// Whether this member is a learner.
+    pub fn is_learner(&self) -> bool {
+        self.is_learner
+    }
+
+    pub fn removed_ids(&self) -> &[u64] {
+        &self.removed_ids
+    }
+
+    pub fn was_removed(&self, id: u64) -> bool {
+        self.removed_ids.contains(&id)
+    }
+
+    pub fn on_connected(&mut self, id: u64, now_us: u64) {
+        self.connected_since_us.insert(id, now_us);
+    }
+
+    pub fn on_disconnected(&mut self, id: u64) {
+        self.connected_since_us.remove(&id);
+    }
+
+    /// The IDs of the connected peers, in ascending order.
+    pub fn connected(&self) -> impl Iterator<Item = u64> {
+        self.connected_since_us.keys().copied()
+    }
+
+    pub fn is_connected(&self, id: u64) -> bool {
+        self.connected_since_us.contains_key(&id)
+    }
+
+    pub fn connected_since_us(&self, id: u64) -> Option<u64> {
+        self.connected_since_us.get(&id).copied()
+    }
+
+    pub fn set_keyspace_holders(&mut self, core: CoreId, ids: Vec<u64>) {
+        self.keyspace_holders.insert(core, ids);
+    }
+
+    /// Whether removing `id` from the default keyspace could strand another keyspace: because `id` is
+    /// its only holder, because it still relies on a member that was removed before, or because it has
+    /// not reported its holders since the start.
+    pub fn is_needed_by_other_keyspace(&self, config: &Config, id: u64) -> bool {
+        if self.is_forcing || config.follows_default() {
+            return false;
+        }
+        let mut others = (0..).map(CoreId).zip(&config.keyspaces).skip(1);
+        if others.any(|(core, _)| !self.keyspace_holders.contains_key(&core)) {
+            return true;
+        }
+        self.keyspace_holders.values().any(|holders| {
+            let are_all_members = holders.iter().all(|holder| self.contains(*holder));
+            !holders.is_empty() && (!are_all_members || holders.iter().all(|holder| *holder == id))
+        })
+    }
+}
+
+/// Reads all member records, including those on pages that the last entry did not need.
+pub(crate) fn verify_records<M: PageMap>(engine: &Engine<M>) -> Result<(), Corruption> {
+    engine.members()?;
+    engine.removed_ids().map(drop)
+}
+
+/// The configuration at an applied index with these member records.
+pub(crate) fn configuration_of(config: &Config, members: &[Member]) -> Configuration {
+    let mut configuration = Configuration::default();
+    if members.is_empty()
+        && let MemberOrigin::Initial { members } = &config.origin
+    {
+        configuration.voters = members.iter().map(|member| ReplicaId(member.id)).collect();
+    }
+    for member in members {
+        let list = match member.is_learner {
+            true => &mut configuration.learners,
+            false => &mut configuration.voters,
+        };
+        list.push(ReplicaId(member.id));
+    }
+    configuration.voters.sort_unstable();
+    assert!(configuration.learners.is_sorted(), "member records are read in order");
+    configuration
+}

@@ -1,0 +1,108 @@
+//! The lifecycle of a replica's store: open, or unavailable for one of four reasons.
+//!
+//! ```text
+//! Opening ----------------------------> Open    the start's corrupt pages are repaired
+//! Open -----> Replaying --------------> Open    an entry hit a corrupt page, which is repaired
+//! Open or Replaying -----> Outage               the page cannot be repaired, or the store diverged
+//! any state -----> Installing --------> Open    a snapshot replaces the store
+//! ```
+//!
+//! A snapshot that turns out to have corrupt pages leads to `Opening` or `Replaying` instead.
+//!
+//! Invariant: the store is read, and new entries are applied to it, only in the state `Open`.
+
+use super::repair::opening::Opening;
+use super::repair::outage::Outage;
+use super::repair::replay::Replay;
+use super::snapshot::install::Install;
+
+#[derive(Default)]
+pub(crate) enum StoreState {
+    #[default]
+    Open,
+    /// The start waits for pages, or for an entire store, from other members.
+    Opening(Box<Opening>),
+    /// The store goes back to its last checkpoint and applies the same entries again.
+    Replaying(Box<Replay>),
+    /// Only another member's store can help. The replay records where this one stopped.
+    Outage(Box<Outage>, Box<Replay>),
+    /// A snapshot is being copied over the store, which was in the given state before.
+    Installing(Box<Install>, Box<StoreState>),
+}
+
+impl StoreState {
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        matches!(self, StoreState::Open)
+    }
+
+    pub fn is_installing(&self) -> bool {
+        matches!(self, StoreState::Installing(..))
+    }
+
+    /// The start that waits, also while a snapshot for it is being installed.
+    #[inline]
+    pub fn opening(&self) -> Option<&Opening> {
+        match self.before_install() {
+            StoreState::Opening(opening) => Some(opening),
+            _ => None,
+        }
+    }
+
+    pub fn opening_mut(&mut self) -> Option<&mut Opening> {
+        match self {
+            StoreState::Opening(opening) => Some(opening),
+            StoreState::Installing(_, before) => before.opening_mut(),
+            StoreState::Open | StoreState::Replaying(_) | StoreState::Outage(..) => None,
+        }
+    }
+
+    /// The outage, which lasts until a snapshot has been installed.
+    #[inline]
+    pub fn outage(&self) -> Option<&Outage> {
+        match self.before_install() {
+            StoreState::Outage(outage, _) => Some(outage),
+            _ => None,
+        }
+    }
+
+    /// The position that the store had when it became unavailable.
+    #[inline]
+    pub fn replay(&self) -> Option<&Replay> {
+        match self.before_install() {
+            StoreState::Replaying(replay) | StoreState::Outage(_, replay) => Some(replay),
+            _ => None,
+        }
+    }
+
+    /// Whether a snapshot that ends at `index` may replace the store. After an outage it must be
+    /// ahead of the store, whose own entries cannot be replayed.
+    pub fn accepts_snapshot(&self, index: u64) -> bool {
+        match self.before_install() {
+            StoreState::Outage(_, replay) => replay.target() < index,
+            _ => true,
+        }
+    }
+
+    pub fn begin_install(&mut self, install: Box<Install>) {
+        assert!(!self.is_installing(), "one snapshot is installed at a time");
+        *self = StoreState::Installing(install, Box::new(std::mem::take(self)));
+    }
+
+    /// Returns to the state before the install.
+    pub fn take_install(&mut self) -> Box<Install> {
+        let StoreState::Installing(install, before) = std::mem::take(self) else {
+            unreachable!("a snapshot is being installed")
+        };
+        *self = *before;
+        install
+    }
+
+    #[inline]
+    fn before_install(&self) -> &StoreState {
+        match self {
+            StoreState::Installing(_, before) => before,
+            state => state,
+        }
+    }
+}
