@@ -229,6 +229,7 @@ pub fn host_of(url: &str) -> Option<usize> {
 fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Random) -> Config {
     let name = &own.name;
     let birth_id = random.bits();
+    let quota_backend_bytes = *random.pick(&[0, -1, 1 << 30]);
     Config {
         keyspaces: vec![Keyspace::default_of(0xc0de)],
         group: DEFAULT_GROUP,
@@ -255,7 +256,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             ..crate::sim::member::config().clients
         },
         storage: StorageOptions {
-            quota_backend_bytes: *random.pick(&[0, -1, 1 << 30]),
+            quota_backend_bytes,
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
             interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
             range_tombstone_keys_min: plan.range_tombstone_keys_min,
