@@ -1,6 +1,6 @@
-//! Authentication in etcd's vocabulary: who calls, and changes of users and roles.
+//! Types for etcd-style authentication: the identity of a caller, and changes to users and roles.
 
-/// What a permission is for, with etcd's numbers.
+/// The kind of access that a permission grants. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Access {
@@ -10,28 +10,28 @@ pub enum Access {
 }
 
 impl Access {
-    /// The one with this number.
+    /// Returns the access kind with this number, if there is one.
     pub fn from_number(number: u8) -> Option<Access> {
         [Access::Read, Access::Write, Access::ReadWrite].get(usize::from(number)).copied()
     }
 }
 
-/// Who has a command proposed, as the member knew that was asked.
+/// The authenticated user behind a command, as identified by the member that received the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller<'a> {
-    /// Of the user.
+    /// The user's name.
     pub name: &'a str,
-    /// Of the rules by which it was known.
+    /// The revision of the users and roles against which the user was authenticated.
     pub revision: u64,
 }
 
-/// A change of users, roles, or of whether they count.
+/// A replicated change to users, roles or tokens, or to whether authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum AuthChange<'a> {
     Enable,
     Disable,
-    /// An empty hash is that of a user without a password.
+    /// Adds a user. An empty hash means that the user has no password.
     UserAdd {
         name: &'a str,
         password_hash: &'a str,
@@ -68,11 +68,11 @@ pub enum AuthChange<'a> {
         key: &'a [u8],
         range_end: &'a [u8],
     },
-    /// A user gave the password of this hash: every member is to know the token.
+    /// Registers a token on every member after the user gave the password that matches this hash.
     Authenticate {
         name: &'a str,
         password_hash: &'a str,
-        /// How the token begins.
+        /// The prefix of the token.
         nonce: &'a str,
     },
 }

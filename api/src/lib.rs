@@ -1,10 +1,13 @@
-//! The requests and answers of the store in etcd's vocabulary: plain data, no serialization. Only how large it
-//! will be as a message a list of key-values knows, since to measure a long one is a long step.
+//! The request and response types of corestone, and the codec of its binary protocol ([`wire`]).
 //!
-//! Requests borrow from the bytes they were parsed from; answers own what they carry, packed, so
-//! that they can cross from one core to another. A replicated outcome is data: a [`Reject`] is part
-//! of the answer and the same on every replica.
-//! Source: fact sheet of the etcd v3 API; field names and meanings are etcd's.
+//! Field names and meanings follow the etcd v3 API. This crate holds everything that a client needs
+//! and does no I/O.
+//!
+//! Invariants:
+//! - Requests borrow from the bytes they were parsed from.
+//! - Responses own their data, so they can be sent from one core to another.
+//! - A replicated command that fails yields a [`Reject`] as part of its response, and every replica
+//!   yields the same one.
 #![forbid(unsafe_code)]
 
 mod auth;
@@ -26,172 +29,226 @@ pub use packed::{EventList, EventListMark, KvList, varint_size_bytes};
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The member ID, as etcd computes it.
+    /// The member ID, computed as etcd computes it.
     pub id: u64,
-    /// The member's name. Empty until its first start.
+    /// The member's name. Empty until the member has started for the first time.
     pub name: String,
-    /// The URLs at which other members reach it.
+    /// The URLs at which the other members reach this member.
     pub peer_urls: Vec<String>,
-    /// The URLs of its etcd API. Empty until its first start.
+    /// The URLs of the member's etcd API. Empty until the member has started for the first time.
     pub client_urls: Vec<String>,
-    /// The URLs of its binary protocol, if it has any. The etcd API does not show them.
+    /// The URLs of the member's binary protocol, if it has any. The etcd API does not show them.
     pub binary_urls: Vec<String>,
-    /// Whether it receives the log without voting.
+    /// Whether the member is a learner, which receives the log but does not vote.
     pub is_learner: bool,
 }
 
-/// One key's state, borrowed from a page, an entry or a packed list.
+/// One version of a key with its value and metadata. It borrows from the list or buffer that holds
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue<'a> {
-    /// The key; never empty in a stored version.
+    /// The key. A stored key is never empty.
     pub key: &'a [u8],
-    /// The value; empty in a tombstone.
+    /// The value. Empty for a deleted key.
     pub value: &'a [u8],
-    /// Revision that created the key's current life; 0 in a tombstone.
+    /// The revision at which the key was most recently created, or 0 for a deleted key.
     pub create_revision: i64,
-    /// Main revision of the last change.
+    /// The revision of the most recent change to the key.
     pub mod_revision: i64,
-    /// Changes since creation, from 1; 0 in a tombstone.
+    /// The number of writes since the key was created, starting at 1, or 0 for a deleted key.
     pub version: i64,
-    /// The lease attached, or 0.
+    /// The ID of the lease that the key is attached to, or 0 if there is none.
     pub lease: i64,
 }
 
-/// Column by which a range answer is sorted.
+/// The field by which the results of a [`RangeRequest`] are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum SortTarget {
+    /// The key.
     #[default]
     Key,
+    /// The number of writes since the key was created.
     Version,
+    /// The revision at which the key was created.
     Create,
+    /// The revision at which the key was last changed.
     Mod,
+    /// The value.
     Value,
 }
 
-/// Direction of sorting; `None` with a target other than the key means ascending.
+/// The direction in which the results of a [`RangeRequest`] are sorted.
+///
+/// With `None`, results are in ascending order of the [`SortTarget`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum SortOrder {
+    /// No direction is requested.
     #[default]
     None,
+    /// Lowest first.
     Ascend,
+    /// Highest first.
     Descend,
 }
 
-/// A read of `[key, range_end)`. An empty `range_end` is the single key, one zero byte is "from key".
+/// A request to read one key, or the keys in `[key, range_end)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct RangeRequest<'a> {
+    /// The key to read, or the first key of the range.
     pub key: &'a [u8],
+    /// The exclusive end of the range. Empty selects only `key`; a single zero byte selects every
+    /// key from `key` on.
     pub range_end: &'a [u8],
-    /// Most kvs returned; 0 or less is unlimited.
+    /// The maximum number of key-values to return. 0 or less means no limit.
     pub limit: i64,
-    /// 0 or less is the newest.
+    /// The revision to read at. 0 or less means the current revision.
     pub revision: i64,
+    /// The direction of sorting.
     pub sort_order: SortOrder,
+    /// The field to sort by.
     pub sort_target: SortTarget,
+    /// Whether the member reads its local state without confirming that it is current. This needs
+    /// no quorum, but the result may be stale. By default, reads are linearizable.
     pub serializable: bool,
+    /// Whether to omit the values.
     pub keys_only: bool,
+    /// Whether to return only the number of keys.
     pub count_only: bool,
+    /// Omits keys that were last changed before this revision. 0 disables the filter.
     pub min_mod_revision: i64,
+    /// Omits keys that were last changed after this revision. 0 disables the filter.
     pub max_mod_revision: i64,
+    /// Omits keys that were created before this revision. 0 disables the filter.
     pub min_create_revision: i64,
+    /// Omits keys that were created after this revision. 0 disables the filter.
     pub max_create_revision: i64,
 }
 
-/// A write of one key.
+/// A request to write one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct PutRequest<'a> {
+    /// The key. It must not be empty.
     pub key: &'a [u8],
+    /// The new value.
     pub value: &'a [u8],
+    /// The ID of the lease to attach the key to, or 0 for none.
     pub lease: i64,
+    /// Whether the response includes the previous key-value.
     pub prev_kv: bool,
+    /// Whether to keep the key's current value. The key must exist, and `value` must be empty.
     pub ignore_value: bool,
+    /// Whether to keep the key's current lease. The key must exist, and `lease` must be 0.
     pub ignore_lease: bool,
 }
 
-/// A deletion of `[key, range_end)`.
+/// A request to delete one key, or the keys in `[key, range_end)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct DeleteRangeRequest<'a> {
+    /// The key to delete, or the first key of the range.
     pub key: &'a [u8],
+    /// The exclusive end of the range. Empty selects only `key`; a single zero byte selects every
+    /// key from `key` on.
     pub range_end: &'a [u8],
+    /// Whether the response includes the deleted key-values.
     pub prev_kv: bool,
 }
 
-/// Relation of a guard: current OP given.
+/// The operator of a transaction's comparison. The key's current state is on the left and the
+/// operand on the right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum CompareResult {
+    /// The field equals the operand.
     #[default]
     Equal,
+    /// The field is greater than the operand.
     Greater,
+    /// The field is less than the operand.
     Less,
+    /// The field differs from the operand.
     NotEqual,
-    /// A number etcd does not know: such a guard holds.
+    /// An operator that etcd does not define. As in etcd, the comparison is true.
     Unknown,
 }
 
-/// Column that a guard looks at.
+/// The field of a key that a transaction's comparison examines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum CompareTarget {
+    /// The number of writes since the key was created.
     #[default]
     Version,
+    /// The revision at which the key was created.
     Create,
+    /// The revision at which the key was last changed.
     Mod,
+    /// The value. The comparison is false if the key does not exist.
     Value,
+    /// The ID of the key's lease.
     Lease,
-    /// A number etcd does not know: such a guard compares as equal.
+    /// A field that etcd does not define. As in etcd, it compares as equal.
     Unknown,
 }
 
-/// What a guard compares with. A kind other than the target's counts as 0 or empty.
+/// The right-hand side of a transaction's comparison. An operand whose kind differs from the
+/// [`CompareTarget`] counts as 0 or empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Operand<'a> {
+    /// No operand.
     #[default]
     Missing,
+    /// The operand for [`CompareTarget::Version`].
     Version(i64),
+    /// The operand for [`CompareTarget::Create`].
     CreateRevision(i64),
+    /// The operand for [`CompareTarget::Mod`].
     ModRevision(i64),
+    /// The operand for [`CompareTarget::Value`].
     Value(&'a [u8]),
+    /// The operand for [`CompareTarget::Lease`].
     Lease(i64),
 }
 
-/// One guard of a transaction.
+/// One comparison of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct Compare<'a> {
+    /// The operator.
     pub result: CompareResult,
+    /// The field to compare.
     pub target: CompareTarget,
+    /// The key to examine, or the first key of the range.
     pub key: &'a [u8],
+    /// If not empty, the end of a range as in [`RangeRequest::range_end`]. The comparison must then
+    /// be true for every key in the range.
     pub range_end: &'a [u8],
+    /// The value to compare the field with.
     pub operand: Operand<'a>,
 }
 
-/// One operation of a transaction's branch.
+/// One operation in a branch of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum RequestOp<'a> {
+    /// Reads a key or a range of keys.
     Range(RangeRequest<'a>),
+    /// Writes a key.
     Put(PutRequest<'a>),
+    /// Deletes a key or a range of keys.
     DeleteRange(DeleteRangeRequest<'a>),
+    /// Runs a nested transaction.
     Txn(TxnRequest<'a>),
 }
 
-/// Guards, then one of two branches, atomically.
+/// An atomic transaction: it evaluates the comparisons and then runs one of two lists of
+/// operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct TxnRequest<'a> {
+    /// The comparisons. An empty list counts as true.
     pub compare: Vec<Compare<'a>>,
+    /// The operations that run if all comparisons are true.
     pub success: Vec<RequestOp<'a>>,
+    /// The operations that run if any comparison is false.
     pub failure: Vec<RequestOp<'a>>,
 }
 
-/// The alarms of etcd, with its numbers.
+/// The kinds of alarm. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum AlarmType {
@@ -199,7 +256,7 @@ pub enum AlarmType {
     Corrupt = 2,
 }
 
-/// What a replicated alarm entry does.
+/// Whether an alarm command raises or clears the alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum AlarmAction {
@@ -207,7 +264,7 @@ pub enum AlarmAction {
     Deactivate = 2,
 }
 
-/// Why a lease is revoked; the outcome is the same, logs and metrics tell them apart.
+/// Why a lease is revoked. The effect is the same; only logs and metrics distinguish the causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum RevokeCause {
@@ -215,49 +272,57 @@ pub enum RevokeCause {
     Expired = 1,
 }
 
-/// How a group keeps versions, fixed by its first entry. Each has what those before it brought.
-/// Source: `docs/format/versions.md`.
+/// How a Raft group stores the versions of keys. The group's first log entry fixes the layout. Each
+/// layout includes the changes of the earlier ones.
+///
+/// Source: docs/format/versions.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VersionLayout {
-    /// An event repeats the value that was put.
+    /// The record of an event holds a copy of the value that was put.
     FullEvents,
-    /// An event leaves that to the key's versions.
+    /// The record of an event holds no value; the value is read from the key's versions.
     BareEvents,
-    /// Compaction takes away what events at its revision replaced.
+    /// Compaction also removes the versions that were replaced at exactly the compaction revision.
     CompactsReplaced,
-    /// Jumps lead to few of a key's versions, so that a change seldom reads history.
+    /// Jump pointers target only a few of a key's versions, so a write rarely has to read the key's
+    /// history.
     SparseJumps,
 }
 
 impl VersionLayout {
-    /// That of groups which are founded now.
+    /// The layout of newly bootstrapped groups.
     pub const NEWEST: VersionLayout = VersionLayout::SparseJumps;
 }
 
-/// What a log entry asks of the state machine. Apply reads the command and the replicated state,
-/// nothing else: whoever proposes puts clamped TTLs, chosen ids and the like into it.
+/// The content of a log entry: one command for the state machine.
+///
+/// Applying a command reads only the command and the replicated state. The proposer therefore
+/// resolves everything else beforehand, such as clamping a TTL or choosing an ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Command<'a> {
-    /// The group's first entry: what shapes pages is part of the log.
+    /// The group's first entry. It fixes every setting that affects the contents of pages, so that
+    /// all replicas write the same pages.
     Genesis {
         page_size_bytes: u32,
         value_inline_bytes_max: u32,
         interval_pages_max: u32,
         interval_bytes_max: u64,
-        /// A deletion of so many keys and more takes them away as a tree; 0 for none.
+        /// A deletion of at least this many keys is stored as a range tombstone. 0 disables range
+        /// tombstones.
         range_tombstone_keys_min: u32,
         version_layout: VersionLayout,
     },
     Put(PutRequest<'a>),
     DeleteRange(DeleteRangeRequest<'a>),
     Txn(TxnRequest<'a>),
-    /// Sets the compact revision; removal follows by `CompactStep` entries.
+    /// Sets the compaction revision. Later `CompactStep` entries remove the old versions.
     Compact {
         revision: i64,
     },
-    /// One bounded step of removal behind the compact revision, from the tree's own mark. It names
-    /// the mark it starts from; at any other mark it changes nothing.
+    /// Removes a bounded amount of history below the compaction revision. The command names the
+    /// position at which it starts, and has no effect if the store's compaction is at a different
+    /// position.
     CompactStep {
         mark_main: i64,
         mark_sub: i64,
@@ -275,34 +340,33 @@ pub enum Command<'a> {
         member_id: u64,
         alarm: AlarmType,
     },
-    /// The members that the group begins with; behind `Genesis`; the first of
-    /// either counts.
+    /// Sets the initial members of the group. It follows `Genesis`. As with `Genesis`, only the
+    /// first such command has an effect.
     MembersBootstrap {
         initial_members: Vec<BootstrapMember<'a>>,
     },
-    /// A member tells its name, and where clients reach it: those of etcd's API and those of the
-    /// binary protocol.
+    /// Publishes a member's name and its client URLs for the etcd API and the binary protocol.
     MemberPublish {
         member_id: u64,
         name: &'a str,
         client_urls: Vec<&'a str>,
         binary_urls: Vec<&'a str>,
     },
-    /// A member more. Its id was never used before.
+    /// Adds a member under an ID that has never been used.
     MemberAdd {
         member_id: u64,
         peer_urls: Vec<&'a str>,
         is_learner: bool,
     },
-    /// A member less; its id is never used again.
+    /// Removes a member. Its ID is never used again.
     MemberRemove {
         member_id: u64,
     },
-    /// A learner becomes a voter.
+    /// Promotes a learner to a voter.
     MemberPromote {
         member_id: u64,
     },
-    /// A member is reached elsewhere.
+    /// Changes a member's peer URLs.
     MemberUpdate {
         member_id: u64,
         peer_urls: Vec<&'a str>,
@@ -320,18 +384,20 @@ pub enum Command<'a> {
     LeaseRenew {
         ids: Vec<i64>,
     },
-    /// Ends the checkpoint interval after this entry: who wants a checkpoint proposes it.
+    /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
+    /// checkpoint.
     Checkpoint,
-    /// Who may do what.
+    /// Changes users, roles or tokens.
     Auth(AuthChange<'a>),
-    /// A command of a caller who said who it is; never one of these again.
+    /// A command that runs with the permissions of an authenticated user. The inner command is
+    /// never another `AsUser`.
     AsUser {
         caller: Caller<'a>,
         command: Box<Command<'a>>,
     },
 }
 
-/// A member that a group begins with.
+/// One of the members with which a group is bootstrapped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct BootstrapMember<'a> {
@@ -340,7 +406,8 @@ pub struct BootstrapMember<'a> {
     pub peer_urls: Vec<&'a str>,
 }
 
-/// Who proposed an entry: an entry of an earlier life never answers a request of this one.
+/// Identifies a proposal. It includes the proposer's incarnation, so an entry proposed before a
+/// restart is never mistaken for the result of a request made after it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub struct ProposalId {
@@ -349,30 +416,30 @@ pub struct ProposalId {
     pub counter: u64,
 }
 
-/// A refusal that every replica agrees on.
+/// The reason why the state machine refused a command. Every replica arrives at the same reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Reject {
-    /// The revision asked for has been compacted.
+    /// The requested revision has been compacted.
     Compacted,
-    /// The revision asked for is not there yet.
+    /// The requested revision does not exist yet.
     FutureRevision,
-    /// `ignore_value` or `ignore_lease` on a key that does not exist.
+    /// A put used `ignore_value` or `ignore_lease` on a key that does not exist.
     KeyNotFound,
     LeaseNotFound,
     LeaseExists,
     LeaseTtlTooLarge,
-    /// The NOSPACE alarm is up, or a member has more URLs than its record could hold.
+    /// The NOSPACE alarm is active, or a member has more URLs than its record can hold.
     NoSpace,
-    /// The CORRUPT alarm is up.
+    /// The CORRUPT alarm is active.
     Corrupt,
     MemberNotFound,
     MemberExists,
-    /// The id belonged to a member that was removed.
+    /// The ID belongs to a member that was removed.
     MemberRemoved,
     PeerUrlExists,
     MemberNotLearner,
-    /// Authentication is on, and nobody said who calls; or a user is to have no name.
+    /// Authentication is enabled and the request has no user, or a new user's name is empty.
     UserEmpty,
     UserExists,
     UserNotFound,
@@ -384,74 +451,78 @@ pub enum Reject {
     PermissionDenied,
     RootUserMissing,
     RootRoleMissing,
-    /// What would lock everybody out, or a range that is none.
+    /// The change would lock out all administrators, or a permission's key range is invalid.
     InvalidAuthManagement,
     AuthNotEnabled,
     AuthFailed,
-    /// Users or roles changed since the caller was known.
+    /// Users or roles have changed since the caller was authenticated.
     AuthOldRevision,
-    /// The token is unknown, or no longer valid.
+    /// The token is unknown or no longer valid.
     InvalidAuthToken,
-    /// The user has none, so it cannot be right.
+    /// A password was given for a user that has none.
     NoPasswordUser,
 }
 
-/// The answer of a range.
+/// The result of a [`RangeRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The store's revision at the time of the read (in a write transaction: the revision its own
-    /// writes are visible at).
+    /// The store's revision at the time of the read. Inside a transaction that writes, this is the
+    /// revision at which the transaction's own writes are visible.
     pub revision: i64,
-    /// What was asked for, filtered, sorted, cut to the limit.
+    /// The matching key-values, after filtering, sorting and applying the limit.
     pub kvs: KvList,
-    /// Whether the limit cut something off.
+    /// Whether the limit left out further results.
     pub more: bool,
-    /// Keys in the range at that revision, whatever limit and filters say.
+    /// The number of keys in the range, regardless of the limit and the filters.
     pub count: i64,
 }
 
-/// The answer of a put.
+/// The result of a [`PutRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutResponse {
-    /// The new revision.
+    /// The revision of the write.
     pub revision: i64,
-    /// What was there before, if asked for; at most one.
+    /// The key-value that the put replaced. Empty unless [`PutRequest::prev_kv`] was set and the
+    /// key existed.
     pub prev_kv: KvList,
 }
 
-/// The answer of a deletion.
+/// The result of a [`DeleteRangeRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteRangeResponse {
-    /// The new revision, or the current one if nothing was deleted.
+    /// The revision of the deletion, or the current revision if no key was deleted.
     pub revision: i64,
-    /// Keys deleted.
+    /// The number of keys deleted.
     pub deleted: i64,
-    /// What was there before, in key order, if asked for.
+    /// The deleted key-values in key order. Empty unless [`DeleteRangeRequest::prev_kv`] was set.
     pub prev_kvs: KvList,
 }
 
-/// The answer of a transaction.
+/// The result of a [`TxnRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnResponse {
-    /// The new revision, or the current one if nothing changed.
+    /// The revision of the transaction's writes, or the current revision if it changed nothing.
     pub revision: i64,
-    /// Which branch ran.
+    /// Whether all comparisons were true, so that the `success` branch ran.
     pub succeeded: bool,
-    /// One answer an operation, in order.
+    /// One response per operation of the branch that ran, in order.
     pub responses: Vec<ResponseOp>,
 }
 
-/// The answer of one operation in a transaction.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum ResponseOp {
+    /// The result of a read.
     Range(RangeResponse),
+    /// The result of a put.
     Put(PutResponse),
+    /// The result of a deletion.
     DeleteRange(DeleteRangeResponse),
+    /// The result of a nested transaction.
     Txn(TxnResponse),
 }
 
-/// The answer of an applied command. `revision` is the store's revision after it.
+/// The result of applying a [`Command`]. `revision` is the store's revision afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Response {
@@ -469,16 +540,17 @@ pub enum Response {
     LeaseRevoke {
         revision: i64,
     },
-    /// The alarm touched, if it was there (deactivate) or is now (activate).
+    /// `touched` is the alarm that was raised, or the one that was cleared if it had been active.
     Alarm {
         revision: i64,
         touched: Option<(u64, AlarmType)>,
     },
-    /// Genesis, steps in the background, publications, checkpoints, changes of users and roles.
+    /// The result of a command that returns no data, such as `Genesis`, `CompactStep`,
+    /// `MemberPublish`, `Checkpoint` or a change to users and roles.
     Done {
         revision: i64,
     },
-    /// A user has shown its password; the token speaks for it from now on.
+    /// The user's password was accepted, and the token now identifies the user.
     Authenticated {
         revision: i64,
         name: String,
@@ -490,29 +562,31 @@ pub enum Response {
     },
 }
 
-/// Kind of an event.
+/// Whether a watch event is a put or a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum EventType {
+    /// The key was created or updated.
     Put,
+    /// The key was deleted, either explicitly or because its lease ended.
     Delete,
 }
 
-/// One change of one key, as a watcher sees it. A delete's `kv` has only key and mod_revision.
+/// One change to one key, as reported by a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct Event<'a> {
+    /// Whether the key was written or deleted.
     pub event_type: EventType,
+    /// The key-value after the change. For a deletion, only `key` and `mod_revision` are set.
     pub kv: KeyValue<'a>,
-    /// The state before, when there was one and it is still known.
+    /// The key-value before the change, if it was requested, existed and has not been compacted.
     pub prev_kv: Option<KeyValue<'a>>,
 }
 
-/// A range of keys that outlives its request: the key, and etcd's range end.
+/// An owned key range: the first key, and the range end as in [`RangeRequest::range_end`].
 pub type KeyRange = (Vec<u8>, Vec<u8>);
 
-/// Whether `key` lies in `[start, end)` by etcd's rules for `end`: empty is the single key, one
-/// zero byte is open.
+/// Whether `key` lies in `[start, end)`. As in etcd, an empty `end` selects only `start`, and a
+/// single zero byte selects every key from `start` on.
 pub fn range_contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         [] => key == start,

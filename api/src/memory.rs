@@ -1,10 +1,11 @@
 //! The memory budget that all responses and watch events of a keyspace share.
 //!
-//! Every buffer that holds output owns a [`Charge`], which returns its bytes to the budget when it is
-//! dropped, on whichever core that happens.
+//! Every buffer that holds output owns a [`Charge`], which returns its bytes to the budget when it
+//! is dropped, on whichever core that happens.
 //!
-//! Invariant: the budget decides only what a client receives and when. It never changes what an entry
-//! writes, because members differ in their budgets.
+//! Invariants:
+//! - The budget decides only what a client receives and when. It never changes what a log entry
+//!   writes, because members may have different budgets.
 
 use std::ops::Add;
 use std::sync::Arc;
@@ -29,21 +30,21 @@ struct Pool {
     used_bytes: AtomicUsize,
 }
 
-/// Why a response gets no memory.
+/// Why the budget refused a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverBudget {
-    /// It is larger than the whole budget.
+    /// The response is larger than the whole budget.
     TooLarge,
-    /// Other responses hold the memory that it needs.
+    /// Other responses hold the memory that this one needs.
     Busy,
 }
 
 /// The size of a response, as far as it depends on stored data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseSize {
-    /// Bytes in memory.
+    /// The size in memory.
     pub bytes: usize,
-    /// Key-values, keys or lease ids.
+    /// The number of key-values, keys or lease IDs.
     pub items: usize,
 }
 
@@ -55,7 +56,8 @@ pub struct Charge {
 }
 
 impl MemoryBudget {
-    /// Lists may fill `limit_bytes`. Small responses may use `reserve_bytes` more.
+    /// Creates a budget. Large responses may use up to `limit_bytes`; small ones may use another
+    /// `reserve_bytes`.
     pub fn new(limit_bytes: usize, reserve_bytes: usize) -> MemoryBudget {
         let used_bytes = AtomicUsize::new(0);
         MemoryBudget(Some(Arc::new(Pool { limit_bytes, reserve_bytes, used_bytes })))
@@ -76,24 +78,25 @@ impl MemoryBudget {
         self.0.as_ref().map_or(0, |pool| pool.used_bytes.load(Relaxed))
     }
 
-    /// The use from which output that can wait, or can still be refused safely, gets no memory.
+    /// The usage at which output that can wait, or can still be refused safely, stops getting
+    /// memory.
     pub fn high_water_bytes(&self) -> usize {
         self.limit_bytes() / 4 * 3
     }
 
-    /// Whether the use has reached [`MemoryBudget::high_water_bytes`].
+    /// Whether the usage has reached [`MemoryBudget::high_water_bytes`].
     pub fn is_low(&self) -> bool {
         self.high_water_bytes() <= self.used_bytes()
     }
 
-    /// Charges memory that is already allocated, whatever the limit is.
+    /// Charges memory that is already allocated, even if that exceeds the limit.
     pub fn charge(&self, size_bytes: usize) -> Charge {
         let mut charge = Charge::default();
         self.resize(&mut charge, size_bytes);
         charge
     }
 
-    /// Sets the size of a charge, whatever the limit is.
+    /// Sets the size of a charge, even if that exceeds the limit.
     #[inline]
     pub fn resize(&self, charge: &mut Charge, size_bytes: usize) {
         if charge.size_bytes == size_bytes {
@@ -103,7 +106,7 @@ impl MemoryBudget {
             charge.pool.clone_from(&self.0);
         }
         let Some(pool) = &charge.pool else { return };
-        // The wrapping difference also subtracts.
+        // Adding the wrapped difference subtracts when the charge shrinks.
         pool.used_bytes.fetch_add(size_bytes.wrapping_sub(charge.size_bytes), Relaxed);
         charge.size_bytes = size_bytes;
     }
@@ -120,8 +123,8 @@ impl MemoryBudget {
         self.admit_with(charge, size, self.limit_bytes())
     }
 
-    /// As [`MemoryBudget::admit`], for the response of a write. It cannot wait for memory, so a single
-    /// large item may use the reserve too.
+    /// Like [`MemoryBudget::admit`], but for the response to a write. A write cannot wait for
+    /// memory, so a single large item may use the reserve too.
     ///
     /// # Errors
     /// As [`MemoryBudget::admit`].
@@ -176,7 +179,7 @@ impl Drop for Charge {
     }
 }
 
-/// A copy of a buffer takes as much memory again.
+/// Cloning a buffer doubles its memory, so the clone is charged too.
 impl Clone for Charge {
     fn clone(&self) -> Charge {
         MemoryBudget(self.pool.clone()).charge(self.size_bytes)
@@ -192,7 +195,7 @@ impl PartialEq for Charge {
 impl Eq for Charge {}
 
 impl ResponseSize {
-    /// Whether the client could ask for the response in smaller pages.
+    /// Whether the response is large and the client could request it in smaller pages.
     pub fn is_large_list(self) -> bool {
         1 < self.items && LARGE_RESPONSE_BYTES_MIN <= self.bytes
     }
@@ -207,14 +210,14 @@ impl Add for ResponseSize {
 }
 
 impl KvList {
-    /// What the list adds to a response.
+    /// The size that the list adds to a response.
     pub fn size(&self) -> ResponseSize {
         ResponseSize { bytes: self.size_bytes(), items: self.len() }
     }
 }
 
 impl ResponseOp {
-    /// The key-values of the operation's response.
+    /// The size of the key-values in the operation's response.
     pub fn size(&self) -> ResponseSize {
         match self {
             ResponseOp::Range(range) => range.kvs.size(),
@@ -226,14 +229,14 @@ impl ResponseOp {
 }
 
 impl TxnResponse {
-    /// The key-values of all operations, nested ones included.
+    /// The size of the key-values in all responses, including those of nested transactions.
     pub fn size(&self) -> ResponseSize {
         self.responses.iter().fold(ResponseSize::default(), |sum, op| sum + op.size())
     }
 }
 
 impl Response {
-    /// The key-values of the response.
+    /// The size of the key-values in the response.
     pub fn size(&self) -> ResponseSize {
         match self {
             Response::Put(put) => put.prev_kv.size(),

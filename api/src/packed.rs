@@ -1,13 +1,17 @@
-//! Key-values and events packed one after the other: few allocations however many there are.
+//! Lists of key-values and watch events, packed into contiguous buffers so that a list of any
+//! length needs only a few allocations.
 //!
-//! Invariant: what is said of a list's sizes is true without walking through it.
+//! Invariants:
+//! - A list tracks its length and sizes as it grows, so reading them never iterates over the list.
 
 use std::fmt;
 
 use super::{Event, EventType, KeyValue};
 
-/// Key-values packed one after the other: one allocation however many there are, and it can cross
-/// cores. Layout of an item: 4 x i64, key length u32, value length u32, key, value.
+/// A list of key-values in a single buffer. Read it with [`KvList::iter`] or [`KvList::first`].
+///
+/// Each item is packed as four little-endian `i64` (create revision, mod revision, version, lease),
+/// the key length and the value length as `u32`, the key, and the value.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct KvList {
     bytes: Vec<u8>,
@@ -18,38 +22,39 @@ pub struct KvList {
 const KV_HEADER_SIZE_BYTES: usize = 40;
 
 impl KvList {
-    /// An empty list with room for so many packed bytes.
+    /// Creates an empty list with capacity for `size_bytes` of packed data.
     pub fn with_capacity(size_bytes: usize) -> KvList {
         KvList { bytes: Vec::with_capacity(size_bytes), ..KvList::default() }
     }
 
-    /// How many key-values there are.
+    /// The number of key-values.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether the list has no key-values.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Size of the packed bytes.
+    /// The size of the packed data.
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// What all of them take as `mvccpb.KeyValue`, each behind its length. Known at once: to measure a long
-    /// list is a long step.
+    /// The size of all items as length-prefixed `mvccpb.KeyValue` protobuf messages. Takes constant
+    /// time.
     pub fn messages_size_bytes(&self) -> usize {
         self.messages_size_bytes
     }
 
-    /// The packed items, in the layout above: what crosses a wire as it is.
+    /// The packed data, exactly as the binary protocol sends it.
     pub fn packed(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Takes packed items from untrusted bytes; `None` unless they are a row of whole items.
+    /// Builds a list from untrusted packed data. Returns `None` unless `bytes` is a sequence of
+    /// complete items.
     pub fn check_packed(bytes: &[u8]) -> Option<KvList> {
         let mut rest = bytes;
         let (mut count, mut messages_size_bytes) = (0, 0);
@@ -67,7 +72,7 @@ impl KvList {
         Some(KvList { bytes: bytes.to_vec(), count, messages_size_bytes })
     }
 
-    /// Adds one at the end.
+    /// Appends a key-value.
     pub fn push(&mut self, kv: KeyValue<'_>) {
         self.bytes.reserve(kv.packed_size_bytes());
         for field in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
@@ -84,13 +89,13 @@ impl KvList {
         self.messages_size_bytes += element_size_bytes(&kv);
     }
 
-    /// Forgets all, keeps the memory.
+    /// Removes all key-values and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         (self.count, self.messages_size_bytes) = (0, 0);
     }
 
-    /// In the order of pushing.
+    /// Iterates over the key-values in order.
     pub fn iter(&self) -> impl Iterator<Item = KeyValue<'_>> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
@@ -103,8 +108,8 @@ impl KvList {
         })
     }
 
-    /// The one whose packed bytes begin at `offset`, and the offset of the next: 0 is that of the
-    /// first, and the list ends where there is none.
+    /// Returns the key-value at byte `offset` and the offset of the next one, or `None` at the end
+    /// of the list. `offset` must be 0 or a value that this method returned.
     pub fn at(&self, offset: usize) -> Option<(KeyValue<'_>, usize)> {
         assert!(offset <= self.bytes.len());
         let rest = &self.bytes[offset..];
@@ -114,7 +119,7 @@ impl KvList {
         })
     }
 
-    /// The first one.
+    /// The first key-value, or `None` if the list is empty.
     pub fn first(&self) -> Option<KeyValue<'_>> {
         self.iter().next()
     }
@@ -134,39 +139,42 @@ impl<'a> FromIterator<KeyValue<'a>> for KvList {
     }
 }
 
-/// Events packed one after the other, in revision order; those of one revision are neighbours.
+/// A list of watch events in revision order. The events of one revision are adjacent. Read it with
+/// [`EventList::iter`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EventList {
     kvs: KvList,
-    /// Per event: bit 0 delete, bit 1 a previous state follows as the next key-value.
+    /// One byte per event. Bit 0 marks a deletion; bit 1 means that the previous key-value follows
+    /// the event's own in `kvs`.
     kinds: Vec<u8>,
-    /// Per event: where its key-value begins in the packed bytes.
+    /// The offset of each event's key-value in `kvs`.
     starts: Vec<usize>,
 }
 
 impl EventList {
-    /// How many events there are.
+    /// The number of events.
     pub fn len(&self) -> usize {
         self.kinds.len()
     }
 
-    /// Whether there is none.
+    /// Whether the list has no events.
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty()
     }
 
-    /// Size of the packed bytes.
+    /// The size of the packed data.
     pub fn size_bytes(&self) -> usize {
         self.kvs.size_bytes() + self.kinds.len()
     }
 
-    /// The packed parts: one kind byte an event (bit 0 delete, bit 1 a previous state follows), and
-    /// the key-values.
+    /// The packed representation: one byte per event, and the key-values. In each byte, bit 0 marks
+    /// a deletion and bit 1 means that the previous key-value follows the event's own.
     pub fn parts(&self) -> (&[u8], &KvList) {
         (&self.kinds, &self.kvs)
     }
 
-    /// Takes the parts from untrusted bytes; `None` unless they fit each other.
+    /// Builds a list from untrusted [`parts`](EventList::parts). Returns `None` if they are
+    /// inconsistent.
     pub fn check_parts(kinds: &[u8], kvs: KvList) -> Option<EventList> {
         let known = kinds.iter().all(|kind| *kind < 4);
         let kvs_count = kinds.len() + kinds.iter().filter(|kind| **kind & 2 != 0).count();
@@ -185,7 +193,7 @@ impl EventList {
         Some(EventList { kvs, kinds: kinds.to_vec(), starts })
     }
 
-    /// Adds one at the end.
+    /// Appends an event.
     pub fn push(&mut self, event: Event<'_>) {
         let kind = match event.event_type {
             EventType::Put => 0,
@@ -199,14 +207,17 @@ impl EventList {
         }
     }
 
-    /// Forgets all, keeps the memory.
+    /// Removes all events and keeps the allocations.
     pub fn clear(&mut self) {
         self.kvs.clear();
         self.kinds.clear();
         self.starts.clear();
     }
 
-    /// The event at `slot`, counted from 0 in the order of pushing.
+    /// The event at position `slot`, counted from 0.
+    ///
+    /// # Panics
+    /// If `slot` is out of bounds.
     pub fn event(&self, slot: usize) -> Event<'_> {
         let kind = self.kinds[slot];
         let bytes = &self.kvs.bytes[self.starts[slot]..];
@@ -216,7 +227,7 @@ impl EventList {
         Event { event_type, kv, prev_kv }
     }
 
-    /// Where the list ends now.
+    /// Marks the current end of the list, for [`EventList::truncate`].
     pub fn mark(&self) -> EventListMark {
         EventListMark {
             kvs_size_bytes: self.kvs.bytes.len(),
@@ -226,7 +237,7 @@ impl EventList {
         }
     }
 
-    /// Forgets what was pushed since `mark`.
+    /// Removes the events that were pushed after `mark` was taken.
     pub fn truncate(&mut self, mark: EventListMark) {
         assert!(mark.events <= self.kinds.len() && mark.kvs <= self.kvs.count);
         self.kvs.bytes.truncate(mark.kvs_size_bytes);
@@ -236,7 +247,7 @@ impl EventList {
         self.starts.truncate(mark.events);
     }
 
-    /// In the order of pushing.
+    /// Iterates over the events in order.
     pub fn iter(&self) -> impl Iterator<Item = Event<'_>> {
         (0..self.len()).map(|slot| self.event(slot))
     }
@@ -256,7 +267,7 @@ impl<'a> FromIterator<Event<'a>> for EventList {
     }
 }
 
-/// A place in an [`EventList`]: where it ended at some time.
+/// A position in an [`EventList`], returned by [`EventList::mark`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventListMark {
     kvs_size_bytes: usize,
@@ -266,7 +277,7 @@ pub struct EventListMark {
 }
 
 impl EventListMark {
-    /// Size of the packed bytes before it.
+    /// The size of the packed data before this position.
     pub fn size_bytes(&self) -> usize {
         self.kvs_size_bytes + self.events
     }
@@ -294,20 +305,20 @@ fn kv_at(bytes: &[u8]) -> (KeyValue<'_>, usize) {
 }
 
 impl Event<'_> {
-    /// Its size in an [`EventList`].
+    /// The number of bytes that the event takes in an [`EventList`].
     pub fn packed_size_bytes(&self) -> usize {
         1 + self.kv.packed_size_bytes() + self.prev_kv.map_or(0, |kv| kv.packed_size_bytes())
     }
 }
 
 impl KeyValue<'_> {
-    /// Its size in a [`KvList`].
+    /// The number of bytes that the key-value takes in a [`KvList`].
     pub fn packed_size_bytes(&self) -> usize {
         KV_HEADER_SIZE_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Its size as `mvccpb.KeyValue`: a byte that names the field before each value, and nothing for what is 0
-    /// or empty.
+    /// The size of the key-value as an `mvccpb.KeyValue` protobuf message, in which zero and empty
+    /// fields are omitted.
     pub fn message_size_bytes(&self) -> usize {
         let number = |number: i64| match number {
             0 => 0,
@@ -322,13 +333,13 @@ impl KeyValue<'_> {
     }
 }
 
-/// The same behind its length, as an element of a list.
+/// The size of `kv` as a protobuf message plus its length prefix.
 fn element_size_bytes(kv: &KeyValue<'_>) -> usize {
     let size_bytes = kv.message_size_bytes();
     varint_size_bytes(size_bytes as u64) + size_bytes
 }
 
-/// Size of a protobuf varint: seven bits a byte; 0 takes a byte as well.
+/// The encoded size of a protobuf varint: one byte per seven bits, and at least one.
 #[inline]
 pub fn varint_size_bytes(number: u64) -> usize {
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)

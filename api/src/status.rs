@@ -1,16 +1,18 @@
-//! The one table of errors: what a client of etcd is told, code and exact message.
+//! The table of errors that clients receive, each with its gRPC code and exact message.
 //!
-//! Clients match on the message, and retry by the code; so both are etcd's, to the letter. Where
-//! etcd's server sends code UNKNOWN by an oversight ("too many requests", "re-configuration
-//! failed due to not enough started members"), we send the code that its client knows them by.
-//! Source: fact sheet of etcd's behaviour, sections 16 and 16.1; gateway codes from the API sheet.
+//! Clients match on the message and decide by the code whether to retry, so both must equal etcd's.
+//! There are two exceptions. etcd's server sends "too many requests" and "re-configuration failed
+//! due to not enough started members" with code UNKNOWN; this table uses the codes that etcd's
+//! client library defines for them.
+//!
+//! Source: docs/design/compatibility.md.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use crate::Reject;
 
-/// A gRPC status code, with its number.
+/// A gRPC status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 #[allow(missing_docs)]
@@ -35,7 +37,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// All codes, in the order of their numbers.
+    /// All codes in numeric order.
     pub const ALL: [Code; 17] = [
         Code::Ok,
         Code::Canceled,
@@ -56,12 +58,12 @@ impl Code {
         Code::Unauthenticated,
     ];
 
-    /// The code of a number; `None` for a number gRPC does not define.
+    /// The code with this number, or `None` if gRPC does not define one.
     pub fn from_u32(number: u32) -> Option<Code> {
         Code::ALL.get(usize::try_from(number).ok()?).copied()
     }
 
-    /// The name as metrics and logs print it, e.g. `InvalidArgument`.
+    /// The name used in metrics and logs, such as `InvalidArgument`.
     pub fn name(self) -> &'static str {
         match self {
             Code::Ok => "OK",
@@ -84,7 +86,7 @@ impl Code {
         }
     }
 
-    /// The HTTP status that the JSON gateway answers with.
+    /// The HTTP status that the JSON gateway sends for this code.
     pub fn http_status(self) -> u16 {
         match self {
             Code::Ok => 200,
@@ -103,7 +105,7 @@ impl Code {
     }
 }
 
-/// How a call ended that did not succeed.
+/// The error with which a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The gRPC code.
@@ -113,7 +115,7 @@ pub struct Status {
 }
 
 impl fmt::Display for Status {
-    /// In the form that Go clients print, and that etcd puts into a watch's cancel reason.
+    /// Uses the format that Go clients print and that etcd puts into a watch's cancel reason.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rpc error: code = {} desc = {}", self.code.name(), self.message)
     }
@@ -127,7 +129,7 @@ impl Status {
         Status { code, message: Cow::Borrowed(message) }
     }
 
-    /// A status with a message made for the occasion.
+    /// A status with a message built at run time.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
         Status { code, message: message.into() }
     }
@@ -139,7 +141,7 @@ impl From<Reject> for Status {
     }
 }
 
-/// What a client is told of a refusal that every replica agreed on.
+/// The status that a client receives when the state machine refuses its command.
 pub fn from_reject(reject: Reject) -> Status {
     match reject {
         Reject::Compacted => COMPACTED,
@@ -174,7 +176,7 @@ pub fn from_reject(reject: Reject) -> Status {
     }
 }
 
-/// What a call ends with whose message is larger than the transport takes, as Go's gRPC words it.
+/// The status for a message that exceeds the transport's size limit. The text is grpc-go's.
 pub fn message_too_large(size_bytes: usize, size_max_bytes: usize) -> Status {
     let message =
         format!("grpc: received message larger than max ({size_bytes} vs. {size_max_bytes})");
@@ -188,7 +190,7 @@ macro_rules! statuses {
             pub const $name: Status = Status::fixed(Code::$code, $message);
         )*
 
-        /// Every row of this table.
+        /// Every status in this group.
         pub const $list: &[Status] = &[$($name),*];
     };
 }
@@ -299,7 +301,7 @@ mod tests {
 
     #[test]
     fn the_table_is_complete_and_messages_are_unique() {
-        // As many as etcd has, those included that nothing here answers: clients know all of them.
+        // The table has all of etcd's errors, including those that corestone never returns.
         assert_eq!(TYPED.len(), 63);
         let all: Vec<_> = TYPED.iter().chain(PLAIN).collect();
         for (position, status) in all.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Pauses between attempts to connect: doubling up to a bound, spread so that many clients of one
-//! server do not come back at the same moment.
+//! Exponential backoff between connection attempts, with jitter so that many clients do not
+//! reconnect at the same moment.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
@@ -16,12 +16,13 @@ impl Backoff {
         Backoff { min, max, next: min }
     }
 
-    /// After a success.
+    /// Returns to the minimum delay.
     pub(crate) fn reset(&mut self) {
         self.next = self.min;
     }
 
-    /// The next pause: between half and the whole of what it doubles to.
+    /// Returns a random delay between half of the current bound and the bound, then doubles the
+    /// bound up to the maximum.
     pub(crate) fn next_delay(&mut self) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(self.max);

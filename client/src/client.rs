@@ -1,4 +1,4 @@
-//! The handle that programs hold: a method for each request.
+//! [`Client`], the handle through which a program makes requests, and its response types.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -23,25 +23,26 @@ use crate::tasks::maintain_connection;
 use crate::txn::Txn;
 use crate::watch::{WatchRequest, WatchStream};
 
-/// Who answered, and where the store stood.
+/// Metadata that accompanies every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseHeader {
-    /// The cluster.
+    /// The ID of the cluster.
     pub cluster_id: u64,
-    /// The member that answered.
+    /// The ID of the member that sent the response.
     pub member_id: u64,
-    /// The store's revision, by etcd's rules for the request.
+    /// The store's revision when the request was executed. It is 0 in responses about members,
+    /// leadership and versions.
     pub revision: i64,
-    /// Raft term at the member.
+    /// The Raft term of the member that sent the response.
     pub raft_term: u64,
 }
 
-/// An answer and its header.
+/// A successful response. It dereferences to its body, so `response.kvs` means `response.body.kvs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response<T> {
-    /// Who answered, and when.
+    /// The responding member and the store's revision.
     pub header: ResponseHeader,
-    /// What was answered; also reached by dereferencing.
+    /// The result of the request.
     pub body: T,
 }
 
@@ -53,25 +54,42 @@ impl<T> Deref for Response<T> {
     }
 }
 
-/// A lease as granted or renewed.
+/// A lease that was granted or renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// The lease.
+    /// The ID of the lease.
     pub id: i64,
-    /// Its time to live in seconds; 0 or less after a renewal says that it is gone.
+    /// The time to live in seconds. After a renewal, 0 or less means that the lease no longer
+    /// exists.
     pub ttl_s: i64,
 }
 
-/// A member that was added.
+/// The result of [`Client::member_add`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberAdded {
-    /// The new member.
+    /// The ID of the new member.
     pub id: u64,
-    /// All members, the new one included.
+    /// All members, including the new one.
     pub members: Vec<Member>,
 }
 
-/// A client; clones share one connection. The connection ends with the last clone.
+/// A client of a corestone cluster.
+///
+/// Cloning is cheap, and all clones share one connection, which is reopened automatically when it
+/// fails. The connection closes when the last clone, [`WatchStream`] and [`LeaseKeeper`] have been
+/// dropped.
+///
+/// # Errors
+/// Every request can fail with these errors:
+/// - [`Error::Status`]: the server returned an error.
+/// - [`Error::Unreachable`]: the request could not be sent within [`Options::request_timeout`].
+/// - [`Error::Timeout`]: the request may have been sent, but no response arrived in time.
+/// - [`Error::Disconnected`]: the connection failed after a write may have been sent.
+/// - [`Error::LoginRefused`]: the server rejected [`Options::credentials`].
+/// - [`Error::Protocol`]: the server's response was invalid.
+///
+/// A write that failed may still have taken effect; check [`Error::is_outcome_unknown`]. A request
+/// may also take effect after its future has been dropped.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -87,7 +105,7 @@ impl Drop for Inner {
     }
 }
 
-/// Takes the one kind of answer that fits the request.
+/// Unwraps the response variant that matches the request. Any other variant is a protocol error.
 macro_rules! expect_answer {
     ($outcome:expr, $pattern:pat => $body:expr) => {{
         let (header, answer) = $outcome?;
@@ -99,7 +117,7 @@ macro_rules! expect_answer {
 }
 
 impl Client {
-    /// Connects with default options.
+    /// Connects to one of `endpoints` with default [`Options`].
     ///
     /// # Errors
     /// See [`Client::connect_with`].
@@ -109,21 +127,26 @@ impl Client {
         Client::connect_with(Options::new(endpoints)).await
     }
 
-    /// Connects, trying each endpoint once.
+    /// Connects to the first endpoint in `options` that works, trying each one once.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`], [`Error::Unreachable`] if no endpoint opens a connection, or
-    /// [`Error::LoginRefused`].
+    /// - [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
+    /// - [`Error::Unreachable`] if no endpoint accepts a connection.
+    /// - [`Error::LoginRefused`] if the server rejects the credentials.
     pub async fn connect_with(options: Options) -> Result<Client, Error> {
         let client = Client::lazy(options)?;
         client.inner.shared.wait_for_first_connection().await?;
         Ok(client)
     }
 
-    /// Does not wait for a connection; calls do. Needs a tokio runtime around it.
+    /// Creates a client that connects in the background. Requests wait for the connection until
+    /// their timeout.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`].
+    /// [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
     pub fn lazy(options: Options) -> Result<Client, Error> {
         let addresses = options
             .endpoints
@@ -138,11 +161,10 @@ impl Client {
         Ok(Client { inner: Arc::new(Inner { shared }) })
     }
 
-    /// Writes a key.
+    /// Sets `key` to `value` and detaches it from any lease.
     ///
     /// # Errors
-    /// Like every call: what the server refuses ([`Error::Status`]), or what stood between
-    /// ([`Error::is_outcome_unknown`] tells whether it may have happened).
+    /// See [`Client`](Client#errors).
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -152,35 +174,36 @@ impl Client {
         self.put_with(PutRequest { key, value, ..PutRequest::default() }).await
     }
 
-    /// Writes a key, with options.
+    /// Writes a key with options, such as attaching a lease or returning the previous value.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn put_with(&self, put: PutRequest<'_>) -> Result<Response<PutResponse>, Error> {
         expect_answer!(self.call(Request::Put(put)).await, Answer::Put(put) => put)
     }
 
-    /// Reads a key.
+    /// Reads one key, linearizably. The response's `kvs` is empty if the key does not exist.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Response<RangeResponse>, Error> {
         let key = key.as_ref();
         self.range(RangeRequest { key, ..RangeRequest::default() }).await
     }
 
-    /// Reads a range of keys.
+    /// Reads a range of keys. To read all keys with a prefix, compute `range_end` with
+    /// [`prefix_end`](crate::prefix_end).
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn range(&self, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error> {
         expect_answer!(self.call(Request::Range(range)).await, Answer::Range(range) => range)
     }
 
-    /// Deletes a key.
+    /// Deletes one key. Deleting a key that does not exist succeeds, with `deleted` equal to 0.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn delete(
         &self,
         key: impl AsRef<[u8]>,
@@ -189,10 +212,10 @@ impl Client {
         self.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await
     }
 
-    /// Deletes a range of keys.
+    /// Deletes a range of keys atomically.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn delete_range(
         &self,
         delete: DeleteRangeRequest<'_>,
@@ -201,41 +224,50 @@ impl Client {
         expect_answer!(outcome, Answer::DeleteRange(delete) => delete)
     }
 
-    /// Runs a transaction.
+    /// Runs a transaction atomically. A false comparison is not an error: check `succeeded` in the
+    /// response.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn txn(&self, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error> {
         let outcome = self.call(Request::Txn(txn.request().clone())).await;
         expect_answer!(outcome, Answer::Txn(txn) => txn)
     }
 
-    /// Drops the revisions before `revision`.
+    /// Discards the history before `revision`. Older revisions can then no longer be read or
+    /// watched. The server frees their space in the background.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn compact(&self, revision: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::Compact { revision, physical: false }).await;
         expect_answer!(outcome, Answer::Compact => ())
     }
 
-    /// As [`Client::compact`], but answered only once the revisions are gone from the store.
+    /// Like [`Client::compact`], but returns only after the old versions have been removed from the
+    /// store.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn compact_physical(&self, revision: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::Compact { revision, physical: true }).await;
         expect_answer!(outcome, Answer::Compact => ())
     }
 
-    /// Watches keys. It survives broken connections without gap or repetition.
+    /// Starts watching a key or a range of keys, and returns once the server has created the watch.
+    ///
+    /// After a connection failure the watch resumes automatically, without missing or repeating
+    /// events.
     ///
     /// # Errors
-    /// As [`Client::put`], and [`Error::Compacted`] or [`Error::WatchCanceled`].
+    /// [`Error::WatchCanceled`] or [`Error::Compacted`] if the server refuses the watch, and
+    /// [`Error::Timeout`] if it is not created within [`Options::request_timeout`]. See also
+    /// [`Client`](Client#errors).
     pub async fn watch(&self, request: WatchRequest) -> Result<WatchStream, Error> {
         let shared = &self.inner.shared;
         let (key, messages, created) = shared.open_watch(request);
-        // The guard ends the watch if this future is dropped before it is open.
+        // Create the stream first: dropping it cancels the watch if this future is dropped while it
+        // waits.
         let mut stream = WatchStream::new(self.clone(), Arc::clone(shared), key, messages);
         match timeout(shared.options.request_timeout, created).await {
             Ok(Ok(Ok(header))) => {
@@ -248,93 +280,101 @@ impl Client {
         }
     }
 
-    /// Grants a lease under an id that the server chooses.
+    /// Grants a lease with a time to live of `ttl_s` seconds. The server chooses the ID.
+    ///
+    /// The lease expires unless it is renewed; see [`Client::keep_lease`].
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_grant(&self, ttl_s: i64) -> Result<Response<Granted>, Error> {
         self.lease_grant_with(0, ttl_s).await
     }
 
-    /// Grants a lease; id 0 lets the server choose.
+    /// Grants a lease with the given ID. If `id` is 0, the server chooses one.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseGrant { id, ttl_s }).await;
         expect_answer!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
     }
 
-    /// Revokes a lease: it and the keys attached to it are gone.
+    /// Revokes a lease and deletes all keys attached to it.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_revoke(&self, id: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::LeaseRevoke { id }).await;
         expect_answer!(outcome, Answer::LeaseRevoke => ())
     }
 
-    /// Renews a lease once. A time to live of 0 says that there is no such lease.
+    /// Renews a lease once. If the lease does not exist, the response's `ttl_s` is 0.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseKeepAlive { id }).await;
         expect_answer!(outcome, Answer::LeaseKeepAlive { id, ttl_s } => Granted { id, ttl_s })
     }
 
-    /// Renews a lease in the background, at a third of its time to live.
+    /// Renews a lease in a background task until the returned [`LeaseKeeper`] is dropped.
+    ///
+    /// The task renews the lease immediately and then after each third of its time to live. Pass
+    /// the `id` and `ttl_s` that [`Client::lease_grant`] returned.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
         LeaseKeeper::start(self.clone(), id, ttl_s)
     }
 
-    /// The remaining time of a lease.
+    /// Returns the remaining time of a lease.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_time_to_live(&self, id: i64) -> Result<Response<LeaseTimeToLive>, Error> {
         let outcome = self.call(Request::LeaseTimeToLive { id, keys: false }).await;
         expect_answer!(outcome, Answer::LeaseTimeToLive(lease) => lease)
     }
 
-    /// The remaining time of a lease, and the keys attached to it.
+    /// Returns the remaining time of a lease and the keys attached to it.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn lease_keys(&self, id: i64) -> Result<Response<LeaseTimeToLive>, Error> {
         let outcome = self.call(Request::LeaseTimeToLive { id, keys: true }).await;
         expect_answer!(outcome, Answer::LeaseTimeToLive(lease) => lease)
     }
 
-    /// The ids of all leases.
+    /// Returns the IDs of all leases.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn leases(&self) -> Result<Response<Vec<i64>>, Error> {
         expect_answer!(self.call(Request::Leases).await, Answer::Leases(ids) => ids)
     }
 
-    /// The state of the member that the client is connected to.
+    /// Returns the status of the member that the client is connected to.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn status(&self) -> Result<Response<MemberStatus>, Error> {
         expect_answer!(self.call(Request::Status).await, Answer::Status(status) => status)
     }
 
-    /// The members of the cluster, read through the leader.
+    /// Lists the members of the cluster, linearizably.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_list(&self) -> Result<Response<Vec<Member>>, Error> {
         self.member_list_with(true).await
     }
 
-    /// The members of the cluster; `is_linearizable` reads them through the leader, else it is
-    /// what the member that the client is connected to knows.
+    /// Lists the members of the cluster. If `is_linearizable` is false, the connected member
+    /// returns its local list, which may be stale but needs no quorum.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_list_with(
         &self,
         is_linearizable: bool,
@@ -343,10 +383,11 @@ impl Client {
         expect_answer!(outcome, Answer::MemberList(members) => members)
     }
 
-    /// Adds a member that the others reach at `peer_urls`.
+    /// Adds a member that the other members reach at `peer_urls`. A learner does not vote until it
+    /// is promoted with [`Client::member_promote`].
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_add(
         &self,
         peer_urls: &[&str],
@@ -357,19 +398,19 @@ impl Client {
         expect_answer!(outcome, Answer::MemberAdd { id, members } => MemberAdded { id, members })
     }
 
-    /// Removes a member; answers who is left.
+    /// Removes a member and returns the remaining members.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_remove(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberRemove { id }).await;
         expect_answer!(outcome, Answer::MemberRemove(members) => members)
     }
 
-    /// Gives a member other peer URLs; answers all members.
+    /// Replaces a member's peer URLs and returns all members.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_update(
         &self,
         id: u64,
@@ -380,38 +421,40 @@ impl Client {
         expect_answer!(outcome, Answer::MemberUpdate(members) => members)
     }
 
-    /// Makes a learner a voter; answers all members.
+    /// Promotes a learner to a voter and returns all members.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn member_promote(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberPromote { id }).await;
         expect_answer!(outcome, Answer::MemberPromote(members) => members)
     }
 
-    /// Hands leadership to a member. To be asked of the leader.
+    /// Transfers leadership to the member `target_id`. The client must be connected to the current
+    /// leader.
     ///
     /// # Errors
-    /// See [`Client::put`].
+    /// See [`Client`](Client#errors).
     pub async fn move_leader(&self, target_id: u64) -> Result<Response<()>, Error> {
         let outcome = self.call(ClusterRequest::MoveLeader { target_id }).await;
         expect_answer!(outcome, Answer::MoveLeader => ())
     }
 
-    /// The release of the member that the client is connected to, and the cluster version.
+    /// Returns the cluster version and the release of the member that the client is connected to.
     ///
     /// # Errors
-    /// See [`Client::put`]. A member of release 0.1 does not know this call: the error is a status with
-    /// gRPC code 12 (unimplemented).
+    /// [`Error::Status`] with code 12 (unimplemented) if the member runs release 0.1. See also
+    /// [`Client`](Client#errors).
     pub async fn versions(&self) -> Result<Response<Versions>, Error> {
         self.version_call(VersionRequest::Get).await
     }
 
-    /// Switches the cluster to the highest version that this member supports. This cannot be undone:
-    /// afterwards no member can run an older release.
+    /// Switches the cluster to the highest version that the connected member supports. This cannot
+    /// be undone: afterwards no member can run an older release.
     ///
     /// # Errors
-    /// As [`Client::versions`]. The member refuses while any other is unreachable or runs an older release.
+    /// [`Error::Status`] if another member is unreachable or runs an older release. See also
+    /// [`Client::versions`].
     pub async fn cluster_upgrade(&self) -> Result<Response<Versions>, Error> {
         self.version_call(VersionRequest::Upgrade).await
     }

@@ -1,8 +1,10 @@
-//! What is known of one connection: its session, who waits for which answer, which watches it
-//! carries.
+//! The state of one client connection: its protocol session, the calls that wait for a response,
+//! and the watches that it carries.
 //!
-//! Invariants: ids in `waiters` and `watch_keys` were opened on this session; what was taken out
-//! of the session's output may have been executed, what was not has not.
+//! Invariants:
+//! - Every ID in `waiters` and `watch_keys` belongs to a request of this session.
+//! - A request that has been taken from the session's output may have been executed. One that is
+//!   still in the output has not.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +22,11 @@ use crate::dial::Endpoint;
 use crate::error::Error;
 use crate::watch::WatchTable;
 
-/// How a call ended.
+/// The result of one attempt at a call.
 pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
 
-/// The body of a response. [`Answer`] is public and users may match it exhaustively, so responses that
-/// were added later stand beside it.
+/// The body of a response. [`Answer`] is public and users may match it exhaustively, so newer kinds
+/// of response get their own variant here.
 #[derive(Debug)]
 pub(crate) enum Body {
     Common(Answer),
@@ -44,55 +46,55 @@ impl Body {
     }
 }
 
-/// Who waits for an answer.
+/// The channel on which a call waits for its outcome.
 pub(crate) type Waiter = oneshot::Sender<Outcome>;
 
-/// Why there is no answer.
+/// Why an attempt at a call failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// There is one, an error.
+    /// The server returned an error.
     Status { code: u32, message: String },
-    /// The connection broke, and the request may have been executed.
+    /// The connection failed, and the request may have been executed.
     LostSent,
-    /// The connection broke or goes away, and the request was not executed.
+    /// The connection failed or is shutting down, and the request was not executed.
     LostUnsent,
-    /// The server answered what was not asked.
+    /// The response could not be decoded.
     Malformed(Malformed),
 }
 
-/// Whether a connection goes on.
+/// Whether a connection is still needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionState {
     Open,
-    /// It is retired and nothing is left to do on it.
+    /// The connection is retired and has no calls left.
     Done,
 }
 
-/// A message that is about more than one call or watch.
+/// An event that concerns the whole connection.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// The server asks to move, to this address or (empty) to a new connection of the same.
+    /// The server asks the client to reconnect to this address, or to the same one if it is empty.
     Redirect { address: String },
-    /// The server goes away.
+    /// The server is shutting the connection down.
     GoAway,
-    /// The server does not know any more who calls.
+    /// The server no longer accepts the connection's authentication.
     LoginExpired,
-    /// The server ends the connection with this.
+    /// The server closes the connection with this error.
     Refused(Error),
 }
 
 pub(crate) struct Connection {
     pub(crate) generation: u64,
     pub(crate) endpoint: Endpoint,
-    /// The user's password was given on it.
+    /// Whether the client sent credentials on this connection.
     has_login: bool,
     pub(crate) session: ClientSession,
-    /// Wakes the task that writes.
+    /// Wakes the task that writes to the socket.
     pub(crate) outgoing: Arc<Notify>,
     pub(crate) received_at: Instant,
-    /// When a ping was sent that nothing has followed yet.
+    /// When the last ping was sent, if nothing has been received since.
     pub(crate) pinged_at: Option<Instant>,
-    /// A retired link takes no new calls and ends when the last one is answered.
+    /// A retired connection accepts no new calls, and closes when its last call completes.
     pub(crate) retired: bool,
     waiters: BTreeMap<u64, Waiter>,
     pub(crate) watch_keys: BTreeMap<u64, u64>,
@@ -128,7 +130,7 @@ impl Connection {
         }
     }
 
-    /// Appends a call's request. `None`: no frame of this server holds it.
+    /// Queues a call's request. Returns `None` if it exceeds the server's frame size.
     pub(crate) fn submit(&mut self, request: &impl ClientRequest, waiter: Waiter) -> Option<()> {
         assert!(!self.retired);
         let id = self.session.request(request).ok()?;
@@ -139,7 +141,8 @@ impl Connection {
         Some(())
     }
 
-    /// Appends a watch's creation; its id on this connection.
+    /// Queues the creation of a watch and returns the watch's ID on this connection, or `None` if
+    /// the request is too large.
     pub(crate) fn open_watch(&mut self, request: &Request<'_>, key: u64) -> Option<u64> {
         let id = self.session.request(request).ok()?;
         self.opened_id_last = id;
@@ -154,7 +157,7 @@ impl Connection {
         self.outgoing.notify_one();
     }
 
-    /// Takes what is to be written.
+    /// Takes the bytes to write. The requests in them count as sent from now on.
     pub(crate) fn take_output(&mut self, empty: Vec<u8>) -> Vec<u8> {
         self.taken_id_last = self.opened_id_last;
         self.session.take_output(empty)
@@ -164,7 +167,7 @@ impl Connection {
         self.retired && self.waiters.is_empty() && self.session.output().is_empty()
     }
 
-    /// Handles received bytes; what concerns more than one call or watch goes to `notices`.
+    /// Processes received bytes. Events that concern the whole connection are added to `notices`.
     pub(crate) fn on_received(
         &mut self,
         bytes: &[u8],
@@ -186,7 +189,7 @@ impl Connection {
         let complete = |waiters: &mut BTreeMap<u64, Waiter>, id: u64, outcome: Outcome| {
             if let Some(waiter) = waiters.remove(&id) {
                 permits.add_permits(1);
-                // A caller that gave up waiting is no error.
+                // The caller may have stopped waiting.
                 let _ = waiter.send(outcome);
             }
         };
@@ -248,7 +251,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails every call that still waits: the connection is gone.
+    /// Fails every waiting call after the connection was lost.
     pub(crate) fn fail_waiters(&mut self, permits: &Semaphore) {
         let taken_id_last = self.taken_id_last;
         fail_all(std::mem::take(&mut self.waiters), permits, |id| {
@@ -257,7 +260,8 @@ impl Connection {
     }
 }
 
-/// Whether a refusal says that the password has to be given again. Nothing was done then.
+/// Whether an error means that the client must authenticate again. The request was then not
+/// executed.
 pub(crate) fn is_login_expired(message: &str) -> bool {
     let refusals = [INVALID_AUTH_TOKEN, USER_EMPTY, AUTH_OLD_REVISION];
     refusals.iter().any(|refusal| message.ends_with(&*refusal.message))
@@ -266,7 +270,7 @@ pub(crate) fn is_login_expired(message: &str) -> bool {
 fn fail_all(waiters: BTreeMap<u64, Waiter>, permits: &Semaphore, failure: impl Fn(u64) -> Failure) {
     permits.add_permits(waiters.len());
     for (id, waiter) in waiters {
-        // A caller that gave up waiting is no error.
+        // The caller may have stopped waiting.
         let _ = waiter.send(Err(failure(id)));
     }
 }

@@ -1,4 +1,5 @@
-//! Opens a connection: TCP, TLS where it is wanted, hello, and the user's password if there is one.
+//! Parses endpoints and opens connections: TCP, optional TLS, the protocol handshake and optional
+//! authentication.
 
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
@@ -9,20 +10,20 @@ use tokio::time::timeout;
 use crate::error::{DEADLINE_EXCEEDED, Error, RESOURCE_EXHAUSTED, UNAVAILABLE};
 use crate::options::{Credentials, Options};
 
-/// Port of the binary protocol.
+/// The default port of the binary protocol.
 const PORT_DEFAULT: u16 = 2378;
 
-/// Where a connection goes.
+/// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     /// `host:port`.
     pub(crate) address: String,
-    /// Whether TLS is spoken there.
+    /// Whether connections to this endpoint use TLS.
     pub(crate) uses_tls: bool,
 }
 
 impl Endpoint {
-    /// An endpoint as users write it. Without a scheme it has TLS if the client does.
+    /// Parses an endpoint. One without a scheme uses TLS if `options` has a TLS configuration.
     pub(crate) fn parse(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
         let invalid = || Error::InvalidEndpoint { endpoint: endpoint.to_owned() };
         let (is_sealed, address) = match endpoint.split_once("://") {
@@ -49,12 +50,12 @@ impl Endpoint {
     }
 }
 
-/// A connection's bytes, sealed or not.
+/// A byte stream, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects, says hello and who calls. The session is open.
+/// Connects, completes the handshake, and authenticates if `options` has credentials.
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     options: &Options,
@@ -63,7 +64,8 @@ pub(crate) async fn dial(
     let opened = timeout(options.connect_timeout, open(endpoint, options));
     let (mut stream, mut session) = opened.await.map_err(late)??;
     if let Some(credentials) = &options.credentials {
-        // Others may give their passwords at the same time, and each takes the server a while.
+        // Checking a password is slow and the server may have others queued, so this uses the
+        // longer timeout.
         let known = log_in(&mut stream, &mut session, endpoint, credentials);
         timeout(options.request_timeout, known).await.map_err(late)??;
     }
@@ -81,7 +83,7 @@ async fn open(
     Ok((stream, session))
 }
 
-/// Connects without TLS and says hello, for nobody in particular.
+/// Connects and completes the handshake, without TLS or authentication.
 pub(crate) async fn dial_plain(
     endpoint: &Endpoint,
     client_name: &str,
@@ -132,7 +134,8 @@ async fn exchange_hellos(
     Ok(session)
 }
 
-/// Gives the user's password. As etcd's clients do, it is not minded if nobody asks for one.
+/// Authenticates the connection. As with etcd's clients, it is not an error if the cluster has
+/// authentication disabled.
 async fn log_in(
     stream: &mut impl Stream,
     session: &mut ClientSession,
@@ -166,7 +169,7 @@ async fn log_in(
     exchange(stream, session, endpoint, answer_in).await?
 }
 
-/// Sends what is to be sent and reads until the answer has come.
+/// Sends the session's output, then reads until `find_response` recognises a message.
 async fn exchange<T>(
     stream: &mut impl Stream,
     session: &mut ClientSession,
@@ -188,7 +191,7 @@ async fn exchange<T>(
                 Message::Error { request_id: 0, message, .. } | Message::GoAway { message, .. } => {
                     refusal = Some(message.to_owned());
                 }
-                // A hint to move that comes this early is no reason to use what just opened less.
+                // Other messages, such as an early request to reconnect, are ignored.
                 message => answer = answer.take().or_else(|| answer_in(&message)),
             })
             .map_err(|malformed| endpoint.unreachable(malformed))?;

@@ -1,58 +1,65 @@
-//! What can go wrong with a call, and what that says about its outcome.
+//! The client's error type, and what each error implies about whether a write took effect.
 
 use std::fmt;
 
 use api::wire::Malformed;
 
-/// Why a call, a watch or a lease keeper failed.
+/// Why a request, a watch or a lease renewal failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The server answered with an error: a gRPC code and etcd's text.
+    /// The server returned an error. The client also uses this variant for a request that it knows
+    /// the server would refuse, such as an oversized one.
     Status {
-        /// The gRPC code.
+        /// The gRPC status code.
         code: u32,
-        /// The text.
+        /// The error message. For errors that etcd also has, it equals etcd's.
         message: String,
     },
-    /// The connection broke after the request may have left: a write may or may not have happened.
+    /// The connection failed after the request may have been sent. A write may or may not have
+    /// taken effect.
     Disconnected,
-    /// The deadline passed after the request may have left: as [`Error::Disconnected`].
+    /// The request timed out after it may have been sent. A write may or may not have taken effect.
     Timeout,
-    /// No server could be reached within the deadline; nothing was sent.
+    /// The request could not be sent before its timeout, or no endpoint accepted a connection.
+    /// Nothing was executed.
     Unreachable {
-        /// What the last attempt met.
+        /// The cause, such as the error of the last connection attempt.
         reason: String,
     },
-    /// The server does not let the user in; nothing was sent.
+    /// The server rejected the credentials. The request was not sent.
     LoginRefused {
-        /// etcd's text.
+        /// The server's error message.
         message: String,
     },
-    /// Compaction overtook a watch.
+    /// A watch needs a revision that has been compacted.
     Compacted {
-        /// The smallest revision that can still be watched.
+        /// The oldest revision that can still be watched.
         compact_revision: i64,
     },
-    /// The server ended a watch.
+    /// The server refused or ended a watch.
     WatchCanceled {
-        /// etcd's text.
+        /// The server's reason.
         reason: String,
     },
-    /// The lease is gone.
+    /// The lease no longer exists.
     LeaseExpired,
-    /// An endpoint that is no `host:port`.
+    /// An endpoint could not be parsed, needs TLS that is not configured, or the list of endpoints
+    /// is empty.
     InvalidEndpoint {
-        /// The endpoint.
+        /// The endpoint as it was given.
         endpoint: String,
     },
-    /// The server sent what it should not.
+    /// The server sent data that violates the protocol.
     Protocol(Malformed),
     /// The client was closed.
     Closed,
 }
 
 impl Error {
-    /// Whether a write that failed so may have happened all the same.
+    /// Whether a write that failed with this error may still have taken effect.
+    ///
+    /// If this returns true, repeat the write only if it is safe to apply twice, or read first to
+    /// find out what happened.
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Error::Disconnected | Error::Timeout | Error::Protocol(_) => true,
@@ -93,11 +100,9 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// gRPC codes that leave a write's outcome open (CANCELED).
+/// gRPC status codes.
 const CANCELED: u32 = 1;
 const UNKNOWN: u32 = 2;
 pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
-/// There is no room now.
 pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
-/// Try again, perhaps elsewhere.
 pub(crate) const UNAVAILABLE: u32 = 14;

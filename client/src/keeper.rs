@@ -1,4 +1,5 @@
-//! Keeps a lease alive: renews it at a third of its time to live, until it is gone or stopped.
+//! [`LeaseKeeper`], which renews a lease in a background task until the lease expires or the keeper
+//! is dropped.
 
 use std::time::Duration;
 
@@ -9,21 +10,26 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::client::Client;
 use crate::error::Error;
 
-/// What a keeper knows of its lease.
+/// The state of a lease, as last observed by its [`LeaseKeeper`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseState {
-    /// Renewed for so many seconds at the last answer.
+    /// The last renewal succeeded, or none has completed yet.
     Alive {
-        /// Time to live, in seconds.
+        /// The time to live in seconds.
         ttl_s: i64,
     },
-    /// Renewing fails; it is tried again until the lease must have run out.
+    /// The last renewal failed with this error. The keeper retries until the lease's time to live
+    /// has passed.
     Retrying(Error),
-    /// The lease is gone, or nothing was heard for its whole time to live.
+    /// The lease no longer exists, or no renewal succeeded for a whole time to live. The keeper has
+    /// stopped.
     Expired,
 }
 
-/// See [`Client::keep_lease`]. Dropping it stops renewing; the lease then runs out.
+/// Keeps a lease alive. Created by [`Client::keep_lease`].
+///
+/// Dropping the keeper stops the renewals. It does not revoke the lease, which expires after its
+/// time to live.
 pub struct LeaseKeeper {
     task: JoinHandle<()>,
     state: watch::Receiver<LeaseState>,
@@ -37,23 +43,27 @@ impl LeaseKeeper {
         LeaseKeeper { task, state, id }
     }
 
-    /// The lease.
+    /// The ID of the lease.
     pub fn id(&self) -> i64 {
         self.id
     }
 
-    /// What is known now.
+    /// The most recently observed state.
     pub fn state(&self) -> LeaseState {
         self.state.borrow().clone()
     }
 
-    /// Waits until something changes; `None` once the lease is gone and that was told.
+    /// Waits for the outcome of the next renewal. Returns `None` after it has returned
+    /// [`LeaseState::Expired`].
+    ///
+    /// If several renewals completed since the last call, this returns the latest state
+    /// immediately.
     pub async fn changed(&mut self) -> Option<LeaseState> {
         self.state.changed().await.ok()?;
         Some(self.state.borrow_and_update().clone())
     }
 
-    /// Stops renewing.
+    /// Stops the renewals. Equivalent to dropping the keeper.
     pub fn stop(self) {
         self.task.abort();
     }
@@ -103,5 +113,5 @@ fn seconds(ttl_s: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0))
 }
 
-/// Pause after a renewal that failed, as long as there is time.
+/// The delay before a failed renewal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -1,48 +1,52 @@
-//! A client of corestone's binary protocol for programs on tokio.
+//! An asynchronous client for corestone's binary protocol, built on tokio.
 //!
 //! ```no_run
 //! use corestone_client::{Client, Compare, Error, Txn, WatchRequest};
 //!
 //! # async fn run() -> Result<(), Error> {
 //! let client = Client::connect(["127.0.0.1:2378"]).await?;
-//! client.put("greeting", "hello").await?;
+//! let put = client.put("greeting", "hello").await?;
 //!
-//! let answer = client.get("greeting").await?;
-//! for kv in answer.kvs.iter() {
+//! let response = client.get("greeting").await?;
+//! for kv in response.kvs.iter() {
 //!     println!("{:?} = {:?} at {}", kv.key, kv.value, kv.mod_revision);
 //! }
 //!
-//! // Changes the value only if nobody else did since.
+//! // Change the value only if the key has not changed since the put.
 //! let swap = Txn::new()
-//!     .when(Compare::mod_revision("greeting").equal(answer.header.revision))
+//!     .when(Compare::mod_revision("greeting").equal(put.revision))
 //!     .then_put("greeting", "good morning")
 //!     .or_else_get("greeting");
-//! let swapped = client.txn(&swap).await?;
-//! println!("swapped: {}", swapped.succeeded);
+//! println!("swapped: {}", client.txn(&swap).await?.succeeded);
 //!
 //! let mut watch = client.watch(WatchRequest::prefix("greet")).await?;
-//! let lease = client.lease_grant(60).await?;
-//! let keeper = client.keep_lease(lease.id, lease.ttl_s);
 //! while let Some(message) = watch.next().await {
 //!     for event in message?.events.iter() {
 //!         println!("{:?} {:?}", event.event_type, event.kv.key);
 //!     }
 //! }
-//! keeper.stop();
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! One connection carries everything: calls made at the same time leave in one write and are
-//! answered in any order. It is made again when it breaks. Reads are then repeated; a write whose
-//! request may have left gets [`Error::Disconnected`], since it may or may not have happened; a
-//! watch goes on at the revision after the last one it delivered.
+//! Start with [`Client`]. For load generators, [`Pipeline`] is a single connection that the caller
+//! drives without background tasks. The repository's docs/rust-client.md has more examples.
 //!
-//! Where the cluster asks who calls, [`Options::credentials`] says so on every connection. The feature `tls`
-//! adds connections by TLS, with a configuration of rustls in `Options::tls`.
+//! # Connections and retries
+//! All requests and watches of a client share one connection. Concurrent requests are batched into
+//! one write and may complete in any order. When the connection fails, the client reconnects to the
+//! next endpoint, and:
+//! - reads, and requests that had not been sent, are retried;
+//! - a write that may have been sent fails with [`Error::Disconnected`], because it may or may not
+//!   have taken effect;
+//! - watches resume after the last revision that they delivered.
 //!
-//! Invariants: every queue is bounded (calls by permits and bytes, watches by credit); a call ends
-//! by its deadline. For load generators there is [`Pipeline`], one connection without a task.
+//! Every request ends within [`Options::request_timeout`]. [`Options`] also bounds the requests in
+//! flight, the unsent bytes and the unread events of each watch.
+//!
+//! # Authentication and TLS
+//! Set [`Options::credentials`] if the cluster has authentication enabled. The `tls` feature adds
+//! `Options::tls`, which takes a rustls `ClientConfig`.
 #![forbid(unsafe_code)]
 
 mod backoff;
@@ -58,8 +62,8 @@ mod tasks;
 mod txn;
 mod watch;
 
-// The vocabulary of requests and answers. A user of this crate depends on no other one for it.
-/// One guard of a transaction as plain fields; [`Compare`] builds the common ones.
+// The request and response types are re-exported so that users need no other corestone crate.
+/// One comparison of a transaction, as plain fields. [`Compare`] builds the common ones.
 pub use api::Compare as Guard;
 pub use api::wire::{
     Answer, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request, ServerHello,

@@ -1,54 +1,66 @@
-//! What a client may be told, with defaults.
+//! The client's settings and their defaults.
 
 use std::fmt;
 use std::time::Duration;
 
-/// A user and its password, for clusters with authentication.
+/// A user name and password, for clusters with authentication enabled. The `Debug` output omits the
+/// password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The user.
+    /// The user's name.
     pub name: String,
-    /// As typed.
+    /// The user's password in plain text.
     pub password: String,
 }
 
 impl fmt::Debug for Credentials {
-    /// Without the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Settings of a [`Client`](crate::Client).
+/// The settings of a [`Client`](crate::Client).
+///
+/// Start from [`Options::new`] and override fields with struct update syntax.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses, `host:port`, `http://host:port` or, with TLS, `https://host:port`; tried in turn. The
-    /// port defaults to 2378.
+    /// The members to connect to, tried in turn.
+    ///
+    /// Each endpoint is `host:port`, `http://host:port` or `https://host:port`. The port defaults
+    /// to 2378. `https` needs a TLS configuration; if there is one, endpoints without a scheme use
+    /// TLS too.
     pub endpoints: Vec<String>,
-    /// Who calls. Every connection gives the password once, which may take `request_timeout`.
+    /// The user to authenticate as. Each new connection authenticates once, which may take up to
+    /// `request_timeout`. Default: none.
     pub credentials: Option<Credentials>,
-    /// Whom to trust and what to show, for endpoints with TLS: those that say https, or nothing.
+    /// The TLS configuration for `https` endpoints and endpoints without a scheme. Default: none.
     #[cfg(feature = "tls")]
     pub tls: Option<std::sync::Arc<tokio_rustls::rustls::ClientConfig>>,
-    /// How long a call may take, waiting for a connection included.
+    /// The time limit for a request, including waiting for a connection and retries. Default: 7 s.
     pub request_timeout: Duration,
-    /// How long one attempt to connect may take, hello included.
+    /// The time limit for one connection attempt, including the handshakes. Default: 2 s.
     pub connect_timeout: Duration,
-    /// After so long without a received byte a ping asks whether the server is there.
+    /// How long a connection may be silent before the client sends a ping. Must not be zero.
+    /// Default: 2 s.
     pub keep_alive_interval: Duration,
-    /// So long may its answer take before the connection counts as broken.
+    /// How long the client waits for data after a ping before it abandons the connection. Default:
+    /// 6 s.
     pub keep_alive_timeout: Duration,
-    /// First pause after an attempt that failed on all endpoints; it doubles with each.
+    /// The initial delay after connecting has failed on every endpoint. It doubles with each such
+    /// round, and a random part of up to half is subtracted. Must not exceed `backoff_max`.
+    /// Default: 10 ms.
     pub backoff_min: Duration,
-    /// Longest such pause.
+    /// The longest delay between rounds of connection attempts. Default: 1 s.
     pub backoff_max: Duration,
-    /// Calls that may wait for their answer; more wait for a permit.
+    /// The maximum number of requests in flight. Further requests wait. Default: 1024.
     pub requests_in_flight_max: usize,
-    /// Bytes of requests that may wait for the socket; beyond it calls wait.
+    /// New requests wait while this many bytes are queued for the socket. Default: 8 MiB.
     pub output_bytes_max: usize,
-    /// Bytes of events that one watch may have on the way and unread.
+    /// The flow-control window of each watch. The server pauses a watch while this many bytes of
+    /// its events are in flight or unread. Default: 4 MiB.
     pub watch_window_bytes: usize,
-    /// What the client calls itself in the server's logs.
+    /// The name that the client sends in its handshake. Default: `corestone-client/` and the
+    /// crate's version.
     pub client_name: String,
 }
 
@@ -74,7 +86,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Defaults, with these endpoints.
+    /// Returns the default options with these endpoints.
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Options {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
         Options { endpoints, ..Options::default() }

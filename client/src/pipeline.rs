@@ -1,9 +1,10 @@
-//! One connection for those who drive it themselves, load generators above all: submit many
-//! requests, each with a token, then drive; every completion is a call of a closure.
+//! [`Pipeline`], a low-overhead connection for load generators. The caller submits many requests
+//! and then drives the socket itself.
 //!
-//! Invariants: no task, no channel, no allocation a request; a token comes back exactly once, or
-//! the connection ends. Every await is on the socket's readiness only, so that a dropped future
-//! loses nothing.
+//! Invariants:
+//! - There is no background task, no channel and no allocation per request.
+//! - Each token is returned exactly once, unless the connection fails.
+//! - The only await is for socket readiness, so dropping a future loses nothing.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -17,50 +18,55 @@ use crate::dial::{Endpoint, dial_plain};
 use crate::error::Error;
 use crate::options::Options;
 
-/// How a request ended.
+/// The outcome of one request in a [`Pipeline`].
 #[derive(Clone, Copy, Debug)]
 pub struct Completion<'a> {
-    /// What was given with the request.
+    /// The token that was passed to [`Pipeline::submit`].
     pub token: u64,
     outcome: Result<(Opcode, &'a [u8]), (u32, &'a str)>,
     ids: (u64, u64),
 }
 
-/// Why a request was not taken.
+/// Why [`Pipeline::submit`] refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubmitError {
-    /// Too many requests wait, or too many came after one that still does: drive first.
+    /// Too many requests or bytes are outstanding. Call [`Pipeline::drive`] and try again.
     Full,
-    /// No frame of the server's bound holds it.
+    /// The request exceeds the server's maximum frame size.
     TooLarge,
 }
 
-/// See the file's head.
+/// A single connection that the caller drives, for load generators and bulk loading.
+///
+/// Queue requests with [`Pipeline::submit`], then call [`Pipeline::drive`] to send them and receive
+/// their [`Completion`]s. Unlike [`Client`](crate::Client), a pipeline has no timeouts, retries,
+/// reconnection, watches or TLS.
 pub struct Pipeline {
     socket: TcpStream,
     session: ClientSession,
-    /// Token of request `oldest_id + slot`; `None` once answered.
+    /// Element `i` is the token of request `oldest_id + i`, or `None` once that request has
+    /// completed.
     tokens: VecDeque<Option<u64>>,
     oldest_id: u64,
     in_flight: usize,
     in_flight_max: usize,
-    /// What is being written, and how much of it is.
+    /// The buffer being written to the socket. The first `written_size_bytes` have been written.
     writing: Vec<u8>,
     written_size_bytes: usize,
     read_buffer: Vec<u8>,
 }
 
 impl Completion<'_> {
-    /// Whether the request succeeded; cheaper than decoding the answer.
+    /// Whether the request succeeded. This does not decode the response.
     pub fn is_ok(&self) -> bool {
         self.outcome.is_ok()
     }
 
-    /// Decodes the answer.
+    /// Decodes the response.
     ///
     /// # Errors
-    /// [`Error::Status`] if the server refused the request, [`Error::Protocol`] if its answer
-    /// makes no sense.
+    /// [`Error::Status`] if the server returned an error, or [`Error::Protocol`] if the response is
+    /// invalid.
     pub fn answer(&self) -> Result<(ResponseHeader, Answer), Error> {
         match self.outcome {
             Ok((opcode, body)) => {
@@ -75,8 +81,10 @@ impl Completion<'_> {
 }
 
 impl Pipeline {
-    /// Connects to one endpoint, without TLS. Where callers are asked who they are, the first request is a
-    /// [`Request::Authenticate`].
+    /// Connects to one endpoint without TLS.
+    ///
+    /// If the cluster has authentication enabled, submit a [`Request::Authenticate`] and wait for
+    /// its completion before other requests.
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`] or [`Error::Unreachable`].
@@ -98,15 +106,18 @@ impl Pipeline {
         })
     }
 
-    /// What the server said of itself.
+    /// The server's identity and limits, from the handshake.
     pub fn server(&self) -> &ServerHello {
         self.session.server().expect("a dialled session is open")
     }
 
-    /// Takes a request; it leaves with the next [`Pipeline::drive`]. No watches here.
+    /// Queues a request for the next [`Pipeline::drive`]. Its [`Completion`] will carry `token`.
     ///
     /// # Errors
-    /// [`SubmitError`]; nothing was taken.
+    /// [`SubmitError`] if the request was not queued.
+    ///
+    /// # Panics
+    /// If `request` is one of the watch requests.
     pub fn submit(&mut self, request: &Request<'_>, token: u64) -> Result<(), SubmitError> {
         assert!(request.opcode().opens_request() && request.opcode() != Opcode::WatchCreate);
         let full = self.in_flight_max <= self.in_flight
@@ -122,17 +133,20 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Requests without an answer so far.
+    /// The number of submitted requests that have not completed.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Sends what was submitted and waits for answers: returns how many came, at least one unless
-    /// nothing is in flight. Dropping the future loses nothing.
+    /// Sends the queued requests and calls `on_completion` for each response that has arrived.
+    ///
+    /// Waits for at least one response unless nothing is in flight, and returns the number of
+    /// completions. This method is cancel safe.
     ///
     /// # Errors
-    /// [`Error::Disconnected`], [`Error::Protocol`], or what the server said as it ended the
-    /// connection. It is of no more use; what was in flight may or may not have happened.
+    /// [`Error::Disconnected`], [`Error::Protocol`], or the [`Error::Status`] with which the server
+    /// closed the connection. The pipeline is then unusable, and requests in flight may or may not
+    /// have taken effect.
     pub async fn drive(
         &mut self,
         on_completion: &mut impl FnMut(Completion<'_>),
@@ -149,7 +163,7 @@ impl Pipeline {
         }
     }
 
-    /// Writes as much as the socket takes; whether that was all.
+    /// Writes as much as the socket accepts. Returns whether everything was written.
     fn maybe_write(&mut self) -> Result<bool, Error> {
         loop {
             if self.written_size_bytes == self.writing.len() {
@@ -168,7 +182,7 @@ impl Pipeline {
         }
     }
 
-    /// Reads what is there; how many requests that completes.
+    /// Reads the available bytes and returns the number of requests that they complete.
     fn maybe_read(
         &mut self,
         on_completion: &mut impl FnMut(Completion<'_>),
@@ -206,7 +220,8 @@ impl Pipeline {
             Message::Error { request_id, code, message } => {
                 complete(request_id, Err((code, message)));
             }
-            // Hints and farewells: the connection's end, if it comes, is told as such.
+            // `Reconnect` and `GoAway` are ignored. The caller sees an error if the connection
+            // closes.
             _ => {}
         });
         self.in_flight -= completed;
@@ -220,11 +235,11 @@ impl Pipeline {
 
 const CLIENT_NAME: &str = concat!("corestone-pipeline/", env!("CARGO_PKG_VERSION"));
 
-/// What one read takes at most.
+/// The size of the read buffer.
 const READ_SIZE_BYTES: usize = 256 * 1024;
 
-/// Requests from the oldest without an answer to the newest.
+/// The maximum distance between the oldest incomplete request and the newest.
 const WINDOW_MAX: usize = 1 << 20;
 
-/// Bytes of requests that may wait for the socket.
+/// The maximum number of bytes queued for the socket.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -1,8 +1,12 @@
-//! What the handles of a client and its tasks share, behind one lock that is never held across an
-//! await.
+//! The state that a client's handles and background tasks share: its connections, its watches and
+//! the retry logic for calls.
 //!
-//! Callers write their requests straight into the session's output here; the link's task takes the
-//! whole of it for one write. Invariant: at most one link is current; retired ones only finish.
+//! Callers encode requests directly into the current connection's output buffer. The connection's
+//! task takes the whole buffer for one write.
+//!
+//! Invariants:
+//! - One mutex guards the state, and it is never held across an await.
+//! - At most one connection is current. Retired connections only finish their calls.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,11 +29,12 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) endpoints: Vec<Endpoint>,
     state: Mutex<State>,
-    /// A link came or went, or its output has room again.
+    /// Signalled when a connection opens or closes, an attempt to connect fails, or the output
+    /// buffer is drained.
     changed: Notify,
-    /// The manager has something to look at.
+    /// Wakes the task that opens connections.
     connect_needed: Notify,
-    /// One for each call that may wait for its answer.
+    /// One permit per request that may be in flight.
     permits: Semaphore,
 }
 
@@ -38,28 +43,30 @@ struct State {
     retired: Vec<Connection>,
     generation_last: u64,
     watches: WatchTable,
-    /// Where the server wants this client to be.
+    /// The endpoint that the server asked the client to move to.
     redirect: Option<Endpoint>,
-    /// The last refusal to let the user in, and how many there were. Whoever was waiting then hears of it.
+    /// The last authentication failure. `refusals` counts them, so that a call fails only for one
+    /// that happened after the call began.
     refusal: Option<Error>,
     refusals: u64,
-    /// Nobody has called since: each try costs the server a tenth of a second.
+    /// Authentication failed and no call has started since. The client does not retry until one
+    /// does, because each attempt costs the server about 100 ms.
     is_login_refused: bool,
     attempts_failed: usize,
     error_last: Option<Error>,
     closed: bool,
 }
 
-/// What the writing task finds.
+/// The next action for a connection's writer.
 pub(crate) enum Outgoing {
     Bytes(Vec<u8>),
     Nothing(Vec<u8>),
-    /// The link is done or gone.
+    /// The connection is finished or has been lost.
     End,
 }
 
 enum Submitted {
-    /// For the answer, on the link of this generation.
+    /// The request was queued on the connection with this generation.
     Waiting(oneshot::Receiver<Outcome>, u64),
     NotNow,
     Failed(Error),
@@ -96,8 +103,9 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a call: waits for a connection and a permit, sends, waits for the answer. Repeats what
-    /// is certain not to have changed anything.
+    /// Runs a call within the request timeout: waits for a permit and a connection, sends the
+    /// request and waits for the response. It retries only when the earlier attempt cannot have
+    /// changed anything.
     pub(crate) async fn call(
         &self,
         request: &(impl ClientRequest + Sync),
@@ -121,7 +129,8 @@ impl Shared {
         loop {
             let permit = self.permits.acquire().await.map_err(|_closed| Error::Closed)?;
             let (receiver, generation) = self.submit(request, refusals).await?;
-            // The permit comes back with the answer, not with the caller, who may give up.
+            // The permit is returned when the response arrives, even if the caller has stopped
+            // waiting.
             permit.forget();
             *sent = true;
             match receiver.await.unwrap_or(Err(Failure::LostSent)) {
@@ -159,7 +168,8 @@ impl Shared {
         }
     }
 
-    /// `refusals` are those that there were when the call began.
+    /// Queues the request if a connection can take it. `refusals` is the number of authentication
+    /// failures when the call began.
     fn maybe_submit(&self, request: &impl ClientRequest, refusals: u64) -> Submitted {
         let mut state = self.lock();
         if state.closed {
@@ -193,7 +203,7 @@ impl Shared {
         error.unwrap_or_else(|| Error::Unreachable { reason: "context deadline exceeded".into() })
     }
 
-    /// Waits until there is a connection, or until every endpoint was tried in vain.
+    /// Waits until a connection is open, every endpoint has failed, or authentication has failed.
     pub(crate) async fn wait_for_first_connection(&self) -> Result<(), Error> {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -213,7 +223,7 @@ impl Shared {
         }
     }
 
-    /// Whoever calls anew may be let in by now. How many refusals there were so far.
+    /// Allows another attempt to authenticate, and returns the number of failures so far.
     fn begin_call(&self, state: &mut State) -> u64 {
         if std::mem::take(&mut state.is_login_refused) {
             self.connect_needed.notify_one();
@@ -221,7 +231,8 @@ impl Shared {
         state.refusals
     }
 
-    /// Waits until a connection is to be made; where to, if the server said so. `None` at the end.
+    /// Waits until a new connection is needed, and returns the endpoint if the server chose one.
+    /// Returns `None` once the client is closed.
     pub(crate) async fn wait_until_connect_needed(&self) -> Option<Option<Endpoint>> {
         loop {
             let mut wanted = pin!(self.connect_needed.notified());
@@ -257,7 +268,8 @@ impl Shared {
         self.changed.notify_waiters();
     }
 
-    /// Makes a new connection the current one and moves the watches to it. `None` at the end.
+    /// Makes a new connection the current one and moves the watches to it. Returns `None` if the
+    /// client is closed.
     pub(crate) fn install(
         &self,
         endpoint: Endpoint,
@@ -285,7 +297,7 @@ impl Shared {
         Some(handles)
     }
 
-    /// Takes what is to be written on a link.
+    /// Takes the bytes to write on a connection.
     pub(crate) fn outgoing(&self, generation: u64, empty: Vec<u8>) -> Outgoing {
         let mut state = self.lock();
         if state.closed {
@@ -306,7 +318,7 @@ impl Shared {
         Outgoing::Bytes(bytes)
     }
 
-    /// Handles what a link received.
+    /// Processes the bytes that a connection received.
     pub(crate) fn on_received(
         &self,
         generation: u64,
@@ -346,7 +358,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Lets a link finish what it has, while another one takes its place.
+    /// Stops using a connection for new calls and requests a replacement.
     fn retire(&self, state: &mut State, generation: u64) {
         if let Some(mut link) = state.current.take_if(|link| link.generation == generation) {
             link.retired = true;
@@ -355,8 +367,8 @@ impl Shared {
         self.connect_needed.notify_one();
     }
 
-    /// Asks whether the server is there if it was silent for too long; an error if it stays so. Also
-    /// gives watches without a place another try.
+    /// Pings a silent server, and returns an error if an earlier ping has timed out. Also retries
+    /// watches that are attached to no connection.
     pub(crate) fn on_tick(&self, generation: u64) -> Result<(), Error> {
         let mut state = self.lock();
         let now = Instant::now();
@@ -374,7 +386,8 @@ impl Shared {
         Ok(())
     }
 
-    /// A link ended: its calls fail, its watches wait for the next one.
+    /// Fails the calls of a connection that ended, and moves its watches to the current or next
+    /// connection.
     pub(crate) fn on_connection_lost(&self, generation: u64, error: Error) {
         let mut state = self.lock();
         let state = &mut *state;
@@ -394,7 +407,7 @@ impl Shared {
         self.connect_needed.notify_one();
     }
 
-    /// Ends everything: the last handle is gone.
+    /// Shuts the client down after its last handle was dropped.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -465,7 +478,7 @@ impl State {
     }
 }
 
-/// What the server itself says to a request beyond its bound.
+/// The error that the server would return for an oversized request.
 pub(crate) fn request_too_large() -> Error {
     Error::Status { code: 3, message: "etcdserver: request is too large".to_owned() }
 }

@@ -1,5 +1,5 @@
-//! The tasks of a client: one that sees to it that there is a connection, and one for each
-//! connection that reads and writes it.
+//! The client's background tasks: one that reconnects whenever necessary, and one per connection
+//! that reads, writes and pings.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::dial::{Stream, dial};
 use crate::error::Error;
 use crate::shared::{Outgoing, Shared};
 
-/// Connects whenever there is no connection, until the client is closed.
+/// Opens a connection whenever one is needed, until the client is closed.
 pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     let options = &shared.options;
     let mut backoff = Backoff::new(options.backoff_min, options.backoff_max);
@@ -21,8 +21,8 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     let mut installed_at: Option<Instant> = None;
     while let Some(hint) = shared.wait_until_connect_needed().await {
         match installed_at.take() {
-            // A server that takes connections only to drop them, or to send the client elsewhere,
-            // is not asked without a pause.
+            // Back off if the last connection was short-lived: a server may accept connections only
+            // to drop or redirect them.
             Some(at) if at.elapsed() < options.backoff_max => {
                 sleep(backoff.next_delay()).await;
             }
@@ -38,7 +38,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
                 };
                 tokio::spawn(run_connection(Arc::clone(&shared), generation, stream, outgoing));
                 installed_at = Some(Instant::now());
-                // When this one is lost, the next endpoint is the better bet.
+                // If this connection fails, start with the next endpoint.
                 slot += 1;
                 continue;
             }
@@ -52,7 +52,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     }
 }
 
-/// Carries one connection to its end.
+/// Serves one connection until it fails or is no longer needed.
 async fn run_connection(
     shared: Arc<Shared>,
     generation: u64,
@@ -99,7 +99,7 @@ async fn write_all(
             Outgoing::Bytes(mut bytes) => {
                 let written = async {
                     stream.write_all(&bytes).await?;
-                    // What is sealed may lie in a buffer.
+                    // TLS may buffer what was written.
                     stream.flush().await
                 };
                 if let Err(error) = written.await {
@@ -112,7 +112,7 @@ async fn write_all(
             Outgoing::Nothing(empty) => {
                 buffer = empty;
                 outgoing.notified().await;
-                // Whoever is ready to call now gets into the same write.
+                // Let other ready tasks add their requests to this write.
                 tokio::task::yield_now().await;
             }
             Outgoing::End => return lost("retired"),
@@ -135,5 +135,5 @@ fn lost(reason: &str) -> Error {
     Error::Unreachable { reason: reason.to_owned() }
 }
 
-/// What one read takes at most, and what a write buffer keeps.
+/// The size of the read buffer, and the capacity that the write buffer keeps between writes.
 const READ_SIZE_BYTES: usize = 256 * 1024;

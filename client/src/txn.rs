@@ -1,44 +1,57 @@
-//! Builders for transactions, and the end of a prefix.
+//! Builders for transactions and their comparisons, and [`prefix_end`].
 
 use api::{
     Compare as Guard, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
 
-/// Guards, what to do if all of them hold, and what else.
+/// Builds a transaction for [`Client::txn`](crate::Client::txn).
+///
+/// If all comparisons are true, the `then` operations run. Otherwise the `or_else` operations run.
+/// The whole transaction is atomic.
+///
+/// ```
+/// use corestone_client::{Compare, Txn};
+///
+/// // Create the key if it does not exist; otherwise read it.
+/// let txn = Txn::new()
+///     .when(Compare::version("leader").equal(0))
+///     .then_put("leader", "node-1")
+///     .or_else_get("leader");
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn<'a> {
     request: TxnRequest<'a>,
 }
 
 impl<'a> Txn<'a> {
-    /// Without guards: they hold.
+    /// Creates an empty transaction. Without comparisons, the `then` operations always run.
     pub fn new() -> Txn<'a> {
         Txn::default()
     }
 
-    /// Adds a guard.
+    /// Adds a comparison. Build one with [`Compare`].
     #[must_use]
     pub fn when(mut self, guard: Guard<'a>) -> Txn<'a> {
         self.request.compare.push(guard);
         self
     }
 
-    /// Adds an operation for when all guards hold.
+    /// Adds an operation that runs if all comparisons are true.
     #[must_use]
     pub fn then(mut self, op: RequestOp<'a>) -> Txn<'a> {
         self.request.success.push(op);
         self
     }
 
-    /// Adds an operation for when a guard fails.
+    /// Adds an operation that runs if any comparison is false.
     #[must_use]
     pub fn or_else(mut self, op: RequestOp<'a>) -> Txn<'a> {
         self.request.failure.push(op);
         self
     }
 
-    /// Adds a put for when all guards hold.
+    /// Adds a put that runs if all comparisons are true.
     #[must_use]
     pub fn then_put(
         self,
@@ -49,26 +62,26 @@ impl<'a> Txn<'a> {
         self.then(RequestOp::Put(PutRequest { key, value, ..PutRequest::default() }))
     }
 
-    /// Adds a deletion of one key for when all guards hold.
+    /// Adds a deletion of one key that runs if all comparisons are true.
     #[must_use]
     pub fn then_delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
         let key = key.as_ref();
         self.then(RequestOp::DeleteRange(DeleteRangeRequest { key, ..Default::default() }))
     }
 
-    /// Adds a read of one key for when all guards hold.
+    /// Adds a read of one key that runs if all comparisons are true.
     #[must_use]
     pub fn then_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
         self.then(get(key.as_ref()))
     }
 
-    /// Adds a read of one key for when a guard fails.
+    /// Adds a read of one key that runs if any comparison is false.
     #[must_use]
     pub fn or_else_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
         self.or_else(get(key.as_ref()))
     }
 
-    /// What is sent.
+    /// The request that has been built.
     pub fn request(&self) -> &TxnRequest<'a> {
         &self.request
     }
@@ -84,10 +97,11 @@ fn get(key: &[u8]) -> RequestOp<'_> {
     RequestOp::Range(RangeRequest { key, ..RangeRequest::default() })
 }
 
-/// Begins a guard: name a column, then a relation.
+/// Builds comparisons for [`Txn::when`]. Choose a field and then an operator, as in
+/// `Compare::version("key").equal(0)`.
 pub struct Compare;
 
-/// A column of a key; a relation makes it a guard.
+/// A numeric field of a key, selected through [`Compare`]. Each method completes the comparison.
 #[derive(Clone, Copy, Debug)]
 pub struct CompareColumn<'a> {
     key: &'a [u8],
@@ -95,27 +109,27 @@ pub struct CompareColumn<'a> {
 }
 
 impl Compare {
-    /// How often the key was written since it was created; 0 if it does not exist.
+    /// Selects the number of writes since the key was created. It is 0 if the key does not exist.
     pub fn version<'a>(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a> {
         CompareColumn { key: key.as_ref(), target: CompareTarget::Version }
     }
 
-    /// The revision that created the key; 0 if it does not exist.
+    /// Selects the revision at which the key was created. It is 0 if the key does not exist.
     pub fn create_revision<'a>(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a> {
         CompareColumn { key: key.as_ref(), target: CompareTarget::Create }
     }
 
-    /// The revision that last changed the key; 0 if it does not exist.
+    /// Selects the revision at which the key was last changed. It is 0 if the key does not exist.
     pub fn mod_revision<'a>(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a> {
         CompareColumn { key: key.as_ref(), target: CompareTarget::Mod }
     }
 
-    /// The lease of the key, or 0.
+    /// Selects the ID of the key's lease. It is 0 if the key has none.
     pub fn lease<'a>(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a> {
         CompareColumn { key: key.as_ref(), target: CompareTarget::Lease }
     }
 
-    /// The value equals the one given. A key that does not exist fails every guard on its value.
+    /// True if the key exists and its value equals `value`.
     pub fn value_equal<'a>(
         key: &'a (impl AsRef<[u8]> + ?Sized),
         value: &'a (impl AsRef<[u8]> + ?Sized),
@@ -131,22 +145,22 @@ impl Compare {
 }
 
 impl<'a> CompareColumn<'a> {
-    /// It is the number given.
+    /// True if the field equals `number`.
     pub fn equal(self, number: i64) -> Guard<'a> {
         self.guard(CompareResult::Equal, number)
     }
 
-    /// It is another number.
+    /// True if the field differs from `number`.
     pub fn not_equal(self, number: i64) -> Guard<'a> {
         self.guard(CompareResult::NotEqual, number)
     }
 
-    /// It is larger.
+    /// True if the field is greater than `number`.
     pub fn greater(self, number: i64) -> Guard<'a> {
         self.guard(CompareResult::Greater, number)
     }
 
-    /// It is smaller.
+    /// True if the field is less than `number`.
     pub fn less(self, number: i64) -> Guard<'a> {
         self.guard(CompareResult::Less, number)
     }
@@ -163,8 +177,14 @@ impl<'a> CompareColumn<'a> {
     }
 }
 
-/// The range end that makes a range of every key with `prefix`: the prefix with its last byte that
-/// can grow one larger, or one zero byte (no end) if none can.
+/// Returns the `range_end` that selects every key starting with `prefix`.
+///
+/// If the prefix is empty or consists only of `0xff` bytes, the result is a single zero byte, which
+/// means that the range has no end.
+///
+/// ```
+/// assert_eq!(corestone_client::prefix_end(b"jobs/"), b"jobs0");
+/// ```
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let kept = prefix.iter().rposition(|byte| *byte < 0xff);
     match kept {

@@ -1,9 +1,13 @@
-//! Watches as a user sees them: a stream of messages that survives connections.
+//! Watches on the client side: the stream that a user reads, and the table that recreates each
+//! watch after a reconnect.
 //!
-//! Invariants: a message holds whole revisions, in order; the next message begins after the last
-//! one delivered, however often the connection broke (`next_revision`); what a watch has on the
-//! way and unread stays within its window: credit out + bytes queued = window.
-//! Source: fact sheet of etcd's behaviour, section 5; docs/format/wire.md, rules 3 and 4.
+//! Invariants:
+//! - A message holds complete revisions, in order.
+//! - A watch resumes after the last revision delivered (`next_revision`), however often the
+//!   connection fails.
+//! - The credit granted to the server plus the bytes queued for the user equals the watch's window.
+//!
+//! Source: docs/format/wire.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,30 +22,32 @@ use crate::error::{Error, UNAVAILABLE};
 use crate::shared::Shared;
 use crate::txn::prefix_end;
 
-/// What to watch.
+/// Describes a watch for [`Client::watch`](crate::Client::watch).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchRequest {
-    /// First key.
+    /// The key to watch, or the first key of the range.
     pub key: Vec<u8>,
-    /// Empty is the single key, one zero byte is "from key".
+    /// The exclusive end of the range. Empty selects only `key`; a single zero byte selects every
+    /// key from `key` on.
     pub range_end: Vec<u8>,
-    /// First revision wanted; 0 is what comes next.
+    /// The first revision to report. 0 means the next revision.
     pub start_revision: i64,
-    /// Whether to hear the revision from time to time while nothing happens.
+    /// Whether the server sends periodic progress notifications while there are no events.
     pub progress_notify: bool,
-    /// Whether to get the state before each change too.
+    /// Whether each event includes the previous key-value.
     pub prev_kv: bool,
-    /// What to leave out.
+    /// Which kinds of event to report.
     pub filter: WatchFilter,
 }
 
 impl WatchRequest {
-    /// One key, from now on.
+    /// Watches future changes to one key.
     pub fn key(key: impl Into<Vec<u8>>) -> WatchRequest {
         WatchRequest { key: key.into(), ..WatchRequest::default() }
     }
 
-    /// Every key with a prefix, from now on; an empty prefix is every key.
+    /// Watches future changes to all keys that start with `prefix`. An empty prefix selects every
+    /// key.
     pub fn prefix(prefix: impl Into<Vec<u8>>) -> WatchRequest {
         let mut key = prefix.into();
         let range_end = prefix_end(&key);
@@ -51,7 +57,8 @@ impl WatchRequest {
         WatchRequest { key, range_end, ..WatchRequest::default() }
     }
 
-    /// From this revision on.
+    /// Starts the watch at `revision`, inclusive. Past events are replayed unless they have been
+    /// compacted.
     #[must_use]
     pub fn from_revision(mut self, revision: i64) -> WatchRequest {
         self.start_revision = revision;
@@ -59,30 +66,32 @@ impl WatchRequest {
     }
 }
 
-/// Events of one or more whole revisions, or (without events) the notice that everything up to
-/// `revision` was delivered.
+/// One message of a watch: the events of one or more complete revisions, or a progress
+/// notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchMessage {
-    /// Where the server stood. With events it may be ahead of them.
+    /// The store's revision when the message was sent. It may be later than the last event's
+    /// revision. In a progress notification, all events up to this revision have been delivered.
     pub revision: i64,
-    /// In the order they happened.
+    /// The events in revision order. Empty in a progress notification.
     pub events: EventList,
 }
 
 impl WatchMessage {
-    /// Whether it is a progress notice.
+    /// Whether this is a progress notification, which has no events.
     pub fn is_progress(&self) -> bool {
         self.events.is_empty()
     }
 }
 
-/// See [`Client::watch`](crate::Client::watch). Dropping it ends the watch.
+/// The messages of one watch. Created by [`Client::watch`](crate::Client::watch). Dropping the
+/// stream cancels the watch.
 pub struct WatchStream {
     shared: Arc<Shared>,
     key: u64,
     header: ResponseHeader,
     messages: mpsc::UnboundedReceiver<Result<WatchMessage, Error>>,
-    /// Keeps the client alive for as long as the stream is.
+    /// Keeps the client's connection open while the stream exists.
     _client: crate::client::Client,
 }
 
@@ -101,14 +110,15 @@ impl WatchStream {
         self.header = header;
     }
 
-    /// The header of the answer that opened it: events come from the revision after, unless an
-    /// earlier one was asked for.
+    /// The header of the response that created the watch. A watch without a start revision reports
+    /// the events after this header's revision.
     pub fn header(&self) -> ResponseHeader {
         self.header
     }
 
-    /// The next message; `None` after an error or once the watch is over. Dropping the future
-    /// loses nothing.
+    /// Waits for the next message. This method is cancel safe.
+    ///
+    /// An error, such as [`Error::Compacted`], ends the watch. Later calls return `None`.
     pub async fn next(&mut self) -> Option<Result<WatchMessage, Error>> {
         let message = self.messages.recv().await;
         if let Some(Ok(message)) = &message
@@ -119,7 +129,8 @@ impl WatchStream {
         message
     }
 
-    /// Asks for a progress notice, which comes as a message when the watch is up to date.
+    /// Requests a progress notification, which arrives through [`WatchStream::next`] once the watch
+    /// has caught up. The request is lost if the client is disconnected.
     pub fn request_progress(&self) {
         self.shared.request_watch_progress(self.key);
     }
@@ -131,14 +142,15 @@ impl Drop for WatchStream {
     }
 }
 
-/// One watch of a client, whether a connection carries it or not.
+/// The state of one watch. It outlives connections.
 pub(crate) struct WatchEntry {
     request: WatchRequest,
-    /// The first revision not delivered yet; 0 until the server has said where "now" is.
+    /// The first revision that has not been delivered. For a watch without a start revision it is 0
+    /// until the server has created the watch.
     next_revision: i64,
     messages: mpsc::UnboundedSender<Result<WatchMessage, Error>>,
     created: Option<oneshot::Sender<Result<ResponseHeader, Error>>>,
-    /// Generation of the connection that carries it, and its id there.
+    /// The generation of the connection that carries the watch, and the watch's ID on it.
     attachment: Option<(u64, u64)>,
     queued_bytes: i64,
 }
@@ -150,7 +162,8 @@ pub(crate) struct WatchTable {
     key_last: u64,
 }
 
-/// What opening a watch gives: its key, its messages, and when it is open.
+/// A new watch's key in the table, its message channel, and a channel for the result of its
+/// creation.
 pub(crate) type OpenedWatch = (
     u64,
     mpsc::UnboundedReceiver<Result<WatchMessage, Error>>,
@@ -159,7 +172,7 @@ pub(crate) type OpenedWatch = (
 
 impl WatchTable {
     pub(crate) fn open(&mut self, request: WatchRequest) -> OpenedWatch {
-        // The queue has no bound of its own: credit bounds what the server may send into it.
+        // The channel needs no bound, because credit limits the events that the server sends.
         let (messages, messages_receiver) = mpsc::unbounded_channel();
         let (created, created_receiver) = oneshot::channel();
         self.key_last += 1;
@@ -175,7 +188,7 @@ impl WatchTable {
         (self.key_last, messages_receiver, created_receiver)
     }
 
-    /// Opens on `link` every watch that no connection carries.
+    /// Creates every detached watch on `connection`.
     pub(crate) fn attach_all(&mut self, link: &mut Connection, window_bytes: i64) {
         let mut too_large = Vec::new();
         for (key, entry) in &mut self.entries {
@@ -201,7 +214,8 @@ impl WatchTable {
         }
     }
 
-    /// Takes every watch off `link`, to be placed elsewhere.
+    /// Cancels every watch on `connection` and marks it as detached, so that it is created again on
+    /// another connection.
     pub(crate) fn detach_all(&mut self, link: &mut Connection) {
         for (id, key) in std::mem::take(&mut link.watch_keys) {
             link.session.watch_cancel(id);
@@ -213,21 +227,21 @@ impl WatchTable {
         link.outgoing.notify_one();
     }
 
-    /// The server has let a watch go: it is to be placed elsewhere.
+    /// Marks a watch that the server has dropped as detached, so that it is created again.
     pub(crate) fn detach(&mut self, key: u64) {
         if let Some(entry) = self.entries.get_mut(&key) {
             entry.attachment = None;
         }
     }
 
-    /// Ends every watch.
+    /// Ends every watch with `error`.
     pub(crate) fn end_all(&mut self, error: &Error) {
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
             self.end(key, error.clone());
         }
     }
 
-    /// Where a watch is: generation and id.
+    /// The generation of the connection that carries a watch, and the watch's ID on it.
     pub(crate) fn attachment(&self, key: u64) -> Option<(u64, u64)> {
         self.entries.get(&key)?.attachment
     }
@@ -244,7 +258,7 @@ impl WatchTable {
             entry.next_revision = header.revision + 1;
         }
         if let Some(created) = entry.created.take() {
-            // Who opened it may have given up; then the stream's end removes it.
+            // The caller may have stopped waiting. Dropping its stream then removes the watch.
             let _ = created.send(Ok(header));
         }
     }
@@ -263,7 +277,7 @@ impl WatchTable {
             return;
         }
         entry.next_revision = last + 1;
-        // A stream that is being dropped takes no more.
+        // The stream may already have been dropped.
         let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
     }
 
@@ -285,7 +299,8 @@ impl WatchTable {
         self.end(key, error);
     }
 
-    /// The server could not open it. One that was open before waits for a better moment.
+    /// Handles an error for a watch. An established watch is retried later if the server is only
+    /// unavailable; any other error ends the watch.
     pub(crate) fn on_error(&mut self, key: u64, code: u32, message: String) {
         match self.entries.get_mut(&key) {
             Some(entry) if entry.created.is_none() && code == UNAVAILABLE => {
@@ -295,7 +310,8 @@ impl WatchTable {
         }
     }
 
-    /// A message was read: how much credit to return, and where.
+    /// Records that the user has read a message. Returns the connection generation and watch ID
+    /// that get the credit back.
     pub(crate) fn on_read(&mut self, key: u64, cost_bytes: i64) -> Option<(u64, u64)> {
         let entry = self.entries.get_mut(&key)?;
         entry.queued_bytes -= cost_bytes;

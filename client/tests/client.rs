@@ -1,7 +1,7 @@
-//! The client against a server made of the real session: pipelining, order, broken connections,
-//! watches that go on, credit, hints and garbage.
+//! Tests of the client against a fake server on loopback: batching, reconnects, retries, watch
+//! resumption, flow control and authentication.
 
-// A test may fail by panicking, its helpers too.
+// Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used)]
 
 mod fake;
@@ -108,7 +108,7 @@ async fn a_cut_connection_fails_writes_and_repeats_reads() {
     let lost = write.await.unwrap().unwrap_err();
     assert_eq!(lost, Error::Disconnected);
     assert!(lost.is_outcome_unknown());
-    // It did happen, as it happens.
+    // The write did take effect, although the client could not know that.
     assert_eq!(read.await.unwrap().unwrap().kvs.first().unwrap().value, b"w");
     assert_eq!(server.inspect(|world| world.connections), 2);
 }
@@ -134,7 +134,7 @@ async fn a_watch_resumes_after_reconnects_without_gaps_or_duplicates() {
             });
             tokio::task::yield_now().await;
             if step % 50 == 49 {
-                // The client is back before the next cuts.
+                // Wait for the client to reconnect before cutting again.
                 let cuts = (step + 1) / 50;
                 writer.until(|world| cuts < world.connections).await;
             }
@@ -195,7 +195,7 @@ async fn a_slow_watcher_is_sent_no_more_than_its_window() {
         server.change(|world| world.put(b"k", &[7; 100]));
     }
     server.until(|world| 0 < world.no_credit).await;
-    // A cut in the middle: what is queued counts against the window of the new connection.
+    // After a reconnect, the events already queued count against the new connection's window.
     server.change(|world| world.cuts += 1);
     client.get("k").await.unwrap();
     let mut revisions = Vec::new();
@@ -223,7 +223,7 @@ async fn garbage_from_the_server_causes_a_reconnect() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     server.change(|world| world.garbage = Some(vec![0xab; 100]));
-    // The garbage came unasked; either it is noticed first, or this read is repeated.
+    // The client either sees the garbage before this read or retries the read.
     assert!(client.get("k").await.is_ok());
     server.until(|world| world.connections == 2).await;
     assert!(client.get("k").await.is_ok());
@@ -240,7 +240,7 @@ async fn after_go_away_new_calls_use_another_server_and_old_ones_finish() {
     first.until(|world| world.requests == 2).await;
     first.change(|world| world.going_away = true);
     second.until(|world| world.connections == 1).await;
-    // The new connection serves while the old one still owes an answer, and gives it.
+    // The new connection serves calls while the old one still has a response outstanding.
     assert_eq!(client.put("k", "x").await.unwrap().header.member_id, 2);
     first.change(|world| world.hold = false);
     assert_eq!(write.await.unwrap().unwrap().header.member_id, 1);
@@ -255,7 +255,7 @@ async fn a_hint_moves_calls_and_watches() {
     first.change(|world| world.hint = Some(second.address.clone()));
     second.until(|world| world.requests == 1).await;
     assert_eq!(client.put("l", "w").await.unwrap().header.member_id, 2);
-    // The watch stood at revision 2 on the first server, and goes on there on the second.
+    // The watch was waiting for revision 2 on the first server and resumes there on the second.
     let message = watch.next().await.unwrap().unwrap();
     assert_eq!(message.events.iter().next().unwrap().kv.value, b"on the second");
     assert_eq!(first.inspect(|world| world.connections), 1);
@@ -264,7 +264,7 @@ async fn a_hint_moves_calls_and_watches() {
 #[tokio::test]
 async fn the_client_leaves_a_server_that_stops_responding() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
-    // Accepts, says nothing more after hello: its connections are never served.
+    // The first server is reached through a relay that can drop its responses.
     let options = Options {
         keep_alive_interval: Duration::from_millis(50),
         keep_alive_timeout: Duration::from_millis(200),
@@ -281,7 +281,7 @@ async fn the_client_leaves_a_server_that_stops_responding() {
     assert_eq!(client.put("k", "w").await.unwrap().header.member_id, 2);
 }
 
-/// Passes bytes on until it is told to stop passing answers.
+/// A TCP proxy for one connection that can be made to drop all responses.
 struct Relay {
     address: String,
     silent: Arc<std::sync::atomic::AtomicBool>,
@@ -390,7 +390,7 @@ async fn a_wrong_password_fails_calls_at_once_and_is_tried_once_for_each() {
     assert_eq!(ann.watch(WatchRequest::key("k")).await.err(), Some(wrong.clone()));
     let tried = server.inspect(|world| world.logins) - logins;
     assert!((4..=5).contains(&tried), "{tried}");
-    // Several at a time: nobody's next call leaves another one waiting.
+    // Concurrent callers must all fail promptly too.
     let callers: Vec<_> = (0..4)
         .map(|_| {
             let (ann, wrong) = (ann.clone(), wrong.clone());
@@ -441,7 +441,7 @@ async fn requests_in_flight_are_bounded() {
         .collect();
     server.until(|world| world.requests == 10).await;
     for call in &calls[..5] {
-        // Callers that give up do not free what the server still works on.
+        // An abandoned call keeps its permit until the server responds.
         call.abort();
     }
     server.change(|world| {

@@ -10,25 +10,25 @@ use crate::node::RaftNode;
 use crate::progress::{Progress, ProgressState};
 use crate::types::{Index, ReplicaId, Role};
 
-/// How soon a follower wants to hear that an entry is committed.
+/// How soon a follower wants to learn that the commit index has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CommitNoticeMode {
-    /// Each by itself, if there is nothing else to say.
+    /// The leader sends a commit notice whenever it has no entries to carry the new index.
     #[default]
     Immediate,
-    /// With whatever is said next.
+    /// The commit index travels with the next append or heartbeat.
     Piggybacked,
 }
 
 impl Progress {
-    /// Whether the commit index is worth a message of its own.
+    /// Whether the follower should get the commit index in a message of its own.
     pub(crate) fn needs_commit_notice(&self) -> bool {
         self.commit_notice_mode == CommitNoticeMode::Immediate
             || self.is_send_due
             || self.commit_sent < self.commit_awaited
     }
 
-    /// Whether it was not told what is committed, and nothing is about to tell it.
+    /// Whether the follower has not been sent the commit index, and no append is about to carry it.
     fn lacks_commit(&self, last: Index, commit: Index) -> bool {
         self.state == ProgressState::Replicate
             && (last < self.next || self.is_deferred())
@@ -37,8 +37,8 @@ impl Progress {
 }
 
 impl RaftNode {
-    /// A follower of this leader's says how soon it wants to hear of commits. Counts until another
-    /// member leads; to be taken back when the connection with it ends.
+    /// Sets how soon the follower `peer` wants to learn of commits. The setting lasts until another
+    /// replica leads. The caller must reset it when the connection to `peer` closes.
     pub fn set_commit_notice_mode(&mut self, peer: ReplicaId, news: CommitNoticeMode) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.commit_notice_mode = news;
@@ -46,7 +46,8 @@ impl RaftNode {
         }
     }
 
-    /// A follower waits for what was appended last: its commit is told at once.
+    /// Records that the follower `peer` is waiting for the last appended entry. The leader sends it
+    /// that entry and its commit without delay.
     pub fn expedite_commit(&mut self, peer: ReplicaId) {
         let last = self.log.last().index;
         self.expedite_commit_of(peer, last);
@@ -59,14 +60,16 @@ impl RaftNode {
         }
     }
 
-    /// Whether a follower was not told of a commit yet and nothing is about to tell it.
+    /// Whether a follower has not been sent the commit index, and no append is about to carry it.
+    /// The caller bounds this delay by calling [`RaftNode::broadcast_commit`].
     pub fn has_unsent_commit(&self) -> bool {
         let (last, commit) = (self.log.last().index, self.log.commit());
         let mut peers = self.peers.values();
         self.role == Role::Leader && peers.any(|progress| progress.lacks_commit(last, commit))
     }
 
-    /// Tells the commit index to whoever was not told yet, whatever it asked for.
+    /// Sends the commit index, and any deferred entries, to every follower that lacks it,
+    /// regardless of its [`CommitNoticeMode`].
     #[inline(never)]
     pub fn broadcast_commit(&mut self) {
         if self.role != Role::Leader {

@@ -1,66 +1,72 @@
-//! What a replica is told at its start, with units, and the relations between the numbers.
+//! The settings of one Raft replica, and the constraints between them.
 //!
-//! Invariant: a [`Config`] that passed [`Config::check`] needs no further checks inside the crate.
-//! Members may run with different values; nothing here is part of the replicated state.
+//! In this crate, T stands for the election timeout, [`Config::election_timeout_ticks`].
+//!
+//! Invariants:
+//! - A [`Config`] that has passed [`Config::check`] needs no further validation.
+//! - No setting is part of the replicated state, so members may use different values.
 
 use crate::error::StartError;
 use crate::types::ReplicaId;
 
-/// Settings of one replica. Times are in ticks; the caller chooses the length of a tick (10 ms
-/// suits the defaults, which then are etcd's 1000 ms and 100 ms).
+/// The settings of one replica. Times are in ticks, whose length the caller chooses. With ticks of
+/// 10 ms, the defaults equal etcd's election timeout of 1000 ms and heartbeat interval of 100 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This replica.
+    /// The ID of this replica.
     pub id: ReplicaId,
-    /// T: an election timeout is drawn from [T, 1.3 T).
+    /// The minimum election timeout, T. Each actual timeout is drawn from [T, 1.3 T).
     pub election_timeout_ticks: u32,
-    /// A leader's heartbeats are this far apart.
+    /// The time between a leader's heartbeats.
     pub heartbeat_interval_ticks: u32,
-    /// Ask first whether an election could be won (thesis section 9.6).
+    /// Whether a candidate checks that it could win before it raises its term (Raft thesis, section
+    /// 9.6).
     pub is_pre_vote: bool,
-    /// A leader out of contact with a quorum steps down, and who hears a leader grants no votes.
+    /// Whether a leader steps down when it loses contact with a quorum, and a follower with a live
+    /// leader withholds its vote.
     pub is_check_quorum: bool,
-    /// Serve reads from the leader's lease. Needs check-quorum and clocks whose rates differ less
-    /// than `lease_margin_ticks` in T.
+    /// Whether the leader serves reads from its lease, without a heartbeat round. This needs
+    /// check-quorum, and clocks that drift apart by less than `lease_margin_ticks` during T.
     pub is_lease_reads: bool,
-    /// A lease ends this much before T.
+    /// How much shorter than T a lease is.
     pub lease_margin_ticks: u32,
-    /// After a restart this replica grants no votes for so long, because its earlier life may have
-    /// heard a leader that serves lease reads. At least T wherever any member may serve them.
+    /// How long this replica withholds its vote after a restart, because it may have been bound by
+    /// a leader's lease before. Must be at least T if any member may serve lease reads.
     pub restart_quiet_ticks: u32,
-    /// A leader removed, or demoted, by an applied change steps down.
+    /// Whether a leader steps down when it applies its own removal or demotion.
     pub is_step_down_on_removal: bool,
-    /// Entries of one append message; at least one entry is always sent.
+    /// The maximum size of the entries in one append. An append can always carry one entry.
     pub append_size_bytes_max: usize,
-    /// Append messages on their way to one follower.
+    /// The maximum number of unacknowledged appends per follower.
     pub inflight_count_max: usize,
-    /// Entry bytes on their way to one follower.
+    /// The maximum size of the unacknowledged entries per follower.
     pub inflight_size_bytes_max: usize,
-    /// Entry bytes a leader holds uncommitted; one entry is always admitted.
+    /// The maximum size of a leader's uncommitted entries. One entry is always admitted.
     pub uncommitted_size_bytes_max: usize,
-    /// Entry bytes handed out for apply and not applied yet; one entry is always handed out.
+    /// The maximum size of the entries that the caller has received for applying and not yet
+    /// applied. One entry is always allowed.
     pub applying_size_bytes_max: usize,
-    /// Entry bytes that may wait for apply before a leader refuses proposals and a follower lets appends pass:
-    /// they are sent again.
+    /// The size of unapplied entries above which a leader refuses proposals and a follower drops
+    /// appends. The leader resends dropped appends later.
     pub unapplied_size_bytes_max: usize,
-    /// Reads that wait, in all.
+    /// The maximum number of pending reads.
     pub reads_count_max: usize,
-    /// Read-index rounds on their way; more reads join the next one.
+    /// The maximum number of read-index rounds in flight. Further reads join the next round.
     pub read_rounds_count_max: usize,
-    /// After a hint that the leader is gone a pre-vote starts within [0, this] ticks.
+    /// The maximum random delay between a hint that the leader is down and the first pre-vote.
     pub hint_delay_ticks_max: u32,
-    /// A hinted pre-vote that came to nothing is repeated after at least this long.
+    /// The minimum delay before a pre-vote that a hint started is retried.
     pub hint_retry_ticks_min: u32,
-    /// And after at most this long.
+    /// The maximum delay before a pre-vote that a hint started is retried.
     pub hint_retry_ticks_max: u32,
-    /// How often a hint makes this replica ask.
+    /// The maximum number of pre-votes that one hint starts.
     pub hint_attempts_count_max: u32,
-    /// Seed of everything random in here. Different on every member, and at every start.
+    /// The seed for all random timeouts. It should differ between members and between starts.
     pub seed: u64,
 }
 
 impl Config {
-    /// The defaults for replica `id`, for ticks of 10 ms.
+    /// The default settings for replica `id`, assuming ticks of 10 ms.
     pub fn new(id: ReplicaId) -> Config {
         Config {
             id,
@@ -88,10 +94,10 @@ impl Config {
         }
     }
 
-    /// Checks the relations between the numbers.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// [`StartError::Config`] names the relation that does not hold.
+    /// [`StartError::Config`] names the violated constraint.
     pub fn check(&self) -> Result<(), StartError> {
         let relations = [
             (self.id != ReplicaId(0), "id is 0"),
@@ -137,7 +143,7 @@ impl Config {
         }
     }
 
-    /// How many different election timeouts there are: those of [T, 1.3 T).
+    /// The number of distinct election timeouts in [T, 1.3 T).
     pub(crate) fn election_spread_ticks(&self) -> u32 {
         (self.election_timeout_ticks * 3 / 10).max(1)
     }
@@ -175,7 +181,7 @@ impl Random {
     }
 }
 
-/// Longest time in ticks any setting may name.
+/// The longest duration that any setting may have.
 const TICKS_MAX: u32 = 1 << 20;
 
 #[cfg(test)]

@@ -1,10 +1,16 @@
-//! Elections: the candidate's and the voter's half side by side, with pre-vote and check-quorum.
+//! Decides which replica leads: elections with pre-vote and check-quorum, fast failover on a hint,
+//! leader transfer, and the voting restrictions during recovery.
 //!
-//! Invariants: a vote is given once a term, to a log at least as complete; requests and answers
-//! leave only when the term, the vote and the entries they claim are durable; a replica leads only
-//! a term that is durable here; a pre-vote changes no term and no vote.
-//! Source: Raft thesis sections 3.4, 3.6, 4.2.3, 9.6; replication.md, "Elections and slow
-//! disks", "Damage".
+//! Invariants:
+//! - A replica grants one vote per term, and only to a candidate whose log is at least as up to
+//!   date as its own.
+//! - Vote requests and responses are sent only after the term, the vote and the entries that they
+//!   refer to are durable.
+//! - A replica leads only in a term that is durable on its own disk.
+//! - A pre-vote changes neither term nor vote.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice" (the Raft thesis), sections 3.4, 3.6,
+//! 3.10, 4.2.3 and 9.6; docs/design/replication.md.
 
 use crate::error::{CampaignError, StepError};
 use crate::leader_transfer::DiskMonitor;
@@ -22,12 +28,12 @@ pub(crate) struct FailoverHint {
     pub attempts_left: u32,
 }
 
-// The candidate.
+// The candidate's side.
 impl RaftNode {
-    /// Campaigns now. A single voter leads as soon as its new term is durable.
+    /// Starts an election now. A single voter becomes leader as soon as its new term is durable.
     ///
     /// # Errors
-    /// [`CampaignError`]: this replica must not, or need not.
+    /// [`CampaignError`] if this replica already leads or may not campaign.
     pub fn campaign(&mut self) -> Result<(), CampaignError> {
         self.check_may_campaign()?;
         if self.is_bound_by_lease() && !self.is_sole_quorum() {
@@ -41,10 +47,10 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Whether this replica may try to lead.
+    /// Checks whether this replica may campaign.
     ///
     /// # Errors
-    /// [`CampaignError`] names what is in the way.
+    /// [`CampaignError`] names the obstacle.
     pub fn check_may_campaign(&self) -> Result<(), CampaignError> {
         if self.role == Role::Leader {
             return Err(CampaignError::AlreadyLeader);
@@ -127,8 +133,8 @@ impl RaftNode {
         }
     }
 
-    /// Looks at where the election stands; called whenever a vote, or the own one's durability,
-    /// arrives.
+    /// Evaluates the election. Called whenever a vote arrives or this replica's own vote becomes
+    /// durable.
     #[cold]
     #[inline(never)]
     pub(crate) fn count_votes(&mut self) {
@@ -170,8 +176,9 @@ impl RaftNode {
         self.round = 0;
         self.round_ticks.clear();
         self.reset_peers();
-        // An entry of this term lets the older ones commit (thesis 3.6.2), and a change of the
-        // configuration may stand among those.
+        // Older entries can commit only through an entry of this term (thesis, section 3.6.2). They
+        // may include a configuration change, so no new change is allowed until this entry is
+        // applied.
         self.term_start = self.log.last().index.next();
         self.pending_configuration = self.term_start;
         let first = self.append_own(EntryKind::Empty, bytes::Bytes::new());
@@ -179,9 +186,10 @@ impl RaftNode {
     }
 }
 
-// The voter.
+// The voter's side.
 impl RaftNode {
-    /// Compares the message's term with the own one. Answers false when the message is done with.
+    /// Compares the message's term with the current term and reacts to a difference. Returns false
+    /// if the message needs no further processing.
     pub(crate) fn check_term(&mut self, message: &Message) -> bool {
         message.term == self.ballot.term || self.on_other_term(message)
     }
@@ -194,7 +202,7 @@ impl RaftNode {
             match message.body {
                 Body::PreVoteRequest { .. } => {}
                 Body::PreVoteResponse { verdict: Verdict::Granted, .. } => {}
-                // A live leader was heard: this request may not even raise the term.
+                // The leader is believed to be alive, so this request must not even raise the term.
                 Body::VoteRequest { cause: CampaignCause::Timeout, .. }
                     if self.is_withholding_votes() =>
                 {
@@ -212,7 +220,7 @@ impl RaftNode {
         }
         if message.term < self.ballot.term {
             match message.body {
-                // Frees a leader, or a candidate, that is stuck in an earlier term.
+                // Make a leader or pre-candidate from an earlier term aware of the current one.
                 Body::Append { .. }
                 | Body::Commit { .. }
                 | Body::Heartbeat { .. }
@@ -228,7 +236,8 @@ impl RaftNode {
         true
     }
 
-    /// Whether votes are withheld because a leader lives, or may live (thesis section 4.2.3).
+    /// Whether this replica withholds its vote because a leader is, or may be, alive (thesis,
+    /// section 4.2.3).
     fn is_withholding_votes(&self) -> bool {
         let is_leader_heard = self.config.is_check_quorum
             && self.leader.is_some()
@@ -236,8 +245,8 @@ impl RaftNode {
         is_leader_heard || self.is_bound_by_lease()
     }
 
-    /// Whether a leader may still serve reads in the belief that this replica votes for nobody
-    /// else, itself included. Outlasts a change of term: that alone ends no lease.
+    /// Whether a leader may still be serving lease reads on the assumption that this replica
+    /// neither votes nor campaigns. A new term alone does not end the lease.
     fn is_bound_by_lease(&self) -> bool {
         self.ticks < self.promised_until_tick
     }
@@ -265,9 +274,12 @@ impl RaftNode {
         self.send_after_persist(from, Body::PreVoteResponse { verdict, committed });
     }
 
-    /// The sender of a vote, or of a wish for one, told an entry that is committed. A replica that
-    /// does not know so may hold on to a configuration in which nobody can win: the one voter of
-    /// the next configuration asks a replica that votes no more and whose log is longer.
+    /// Advances the commit index from the committed entry that every vote request and response
+    /// carries.
+    ///
+    /// Without this, a replica could be stuck in an old configuration in which it cannot win. For
+    /// example, the only voter of the next configuration would keep requesting the vote of a
+    /// removed replica whose log is longer.
     pub(crate) fn learn_committed(&mut self, body: &Body) {
         let committed = match body {
             Body::PreVoteRequest { committed, .. }
@@ -317,7 +329,7 @@ impl RaftNode {
         self.send_after_persist(from, Body::VoteResponse { verdict, committed });
     }
 
-    /// Whether the vote of the present term could go to `from`.
+    /// Whether this replica's vote in the current term is still available to `from`.
     fn can_vote_for(&self, from: ReplicaId) -> bool {
         match self.ballot.vote {
             Some(vote) => vote == from,
@@ -325,7 +337,7 @@ impl RaftNode {
         }
     }
 
-    /// A message that only the term's leader sends came from `from`.
+    /// Accepts `from` as the leader of the current term, after a message that only a leader sends.
     pub(crate) fn on_leader_message(
         &mut self,
         from: ReplicaId,
@@ -374,8 +386,8 @@ impl RaftNode {
         }
     }
 
-    /// Forgets the leader but not the term: votes are free again, the own timeout goes on. Does
-    /// nothing where the leader's lease relies on this replica.
+    /// Forgets the leader but keeps the term, so that this replica may vote again. The election
+    /// timer keeps running. Does nothing if the leader's lease relies on this replica.
     pub fn forget_leader(&mut self) {
         if self.role == Role::Follower && self.lease_term != Some(self.ballot.term) {
             self.set_leader(None);
@@ -383,7 +395,7 @@ impl RaftNode {
     }
 }
 
-// Time.
+// Timeouts and failover hints.
 impl RaftNode {
     pub(crate) fn draw_election_timeout(&mut self) {
         let spread = self.random.below(self.config.election_spread_ticks());
@@ -398,7 +410,8 @@ impl RaftNode {
             self.reads.retry_forwarded();
         }
         if self.election_timeout_ticks <= self.election_elapsed_ticks {
-            // Who may not campaign goes on waiting, and its stickiness stays ended.
+            // A replica that may not campaign retries on every tick. Its timer stays expired, so it
+            // is free to vote.
             let _ = self.campaign();
         } else {
             self.tick_hint();
@@ -419,11 +432,12 @@ impl RaftNode {
         if self.config.heartbeat_interval_ticks <= self.heartbeat_elapsed_ticks {
             self.broadcast_heartbeat();
         }
-        // Not only with the heartbeats: proposals are refused until somebody else leads.
+        // Check on every tick, because a leader with a stuck disk refuses proposals until it has
+        // transferred leadership.
         self.maybe_transfer_for_disk();
     }
 
-    /// Whether a quorum was heard of since the last call; starts the next period.
+    /// Whether a quorum has been active since the last call. Starts the next check-quorum period.
     fn is_quorum_active(&mut self) -> bool {
         let own = self.config.id;
         let peers = &self.peers;
@@ -437,9 +451,12 @@ impl RaftNode {
         0 < active
     }
 
-    /// The connection to `peer` closed, and dialling it again was refused, or closed before the
-    /// handshake's answer, or was answered by a new incarnation. If that was the leader the wait
-    /// for it ends here; nothing is decided by it.
+    /// Reports that the process of `peer` is probably down. The caller uses this when the
+    /// connection closed and a new one was refused, closed during the handshake, or reached a new
+    /// incarnation.
+    ///
+    /// If `peer` is the leader, this replica starts a pre-vote without waiting for the election
+    /// timeout. A wrong hint is harmless.
     pub fn peer_unreachable_hint(&mut self, peer: ReplicaId) {
         self.report_unreachable(peer);
         let is_promised = self.lease_term == Some(self.ballot.term);
@@ -456,8 +473,9 @@ impl RaftNode {
     }
 
     fn tick_hint(&mut self) {
-        // Votes may wait for slow disks. Once one is refused a rival may have as many, and without
-        // the old leader's vote neither of the two ever wins, or loses.
+        // Do not interrupt an election while votes may be waiting for slow disks. After a refusal,
+        // however, a rival may have just as many votes, and without the old leader's vote neither
+        // candidate would win or lose.
         let is_refused = self.votes.values().any(|verdict| *verdict == Verdict::Refused);
         if self.role == Role::Candidate && !is_refused {
             return;
@@ -476,7 +494,8 @@ impl RaftNode {
             self.hint = None;
         }
         self.postpone_hint();
-        // A hint only ever asks: without pre-vote it would raise terms on a rumour.
+        // A hint always starts a pre-vote, even if pre-vote is disabled, so that a wrong hint
+        // cannot raise the term.
         let may_campaign = self.check_may_campaign().is_ok() && !self.is_bound_by_lease();
         if may_campaign {
             self.become_pre_candidate();

@@ -1,100 +1,103 @@
-//! Every way in which this crate says no.
+//! The errors that this crate returns.
 //!
-//! Invariant: input from a peer, a client or a disk ends in one of these, never in a panic.
+//! Invariants:
+//! - Invalid input from a peer, a client or the disk causes one of these errors, never a panic.
 
 use std::fmt;
 
 use crate::types::{Index, ReplicaId};
 
-/// Why a proposal was not appended. Nothing was changed: it may be sent elsewhere or again.
+/// Why a proposal was refused. Nothing was appended, so it is safe to retry here or on another
+/// replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Only the leader appends; this is who that is, as far as known here.
+    /// This replica is not the leader.
     NotLeader {
-        /// Known leader.
+        /// The leader, if this replica knows it.
         leader: Option<ReplicaId>,
     },
-    /// A leader transfer runs: hold the proposal for the next leader.
+    /// A leader transfer is in progress. Keep the proposal for the next leader.
     TransferRunning,
-    /// Too many bytes wait to be committed, or to be applied here.
+    /// Too many bytes are waiting to be committed or applied.
     TooManyUncommitted,
-    /// The disk of this leader is stuck.
+    /// The leader's disk is stuck.
     DiskStuck,
-    /// An earlier change of the configuration, or this term's first entry, is not applied yet.
+    /// An earlier configuration change, or the first entry of this term, has not been applied yet.
     ConfigurationPending,
-    /// The change does not fit the present configuration.
+    /// The change is not valid for the current configuration.
     Change(ChangeError),
 }
 
 /// Why a read was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// Neither leader nor in contact with one.
+    /// This replica knows of no leader.
     NoLeader,
-    /// The queue of waiting reads is full.
+    /// Too many reads are pending.
     TooManyReads,
 }
 
-/// Why a leader transfer does not start.
+/// Why a leader transfer was not started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// No leader is known that could be asked.
+    /// This replica knows of no leader to forward the request to.
     NoLeader,
-    /// The target already leads.
+    /// The target is already the leader.
     AlreadyLeader,
-    /// The target is unknown, a learner, or about to become one.
+    /// The target is unknown, a learner, or about to become a learner.
     NotVoter,
-    /// The target has told that its disk is stuck.
+    /// The target has reported that its disk is stuck.
     TargetStuck,
 }
 
 /// Why no campaign was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignError {
-    /// This replica leads already.
+    /// This replica is already the leader.
     AlreadyLeader,
-    /// A leader that serves lease reads was heard, or may have been, less than T ago.
+    /// A leader may still be serving lease reads that rely on this replica.
     LeaderLeaseActive,
-    /// Not a voter of the present configuration.
+    /// This replica is not a voter in the current configuration.
     NotVoter,
-    /// A committed change of the configuration is not applied yet.
+    /// A committed configuration change has not been applied yet.
     ConfigurationPending,
-    /// A snapshot waits to be installed, or the tree is incomplete.
+    /// A snapshot is waiting to be installed, or the state machine is incomplete.
     StateIncomplete,
-    /// The disk is stuck, or a piece of the log is lost.
+    /// The disk is stuck, part of the log is corrupt, or the replica is recovering.
     Unhealthy,
 }
 
-/// Why a change of the configuration is refused. The same on every replica.
+/// Why a configuration change was refused. Every replica refuses it for the same reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// The last voter would be removed.
+    /// The change would remove the last voter.
     NoVoters,
-    /// A joint configuration has to be left before the next change.
+    /// The joint configuration must be left before the next change.
     AlreadyJoint,
     /// There is no joint configuration to leave.
     NotJoint,
-    /// Roles contradict each other; no change leads there.
+    /// The lists of members contradict each other. No valid change produces such a configuration.
     Inconsistent,
-    /// More members than [`MEMBERS_COUNT_MAX`](crate::MEMBERS_COUNT_MAX).
+    /// There would be more members than [`MEMBERS_COUNT_MAX`](crate::MEMBERS_COUNT_MAX).
     TooManyMembers,
-    /// Replica id 0 is nobody.
+    /// 0 is not a valid replica ID.
     InvalidReplica,
 }
 
-/// Why a message was not taken. All but [`StepError::CommittedConflict`] leave the replica sound.
+/// Why a message was refused. The replica can continue after every error except
+/// [`StepError::CommittedConflict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// Addressed to somebody else, or claims to come from this replica.
+    /// The message is addressed to another replica, or claims to come from this one.
     Misaddressed,
-    /// Numbers that no correct peer sends.
+    /// The message has values that no correct peer sends.
     Malformed,
-    /// A second leader in one term: one of the two lost durable state.
+    /// Two replicas lead in the same term, which means that durable state was lost.
     TwoLeaders,
-    /// The leader holds another entry where this replica has a committed one. This replica must
-    /// stop: it, or the leader, lost what was durable.
+    /// The leader's log differs from an entry that this replica has committed. One of the two has
+    /// lost durable state, and this replica must stop.
     CommittedConflict {
-        /// Where the logs differ.
+        /// The index at which the logs differ.
         index: Index,
     },
 }
@@ -102,30 +105,30 @@ pub enum StepError {
 /// Why a replica cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartError {
-    /// A relation of the configuration does not hold; its name.
+    /// The [`Config`](crate::Config) violates the named constraint.
     Config(&'static str),
-    /// Entries are not contiguous, or do not follow the checkpoint.
+    /// The entries are not contiguous, or do not follow the checkpoint.
     LogGap {
         /// The index that was expected.
         expected: Index,
         /// The index that was found.
         found: Index,
     },
-    /// Terms decrease along the log, or exceed the hard state's.
+    /// Terms decrease along the log, or exceed the hard state's term.
     TermOrder {
-        /// The entry that is wrong.
+        /// The index of the offending entry.
         index: Index,
     },
-    /// The configuration is not one that a change could have produced.
+    /// No sequence of valid changes produces the restored configuration.
     Configuration(ChangeError),
 }
 
 /// Why entries cannot be read from memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogError {
-    /// Dropped by `compact_log`.
+    /// The entry was dropped by `compact_log`.
     Compacted,
-    /// Beyond the last entry.
+    /// The index is beyond the last entry.
     Unavailable,
 }
 

@@ -60,11 +60,11 @@ impl DiskMonitor {
 }
 
 impl RaftNode {
-    /// Hands leadership to `target`, catching it up first; given up after T. A follower passes the
-    /// wish on to the leader.
+    /// Starts transferring leadership to `target`, after bringing its log up to date. The transfer
+    /// is abandoned after one election timeout. A follower forwards the request to the leader.
     ///
     /// # Errors
-    /// [`TransferError`]: no transfer was started.
+    /// [`TransferError`] if no transfer was started.
     pub fn transfer_leader(&mut self, target: ReplicaId) -> Result<(), TransferError> {
         if self.role != Role::Leader {
             let leader = self.leader.ok_or(TransferError::NoLeader)?;
@@ -103,8 +103,8 @@ impl RaftNode {
         self.configuration.voters.binary_search(&id).is_ok()
     }
 
-    /// A wish for a transfer; one for the leader itself is how a target says that it does not
-    /// campaign.
+    /// Handles a transfer request. A request that names the leader itself means that the sender
+    /// declines to be the target.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_transfer_request(&mut self, from: ReplicaId, target: ReplicaId) {
@@ -112,14 +112,14 @@ impl RaftNode {
             return;
         }
         if target != self.config.id {
-            // A wish that cannot be met is dropped, as a wish that was lost would be.
+            // An invalid request is dropped, as if the message had been lost.
             let _ = self.transfer_leader(target);
         } else if self.transfer.is_some_and(|transfer| transfer.target == from) {
             self.transfer = None;
         }
     }
 
-    /// Sends TimeoutNow once the target holds the whole log.
+    /// Sends `TimeoutNow` if `peer` is the transfer's target and has the whole log.
     pub(crate) fn maybe_send_timeout_now(&mut self, peer: ReplicaId) {
         let Some(transfer) = &mut self.transfer else { return };
         let last = self.log.last().index;
@@ -131,8 +131,8 @@ impl RaftNode {
         }
     }
 
-    /// The leader asks this replica to campaign: no pre-vote, and voters do not wait. One that must
-    /// not says so, since the leader holds back every proposal until it knows.
+    /// Campaigns at the leader's request, without a pre-vote. A replica that may not campaign
+    /// declines explicitly, because the leader refuses proposals until the transfer ends.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_timeout_now(&mut self, from: ReplicaId) {
@@ -220,7 +220,8 @@ impl RaftNode {
         }
     }
 
-    /// The target of a hand-over that this leader began because of its disk, once, for the caller's log.
+    /// Returns the target of a transfer that this leader started because of its disk, once per
+    /// transfer, so that the caller can log it.
     pub fn take_disk_transfer_target(&mut self) -> Option<ReplicaId> {
         self.disk_monitor.started_target.take()
     }

@@ -1,48 +1,46 @@
-//! Raft consensus, pure: one [`RaftNode`] is one replica of one group, as a state machine.
+//! Raft consensus as a pure state machine. One [`RaftNode`] is one replica of one group.
 //!
-//! Invariant of absence: no keys, files, sockets, encodings or clock in here.
+//! The crate does no I/O, reads no clock and defines no encoding. The caller provides storage,
+//! transport and ticks.
 //!
-//! # The contract with the caller
-//! Inputs are [`RaftNode::step`] (a message), [`RaftNode::propose`], [`RaftNode::read_index`] and
-//! [`RaftNode::tick`]; within one step of the caller in this order, ticks last. If `now` jumped
-//! since the step before, [`RaftNode::paused`] comes first. Then, while [`RaftNode::has_ready`],
-//! [`RaftNode::ready`] fills a reused [`Ready`], and the caller owes this:
+//! # Driving a node
+//! In each of its steps, the caller passes on its inputs in this order: [`RaftNode::step`] for
+//! messages, [`RaftNode::propose`], [`RaftNode::read_index`], and [`RaftNode::tick`] last. If the
+//! clock has jumped since the previous step, [`RaftNode::clock_jumped`] comes first. Then, while
+//! [`RaftNode::has_ready`], the caller has [`RaftNode::ready`] fill a [`Ready`] and handles it as
+//! follows.
 //!
-//! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or as one piece; Readys in
-//!    their order. An entry replaces what was written for its index and for every later one; a
-//!    snapshot replaces everything before it. When all of a Ready and of its predecessors is
-//!    synced, call [`RaftNode::persisted`] with its number. Several Readys may be outstanding. A
-//!    sync that fails must end the process.
-//! 2. **Send** `messages_now` at once, in parallel with the write. **Hold**
-//!    `messages_after_persist` until `persisted(number)` has been called for that Ready's number,
-//!    then send them; they are forgotten in a crash. Any message may be lost, repeated or
-//!    reordered. A message with the body [`Body::Snapshot`] is not sent: transfer that state, tell
-//!    [`RaftNode::report_snapshot`], and have the receiver `step` the message once it holds the
-//!    state.
-//! 3. **Install** `snapshot` before anything after it is applied. If a Snapshot message was stepped
-//!    and no Ready carries it, the state is not needed. A caller that needs it all the same, since
-//!    its own state is damaged, says so by [`RaftNode::adopted`].
-//! 4. **Apply** `committed` in order, durable here or not. For each
-//!    [`EntryKind::ConfigChange`] that the caller accepts call [`RaftNode::apply_configuration`],
-//!    then call [`RaftNode::applied`]. The applied index is stored with the state, so that
-//!    an entry is applied once.
-//! 5. **Answer** the reads of `read_states` from a state that contains their index, and ask again
-//!    for those in `reads_lost`. After a change of leader a proposal may still commit: its answer
-//!    is known only when an entry is applied at its index, and it is its own only under its term.
-//! 6. **Checkpoint**: tell each durable one by [`RaftNode::checkpointed`], then
-//!    [`RaftNode::compact_log`] what need not stay in memory.
+//! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or atomically, and
+//!    successive Readys in order. An entry replaces the stored entries at its index and after it. A
+//!    snapshot replaces everything before it. Once a Ready and all earlier ones are synced, call
+//!    [`RaftNode::persisted`] with its number. Several Readys may be outstanding. A failed sync
+//!    must end the process.
+//! 2. **Send** `messages_now` immediately, in parallel with the write. Send
+//!    `messages_after_persist` only after calling `persisted` for that Ready, and drop them in a
+//!    crash. Any message may be lost, duplicated or reordered. A [`Body::Snapshot`] message is
+//!    special: copy that checkpoint to the receiver, call [`RaftNode::report_snapshot`], and have
+//!    the receiver `step` the message once it holds the data.
+//! 3. **Install** `snapshot` before applying any later entry. If a snapshot message was stepped and
+//!    no Ready carries it, Raft does not need the data. A caller that installs it anyway, because
+//!    its own state is corrupt, calls [`RaftNode::snapshot_adopted`].
+//! 4. **Apply** `committed` in order, whether or not the entries are durable locally. Call
+//!    [`RaftNode::apply_configuration`] for each [`EntryKind::ConfigChange`] that the state machine
+//!    accepts, and then [`RaftNode::applied`]. Store the applied index with the state, so that each
+//!    entry is applied once.
+//! 5. **Serve** each read in `read_states` once its index has been applied, and retry those in
+//!    `reads_lost`. A proposal may still commit after a change of leader. Its outcome is known when
+//!    an entry is applied at its index: it succeeded only if that entry has the proposal's term.
+//! 6. **Checkpoint** the state from time to time. Report each durable checkpoint with
+//!    [`RaftNode::checkpointed`], then free memory with [`RaftNode::compact_log`].
 //!
-//! A restart gives [`RaftNode::new`] the newest durable hard state, checkpoint and entries, after
-//! one sync: what recovery reads is not yet durable; and a higher incarnation than any before.
-//! Messages of earlier incarnations, of either side, must not reach `step`.
+//! After a restart, sync the recovered data once, because what recovery reads may not be durable
+//! yet. Then pass the newest hard state, checkpoint and entries to [`RaftNode::new`], with a higher
+//! incarnation than any before. Messages from or to an earlier incarnation must not reach `step`.
 //!
-//! A group of one voter is no special case: `campaign()`, one Ready with the term and vote, its
-//! `persisted`, and it leads; each entry commits when it is persisted.
+//! A group with one voter needs no special handling. After `campaign()`, the node becomes leader
+//! once its term and vote are persisted, and each entry commits once it is persisted.
 //!
-//! # Where to look
-//! [`RaftNode`] in node.rs is the surface; election.rs, transfer.rs, replication.rs,
-//! thrift.rs, commit_news.rs, read_index.rs, snapshot.rs, recovery.rs and membership.rs hold the handlers;
-//! log.rs and unstable.rs the log; progress.rs a leader's view of a follower; quorum.rs the arithmetic.
+//! README.md in this crate's folder describes the modules and tests.
 #![forbid(unsafe_code)]
 
 mod commit_news;

@@ -1,9 +1,13 @@
-//! The Raft log as one replica holds it in memory.
+//! The in-memory Raft log of one replica, with its commit and applied indexes.
 //!
-//! Invariants: first - 1 <= applied <= applying <= commit <= last, and persisted <= last; commit
-//! and applied never move back; an entry at or below commit is never replaced; terms never decrease
-//! along the log. Only `compact` and `restore` give up a prefix.
-//! Source: Raft thesis sections 3.5, 3.6, 5 (compaction).
+//! Invariants:
+//! - base <= applied <= applying <= commit <= last, and persisted <= last.
+//! - The commit and applied indexes never decrease.
+//! - An entry at or below the commit index is never replaced.
+//! - Terms never decrease along the log.
+//! - Only `compact` and `restore` drop a prefix.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", sections 3.5, 3.6 and 5.
 
 use std::collections::VecDeque;
 
@@ -13,29 +17,30 @@ use crate::error::{LogError, StepError};
 use crate::types::{Entry, EntryId, EntryKind, Index, Term};
 use crate::unstable::Unstable;
 
-/// Entries in memory, and how far they are handed over, durable, committed and applied.
+/// The entries in memory, and how far they are submitted for writing, durable, committed and
+/// applied.
 #[derive(Debug)]
 pub(crate) struct RaftLog {
-    /// The entry before the first one in memory: the end of a checkpoint or of what was dropped.
+    /// The entry just before the first one in memory.
     base: EntryId,
-    /// Entries after `base`, contiguous.
+    /// The entries after `base`, without gaps.
     entries: VecDeque<Entry>,
     commit: Index,
-    /// Handed out for apply up to here.
+    /// The last entry that the caller has received for applying.
     applying: Index,
     applied: Index,
-    /// Bytes of the entries in (applied, applying].
+    /// The size of the entries in (applied, applying].
     applying_size_bytes: usize,
-    /// Bytes of the entries behind applied.
+    /// The size of the entries after `applied`.
     unapplied_size_bytes: usize,
-    /// Bytes of all entries in memory.
+    /// The size of all entries in memory.
     size_bytes: usize,
     pub(crate) unstable: Unstable,
 }
 
 impl RaftLog {
-    /// A log whose `entries` follow `base`, all durable; the state machine contains everything up
-    /// to `applied`.
+    /// Creates a log from durable `entries` that follow `base`. The state machine contains
+    /// everything up to `applied`.
     pub(crate) fn new(
         base: EntryId,
         entries: VecDeque<Entry>,
@@ -73,13 +78,14 @@ impl RaftLog {
         self.commit
     }
 
-    /// Bytes of all entries in memory.
+    /// The size of all entries in memory.
     pub(crate) fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 
-    /// Whether committed entries wait for apply behind which there are more bytes than these. What is not
-    /// committed never counts alone: it may be what the commits need.
+    /// Whether committed entries are waiting to be applied and the unapplied entries exceed
+    /// `size_bytes_max`. Uncommitted entries alone never trigger this, because further appends may
+    /// be needed to commit them.
     pub(crate) fn is_apply_behind(&self, size_bytes_max: usize) -> bool {
         self.applied < self.commit && size_bytes_max < self.unapplied_size_bytes
     }
@@ -100,7 +106,7 @@ impl RaftLog {
         self.entries.get(usize::try_from(slot).ok()?)
     }
 
-    /// Term of the entry at `index`; none when it was dropped or does not exist.
+    /// The term of the entry at `index`, or `None` if it was compacted or does not exist.
     pub(crate) fn term_of(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -108,12 +114,12 @@ impl RaftLog {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Whether this log holds exactly this entry.
+    /// Whether the log has an entry with this index and term.
     pub(crate) fn matches(&self, id: EntryId) -> bool {
         self.term_of(id.index) == Some(id.term)
     }
 
-    /// Appends one entry of the leader's own term.
+    /// Appends a new entry on the leader.
     pub(crate) fn append(&mut self, term: Term, kind: EntryKind, data: Bytes) -> EntryId {
         let last = self.last();
         assert!(last.term <= term);
@@ -129,11 +135,11 @@ impl RaftLog {
         self.entries.push_back(entry);
     }
 
-    /// A follower's append: keeps what agrees, replaces a conflicting suffix. Answers the last
-    /// index that now agrees with the leader.
+    /// Appends the leader's entries on a follower, keeping those that match and replacing a
+    /// conflicting suffix. Returns the last index that is now known to match the leader's log.
     ///
     /// # Errors
-    /// [`StepError::CommittedConflict`] when a committed entry would be replaced.
+    /// [`StepError::CommittedConflict`] if a committed entry would be replaced.
     pub(crate) fn append_after(
         &mut self,
         previous: EntryId,
@@ -172,12 +178,12 @@ impl RaftLog {
         self.unstable.truncate_from(from);
     }
 
-    /// The last entry at or below `index` whose term is at most `term`: everything after it in
-    /// this log is of a later term, so it cannot agree with a log that has `term` at `index`. When
-    /// the search leaves what is in memory the answer is the entry before it, with term 0 if even
-    /// that one's term is unknown.
+    /// Finds the last entry at or below `index` whose term is at most `term`. The entries after it
+    /// have later terms, so they cannot match a log that has `term` at `index`.
     ///
-    /// Example: terms here 1 1 3 3 3 5, asked for (6, 4): the answer is (5, 3).
+    /// If the search reaches compacted entries, it returns the first such index with term 0.
+    ///
+    /// For example, if the terms are 1 1 3 3 3 5, index 6 and term 4 give index 5 and term 3.
     pub(crate) fn last_at_most(&self, index: Index, term: Term) -> EntryId {
         let mut at = index.min(self.last().index);
         loop {
@@ -189,7 +195,7 @@ impl RaftLog {
         }
     }
 
-    /// Moves the commit index forward. Answers whether it moved.
+    /// Advances the commit index to `index`. Returns whether it changed.
     pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         assert!(index <= self.last().index);
         let moves = self.commit < index;
@@ -197,14 +203,14 @@ impl RaftLog {
         moves
     }
 
-    /// Whether `take_committed` would hand something out.
+    /// Whether `take_committed` would return an entry.
     pub(crate) fn has_committed(&self, size_bytes_max: usize) -> bool {
         self.applying < self.commit
             && (self.applying == self.applied || self.applying_size_bytes < size_bytes_max)
     }
 
-    /// Hands out committed entries, in order and once, while less than `size_bytes_max` of them
-    /// wait to be applied.
+    /// Adds committed entries to `out`, in order and each once, until `size_bytes_max` of entries
+    /// are waiting to be applied.
     pub(crate) fn take_committed(&mut self, size_bytes_max: usize, out: &mut Vec<Entry>) {
         while self.has_committed(size_bytes_max) {
             let index = self.applying.next();
@@ -216,9 +222,10 @@ impl RaftLog {
         }
     }
 
-    /// The state machine contains everything up to `index`.
+    /// Records that the state machine contains everything up to `index`.
     pub(crate) fn apply_to(&mut self, index: Index) {
-        // What was being applied when a snapshot came is part of it: a smaller index is old news.
+        // A smaller index is ignored: a snapshot may have overtaken the entries that were being
+        // applied.
         assert!(index <= self.applying, "applied beyond what was handed out");
         while self.applied < index {
             self.applied = self.applied.next();
@@ -229,8 +236,8 @@ impl RaftLog {
         }
     }
 
-    /// The caller's state was replaced by one that contains everything up to `index`: what it was
-    /// not given of that yet it never will be.
+    /// Records that the caller replaced its state with one that contains everything up to `index`.
+    /// Entries up to there are no longer returned for applying.
     pub(crate) fn adopt(&mut self, index: Index) {
         assert!(self.applied < index && index <= self.commit, "what is committed and not applied");
         self.apply_to(index.min(self.applying));
@@ -242,13 +249,13 @@ impl RaftLog {
         }
     }
 
-    /// The first change of the configuration that is not applied, up to `up_to`.
+    /// The index of the first unapplied configuration change at or below `up_to`.
     pub(crate) fn first_unapplied_change(&self, up_to: Index) -> Option<Index> {
         let mut entries = self.iter_between(self.applied, up_to.max(self.applied));
         entries.find(|entry| entry.kind == EntryKind::ConfigChange).map(|entry| entry.index)
     }
 
-    /// Entries of (after, up_to].
+    /// The entries in (after, up_to].
     pub(crate) fn iter_between(&self, after: Index, up_to: Index) -> impl Iterator<Item = &Entry> {
         assert!(self.base.index <= after);
         assert!(up_to <= self.last().index);
@@ -257,10 +264,11 @@ impl RaftLog {
         self.entries.range(skipped as usize..(skipped + count) as usize)
     }
 
-    /// Entries from `from` on: the first one always, then as many as fit in `size_bytes_max`.
+    /// Adds entries to `out`, starting at `from`: at least one, and then as many as fit in
+    /// `size_bytes_max`. Returns their size.
     ///
     /// # Errors
-    /// [`LogError::Compacted`] and [`LogError::Unavailable`] when `from` is not in memory.
+    /// [`LogError`] if `from` is not in memory.
     pub(crate) fn read(
         &self,
         from: Index,
@@ -284,12 +292,12 @@ impl RaftLog {
         Ok(size_bytes)
     }
 
-    /// Entries not handed over to be made durable yet.
+    /// Whether some entries have not been submitted for writing yet.
     pub(crate) fn has_unsubmitted(&self) -> bool {
         self.unstable.submitted() < self.last().index
     }
 
-    /// Copies them (not their bytes) to `out` and answers the last one.
+    /// Adds the unsubmitted entries to `out`, sharing their data, and returns the last one's ID.
     pub(crate) fn take_unsubmitted(&self, out: &mut Vec<Entry>) -> Option<EntryId> {
         if !self.has_unsubmitted() {
             return None;
@@ -298,7 +306,7 @@ impl RaftLog {
         Some(self.last())
     }
 
-    /// Drops entries up to `up_to` from memory; a smaller value than before does nothing.
+    /// Drops the entries up to `up_to` from memory. Does nothing if they are already gone.
     pub(crate) fn compact(&mut self, up_to: Index) {
         assert!(up_to <= self.applied, "compaction beyond the applied index");
         assert!(up_to <= self.unstable.persisted(), "compaction beyond what is durable");
@@ -312,7 +320,7 @@ impl RaftLog {
         self.base = EntryId { index: up_to, term };
     }
 
-    /// Replaces everything by a snapshot that ends at `last`.
+    /// Replaces the whole log with a snapshot that ends at `last`.
     pub(crate) fn restore(&mut self, last: EntryId) {
         assert!(self.commit < last.index);
         self.unstable.restore(last.index, self.commit);
@@ -320,7 +328,7 @@ impl RaftLog {
         self.size_bytes = 0;
         self.base = last;
         self.commit = last.index;
-        // The caller installs the state before it applies anything after it.
+        // The caller installs the snapshot before it applies any later entry.
         self.applying = last.index;
         self.applied = last.index;
         self.applying_size_bytes = 0;

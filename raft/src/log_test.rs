@@ -1,5 +1,5 @@
-//! The log alone: searches by term, paging, compaction and truncation at their edges.
-//! Source: fact sheet of scenarios 33, 39, 45, 46, 62.
+//! Unit tests of the in-memory log: search by term, paging of committed entries, compaction and
+//! truncation.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry { index, term, kind: EntryKind::Command, data: Bytes::from_static(b"0123456789") }
 }
 
-/// Entries of these terms after `base`, all durable; committed up to `commit`.
+/// A durable log with entries of these terms after `base`, committed up to `commit`.
 fn log(base: EntryId, terms: &[u64], commit: u64) -> RaftLog {
     let first = base.index.0 + 1;
     let entries = terms.iter().enumerate().map(|(slot, term)| entry(first + slot as u64, *term));

@@ -1,10 +1,14 @@
-//! Who belongs to the group, and how that changes: one step at a time, or through a joint
-//! configuration.
+//! Configuration changes: computes and validates the voters and learners that result from a change,
+//! either directly or through a joint configuration.
 //!
-//! Invariants: a configuration takes effect when its entry is applied, on every replica after the
-//! same entry; the next change is proposed only after that, and after the term's first entry is
-//! applied; a refused change changes nothing. Lists are sorted, a replica stands in one role.
-//! Source: Raft thesis section 4; fact sheet of scenarios F; replication.md, "Membership".
+//! Invariants:
+//! - The result depends only on the configuration and the change, so it is the same on every
+//!   replica.
+//! - A refused change has no effect.
+//! - The lists of a configuration are sorted, and no replica is both a voter and a learner.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", chapter 4;
+//! docs/design/replication.md.
 
 use bytes::Bytes;
 
@@ -16,18 +20,18 @@ use crate::types::{Configuration, EntryId, EntryKind, Index, ReplicaId, Role};
 /// A change of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigurationChange {
-    /// Changes members. Goes through a joint configuration if `transition` says so.
+    /// Adds, removes, promotes or demotes members.
     Change {
-        /// In this order.
+        /// The steps, applied in order.
         steps: Vec<ChangeStep>,
-        /// How to get there.
+        /// Whether the change goes through a joint configuration.
         transition: Transition,
     },
-    /// Leaves a joint configuration; its entry has no data.
+    /// Leaves a joint configuration. Its log entry has no data.
     LeaveJoint,
 }
 
-/// A part of a change. One that is already true changes nothing.
+/// One step of a change. A step that is already satisfied has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeStep {
     /// Adds a voter, or promotes a learner.
@@ -41,17 +45,18 @@ pub enum ChangeStep {
 /// Whether a change goes through a joint configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Transition {
-    /// Only if more than one voter changes; the leader then leaves it by itself.
+    /// Use a joint configuration only if more than one voter changes. The leader leaves it
+    /// automatically.
     #[default]
     Auto,
-    /// Always; the leader leaves it by itself.
+    /// Always use a joint configuration. The leader leaves it automatically.
     JointAutoLeave,
-    /// Always; the caller proposes to leave it.
+    /// Always use a joint configuration. The caller proposes to leave it.
     JointExplicit,
 }
 
 impl Configuration {
-    /// A configuration of voters alone.
+    /// A configuration with these voters and no learners.
     pub fn of_voters(voters: impl IntoIterator<Item = ReplicaId>) -> Configuration {
         let mut configuration = Configuration::default();
         for id in voters {
@@ -60,15 +65,15 @@ impl Configuration {
         configuration
     }
 
-    /// Whether two majorities are needed.
+    /// Whether this is a joint configuration, in which decisions need two majorities.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
 
-    /// The configuration after `change`; a pure function, the same on every replica.
+    /// Returns the configuration that results from `change`.
     ///
     /// # Errors
-    /// [`ChangeError`]: the change does not fit.
+    /// [`ChangeError`] if the change is not valid for this configuration.
     pub fn changed(&self, change: &ConfigurationChange) -> Result<Configuration, ChangeError> {
         let changed = match change {
             ConfigurationChange::LeaveJoint => self.left_joint()?,
@@ -127,7 +132,8 @@ impl Configuration {
             remove(&mut self.learners_next, id);
             match step {
                 ChangeStep::AddVoter(_) => insert(&mut self.voters, id),
-                // It still votes in the outgoing half: a learner only once that is left.
+                // The replica still votes in the outgoing half, so it becomes a learner only when
+                // the joint configuration is left.
                 ChangeStep::AddLearner(_) if contains(&self.voters_outgoing, id) => {
                     insert(&mut self.learners_next, id);
                 }
@@ -138,26 +144,26 @@ impl Configuration {
         Ok(())
     }
 
-    /// How many [`Configuration::members`] there are.
+    /// The number of items that [`Configuration::members`] yields.
     pub fn members_count(&self) -> usize {
         let lists = [&self.voters, &self.voters_outgoing, &self.learners, &self.learners_next];
         lists.map(Vec::len).into_iter().sum()
     }
 
-    /// Everybody, in some role.
+    /// All voters and learners. In a joint configuration, a replica may appear more than once.
     pub fn members(&self) -> impl Iterator<Item = ReplicaId> {
         let lists = [&self.voters, &self.voters_outgoing, &self.learners, &self.learners_next];
         lists.into_iter().flatten().copied()
     }
 }
 
-/// Whether `id` votes, in either half.
+/// Whether `id` is a voter in either half of the configuration.
 pub(crate) fn is_voter(configuration: &Configuration, id: ReplicaId) -> bool {
     contains(&configuration.voters, id) || contains(&configuration.voters_outgoing, id)
 }
 
-/// Checks that a configuration is one that changes can lead to. A wholly empty one is that of a
-/// replica which does not know its group yet.
+/// Checks that valid changes could have produced the configuration. An empty configuration is valid
+/// too: it belongs to a replica that does not know its group yet.
 pub(crate) fn check_configuration(configuration: &Configuration) -> Result<(), ChangeError> {
     let Configuration { voters, voters_outgoing, learners, learners_next, is_auto_leave } =
         configuration;
@@ -210,11 +216,12 @@ fn difference_count(from: &[ReplicaId], without: &[ReplicaId]) -> usize {
 }
 
 impl RaftNode {
-    /// Proposes a change. `data` is the caller's encoding of it, from which every replica reads
-    /// the change again at apply; for [`ConfigurationChange::LeaveJoint`] it is empty.
+    /// Proposes a configuration change. `data` is the caller's encoding of `change`, which every
+    /// replica decodes when it applies the entry. It must be empty exactly for
+    /// [`ConfigurationChange::LeaveJoint`].
     ///
     /// # Errors
-    /// [`ProposeError`]: nothing was appended.
+    /// [`ProposeError`] if nothing was appended.
     pub fn propose_configuration(
         &mut self,
         change: &ConfigurationChange,
@@ -236,11 +243,12 @@ impl RaftNode {
         id
     }
 
-    /// A change is applied: called for each entry of that kind, in order, before
-    /// [`RaftNode::applied`] names it. Empty data means [`ConfigurationChange::LeaveJoint`].
+    /// Applies a committed configuration change. Call this for each such entry, in order, before
+    /// reporting the entry to [`RaftNode::applied`]. An entry with empty data means
+    /// [`ConfigurationChange::LeaveJoint`].
     ///
     /// # Errors
-    /// [`ChangeError`]: the change is refused and nothing changed, here as on every replica.
+    /// [`ChangeError`] if the change is invalid. It then has no effect on any replica.
     pub fn apply_configuration(
         &mut self,
         change: &ConfigurationChange,
@@ -250,13 +258,14 @@ impl RaftNode {
         Ok(&self.configuration)
     }
 
-    /// Puts a configuration into effect, and draws the consequences for the role.
+    /// Installs a configuration and adjusts this replica's role and pending work to it.
     pub(crate) fn change_configuration(&mut self, configuration: Configuration) {
         self.install_configuration(configuration);
         let is_own_voter = self.is_voter(self.config.id);
         match self.role {
             Role::Leader if !is_own_voter && self.config.is_step_down_on_removal => {
-                // Followers learn of the commit before they miss the leader.
+                // Send the commit index before stepping down, so that the followers apply the
+                // change promptly.
                 self.flush();
                 self.become_follower(self.ballot.term, None);
             }
@@ -278,14 +287,15 @@ impl RaftNode {
                 if let Some(leader) = self.leader.filter(is_gone)
                     && self.config.is_step_down_on_removal
                 {
-                    // It steps down when it applies this: nobody has to miss it first.
+                    // The removed leader steps down when it applies this change, so there is no
+                    // need to wait for a timeout.
                     self.peer_unreachable_hint(leader);
                 }
             }
         }
     }
 
-    /// Puts a configuration into effect.
+    /// Sets the configuration, and adds and removes peers to match.
     pub(crate) fn install_configuration(&mut self, configuration: Configuration) {
         let own = self.config.id;
         self.peers.retain(|id, _| configuration.members().any(|member| member == *id));
@@ -293,7 +303,8 @@ impl RaftNode {
         for id in configuration.members().filter(|id| *id != own) {
             if !self.peers.contains_key(&id) {
                 let mut progress = self.new_progress(next);
-                // Else check-quorum might depose the leader before it could answer once.
+                // Otherwise check-quorum could depose the leader before the new member has had time
+                // to respond.
                 progress.is_recently_active = true;
                 self.peers.insert(id, progress);
             }
@@ -302,7 +313,8 @@ impl RaftNode {
         assert!(!self.peers.contains_key(&own));
     }
 
-    /// A leader leaves a joint configuration by itself, once nothing stands in the way.
+    /// On the leader, proposes leaving an automatic joint configuration once no other change is
+    /// pending.
     pub(crate) fn maybe_leave_joint(&mut self) {
         let is_due = self.role == Role::Leader
             && self.configuration.is_joint()

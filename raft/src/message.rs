@@ -1,175 +1,182 @@
-//! What replicas say to each other, as plain values; the peer protocol gives them bytes.
+//! The messages that Raft replicas exchange, as plain values. The caller encodes them.
 //!
-//! Invariants: `term` is the sender's term, with two exceptions: a pre-vote request, and the answer
-//! that grants one, carry the term in which the election would be held. Every list is in log order.
-//! Source: Raft thesis figure 3.1, sections 3.10 (transfer), 6.4 (reads), 9.6 (pre-vote).
+//! Invariants:
+//! - `term` is the sender's current term, except in a pre-vote request and in a response that
+//!   grants one. Those carry the term in which the election would be held.
+//! - Entries are in log order.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.1 and sections 3.10, 6.4 and
+//! 9.6.
 
 use crate::types::{DiskHealth, Entry, EntryId, Index, ReplicaId, Snapshot, Term};
 
-/// One message of the group.
+/// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Who sends it.
+    /// The sender.
     pub from: ReplicaId,
-    /// Whom it is for.
+    /// The receiver.
     pub to: ReplicaId,
-    /// The sender's term; see the exceptions above.
+    /// The sender's term. A pre-vote request and a granted pre-vote carry the term of the proposed
+    /// election instead.
     pub term: Term,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
-/// What a message says.
+/// The content of a [`Message`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// Would you vote for me in `term`?
+    /// Asks whether the receiver would vote for the sender in the message's term.
     PreVoteRequest {
-        /// End of the candidate's log.
+        /// The last entry in the candidate's log.
         last: EntryId,
-        /// The last entry it knows to be committed.
+        /// The last entry that the candidate knows to be committed.
         committed: EntryId,
     },
-    /// Answer to a pre-vote request.
+    /// The response to a pre-vote request.
     PreVoteResponse {
-        /// Yes or no.
+        /// Whether the pre-vote is granted.
         verdict: Verdict,
-        /// The last entry the voter knows to be committed.
+        /// The last entry that the voter knows to be committed.
         committed: EntryId,
     },
-    /// Vote for me in `term`.
+    /// Requests the receiver's vote in the message's term.
     VoteRequest {
-        /// End of the candidate's log.
+        /// The last entry in the candidate's log.
         last: EntryId,
-        /// The last entry it knows to be committed.
+        /// The last entry that the candidate knows to be committed.
         committed: EntryId,
-        /// Why it campaigns.
+        /// Why the candidate is campaigning.
         cause: CampaignCause,
     },
-    /// Answer to a vote request.
+    /// The response to a vote request.
     VoteResponse {
-        /// Yes or no.
+        /// Whether the vote is granted.
         verdict: Verdict,
-        /// The last entry the voter knows to be committed.
+        /// The last entry that the voter knows to be committed.
         committed: EntryId,
     },
-    /// Entries, in order, that follow `previous`; none when only the commit index is told.
+    /// Replicates entries to a follower. An append without entries checks that the follower has
+    /// `previous`.
     Append {
-        /// The entry before the first one.
+        /// The entry just before `entries`.
         previous: EntryId,
         /// The leader's commit index.
         commit: Index,
         /// Whether the leader serves lease reads.
         lease: LeaseReads,
-        /// The entries.
+        /// The entries, in order.
         entries: Vec<Entry>,
     },
-    /// News of the commit index alone, for a follower that needs no entries. It is answered only
-    /// where the follower's log does not hold `previous`, as an append would be.
+    /// A commit notice: sends the commit index to a follower that has been sent all entries. The
+    /// follower responds only if it lacks `previous`, and then as it would to an append.
     Commit {
-        /// The last entry sent.
+        /// The last entry sent to the follower.
         previous: EntryId,
         /// The leader's commit index.
         commit: Index,
         /// Whether the leader serves lease reads.
         lease: LeaseReads,
     },
-    /// Answer to an append or a snapshot.
+    /// The response to an append or a snapshot.
     AppendResponse {
-        /// What became of it.
+        /// Whether the follower accepted it.
         outcome: AppendOutcome,
-        /// How the follower's disk is doing.
+        /// The health of the follower's disk.
         disk: DiskHealth,
     },
-    /// I still lead; tell me that you still follow.
+    /// Asserts the sender's leadership and requests an acknowledgement.
     Heartbeat {
-        /// Commit index, capped by what the follower is known to hold.
+        /// The commit index, capped at the last entry that the follower is known to have.
         commit: Index,
-        /// Number of this round of heartbeats within the term.
+        /// The number of this heartbeat round within the term.
         round: u64,
         /// Whether the leader serves lease reads.
         lease: LeaseReads,
-        /// How the leader's disk is doing.
+        /// The health of the leader's disk.
         disk: DiskHealth,
     },
-    /// Answer to a heartbeat.
+    /// The response to a heartbeat.
     HeartbeatResponse {
-        /// The heartbeat's round.
+        /// The round of the heartbeat.
         round: u64,
-        /// How the follower's disk is doing.
+        /// The health of the follower's disk.
         disk: DiskHealth,
     },
-    /// Take this state in place of the log. It is not sent as it is: it asks the caller to
-    /// transfer the state, and is given to the receiver's `step` once the state is there.
+    /// Replaces the follower's log with a checkpoint. The sender's caller copies the checkpoint's
+    /// data, and the receiver's caller passes this message to `step` once the data has arrived.
     Snapshot {
-        /// What is transferred.
+        /// Describes the checkpoint.
         snapshot: Snapshot,
     },
-    /// Campaign at once (leader transfer).
+    /// Asks the target of a leader transfer to campaign immediately.
     TimeoutNow,
-    /// Hand leadership to `target`; for the leader. One that names the leader itself is the answer
-    /// to a `TimeoutNow` that its target must not follow.
+    /// Asks the leader to transfer leadership to `target`. A request that names the leader itself
+    /// declines a `TimeoutNow`.
     TransferRequest {
-        /// The leader to be.
+        /// The replica that is to lead.
         target: ReplicaId,
     },
-    /// Which commit index must my reads up to `round` wait for? For the leader.
+    /// Asks the leader for a read index on behalf of all of the sender's reads up to `round`.
     ReadIndexRequest {
-        /// The sender's number for its batch of reads.
+        /// The sender's number for this batch of reads.
         round: u64,
     },
-    /// Answer to a read-index request.
+    /// The response to a read-index request.
     ReadIndexResponse {
-        /// The asker's number.
+        /// The `round` of the request.
         round: u64,
-        /// Commit index to wait for.
+        /// The index that the reads must wait for.
         index: Index,
     },
-    /// Your term is over; answers a leader of an earlier term so that it does not linger.
+    /// Notifies the leader of an earlier term of the current term, so that it steps down.
     StaleTerm,
 }
 
-/// Answer to a request for a vote.
+/// The outcome of a vote or pre-vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes.
+    /// The voter supports the candidate.
     Granted,
-    /// No.
+    /// The voter does not support the candidate.
     Refused,
 }
 
 /// Why a candidate campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignCause {
-    /// It heard no leader.
+    /// The candidate lost contact with the leader.
     Timeout,
-    /// The leader asked it to: who hears the leader votes all the same.
+    /// The leader requested the campaign, so voters need not wait for their timeouts.
     Transfer,
 }
 
-/// Whether a leader answers reads by its lease.
+/// Whether a leader serves reads from its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseReads {
-    /// It does: nobody who heard this may end the wait for this leader early.
+    /// The leader serves lease reads. The receiver must not help elect another leader for one
+    /// election timeout.
     Served,
-    /// It does not.
+    /// The leader does not serve lease reads.
     NotServed,
 }
 
-/// What became of an append.
+/// A follower's result for an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// The follower's log agrees with the leader's up to here.
+    /// The follower's log matches the leader's.
     Accepted {
-        /// Last index known to agree.
+        /// The last index that is known to match.
         matched: Index,
     },
-    /// The follower does not hold the entry before the first one.
+    /// The follower lacks the append's `previous` entry.
     Rejected {
-        /// Index of that entry.
+        /// The index of that entry.
         previous: Index,
-        /// The follower's last entry that may agree: none after it does.
+        /// The last of the follower's entries that could still match the leader's log.
         hint: EntryId,
     },
-    /// The follower is newborn and knows no configuration: it takes nothing but a snapshot.
+    /// The follower is a new member that has no configuration yet. It accepts only a snapshot.
     Uninitialized,
 }

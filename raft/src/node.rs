@@ -1,10 +1,17 @@
-//! One replica of the group: the whole surface of this crate.
+//! [`RaftNode`], the state of one replica, and the methods with which the caller drives it: inputs,
+//! the `Ready` loop, and applying entries and configuration changes.
 //!
-//! Invariants: nobody leads a term that is not durable here; a message that depends on durable
-//! state stands only in `messages_after_persist`; time is counted in ticks, randomness comes from
-//! the configured seed. The handlers stand in election.rs, transfer.rs, replication.rs,
-//! read_index.rs, snapshot.rs and membership.rs.
-//! Source: architecture.md section 7; Raft thesis figure 3.1.
+//! The message handlers are in `election`, `replication` and `reads`.
+//!
+//! Invariants:
+//! - A message that depends on durable state waits until that state has been persisted.
+//! - Time advances only through ticks, and all randomness comes from the configured seed.
+//! - A configuration takes effect when its entry is applied, so every replica switches at the same
+//!   index.
+//! - A leader proposes a configuration change only after it has applied the previous change and the
+//!   first entry of its term.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.1 and chapter 4.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,7 +47,6 @@ pub struct RaftNode {
     /// Term and vote that were handed over last.
     pub(crate) ballot_submitted: Ballot,
     pub(crate) recovery: Recovery,
-    /// See [`RaftNode::set_committed_elsewhere`].
     pub(crate) committed_elsewhere: Index,
 
     pub(crate) role: Role,
@@ -60,18 +66,19 @@ pub struct RaftNode {
     pub(crate) lease_term: Option<Term>,
 
     pub(crate) configuration: Configuration,
-    /// Everybody but this replica, voters and learners.
+    /// The replication progress of every other voter and learner.
     pub(crate) peers: BTreeMap<ReplicaId, Progress>,
-    /// The next change of the configuration may be proposed once this is applied.
+    /// The next configuration change may be proposed once this index has been applied.
     pub(crate) pending_configuration: Index,
-    /// A leader's first entry: it commits nothing before this one.
+    /// The index of the leader's first entry in its term. Older entries commit only together with
+    /// it.
     pub(crate) term_start: Index,
     pub(crate) uncommitted_size_bytes: usize,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) disk_monitor: DiskMonitor,
     /// A leader that sent TimeoutNow serves no lease read for the rest of its term.
     pub(crate) is_timeout_now_sent: bool,
-    /// Something may have to be sent to the followers.
+    /// Whether the next flush must check what to send to the followers.
     pub(crate) is_flush_due: bool,
 
     pub(crate) reads: ReadQueue,
@@ -82,7 +89,7 @@ pub struct RaftNode {
     pub(crate) lease_from_tick: u64,
 
     pub(crate) health: LocalHealth,
-    /// The newest checkpoint that the caller could transfer.
+    /// The newest checkpoint that the caller can send as a snapshot.
     pub(crate) checkpoint: Snapshot,
     pub(crate) snapshot_received: Option<Snapshot>,
     pub(crate) messages_now: Vec<Message>,
@@ -90,10 +97,10 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// A follower that continues from what recovery found. Everything in `restored` is durable.
+    /// Creates a follower from recovered state. Everything in `restored` must be durable.
     ///
     /// # Errors
-    /// [`StartError`] when the configuration or what was found contradicts itself.
+    /// [`StartError`] if `config` is invalid or `restored` is inconsistent.
     pub fn new(config: Config, restored: Restored) -> Result<RaftNode, StartError> {
         config.check()?;
         membership::check_configuration(&restored.configuration)
@@ -149,11 +156,12 @@ impl RaftNode {
         Ok(node)
     }
 
-    /// Takes one message of another replica. A message of an earlier life of its sender, or for
-    /// an earlier life of this one, must not come here.
+    /// Processes a message from another replica. The caller must drop messages from or to an
+    /// earlier incarnation.
     ///
     /// # Errors
-    /// [`StepError`]; only [`StepError::CommittedConflict`] means that this replica must stop.
+    /// [`StepError`] if the message is invalid. Only [`StepError::CommittedConflict`] means that
+    /// this replica must stop.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         self.check_message(&message)?;
         if !self.check_term(&message) {
@@ -199,7 +207,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// One tick of time passed. A jump of the clock is one tick, whatever its length.
+    /// Advances time by one tick. A jump of the clock counts as one tick, however long it is.
     pub fn tick(&mut self) {
         self.ticks += 1;
         match self.role {
@@ -208,17 +216,17 @@ impl RaftNode {
         }
     }
 
-    /// Proposes an entry. It is in the log under the answered (term, index) only if the entry
-    /// committed there has that term.
+    /// Appends an entry on the leader and returns its ID. The proposal has succeeded only once an
+    /// entry with that index and term is committed.
     ///
     /// # Errors
-    /// [`ProposeError`]: nothing was appended.
+    /// [`ProposeError`] if nothing was appended.
     pub fn propose(&mut self, kind: EntryKind, mut data: Bytes) -> Result<EntryId, ProposeError> {
         self.propose_taking(kind, &mut data)
     }
 
-    /// The same for a caller that has another use for what is refused: `data` is taken only if it is
-    /// appended.
+    /// Like [`RaftNode::propose`], but takes `data` only on success, so that the caller can reuse a
+    /// refused proposal.
     ///
     /// # Errors
     /// As [`RaftNode::propose`].
@@ -252,7 +260,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Whether [`RaftNode::ready`] has something to say. It may still turn out empty.
+    /// Whether the caller should call [`RaftNode::ready`]. The result may still be empty.
     pub fn has_ready(&self) -> bool {
         self.is_flush_due
             || self.reads.is_flush_due()
@@ -266,7 +274,8 @@ impl RaftNode {
             || self.soft_state() != self.soft_state_reported
     }
 
-    /// Fills `ready` with what is owed since the last call; see the contract in lib.rs.
+    /// Fills `ready` with the work that has accumulated since the last call. The [crate
+    /// documentation](crate) says how to handle it.
     pub fn ready(&mut self, ready: &mut Ready) {
         ready.clear();
         self.flush();
@@ -303,8 +312,8 @@ impl RaftNode {
         assert!(self.messages_after_persist.is_empty());
     }
 
-    /// Everything that the Ready `number` and all before it asked to persist is durable.
-    /// Confirming twice does nothing.
+    /// Reports that the Ready `number` and all earlier ones are durable. Repeating a number has no
+    /// effect.
     pub fn persisted(&mut self, number: ReadyNumber) {
         while let Some(hand_over) = self.log.unstable.confirm(number) {
             if let Some(ballot) = hand_over.ballot {
@@ -326,40 +335,43 @@ impl RaftNode {
         }
     }
 
-    /// The state machine contains everything up to `index`. Changes of the configuration among it
-    /// were given to [`RaftNode::apply_configuration`] before.
+    /// Reports that the state machine contains everything up to `index`. Configuration changes up
+    /// to there must already have been passed to [`RaftNode::apply_configuration`].
     pub fn applied(&mut self, index: Index) {
         let was_capped = self.log.applied() < self.pending_configuration;
         self.log.apply_to(index);
-        // Nothing else waits for an entry to be applied, and this is said of each.
+        // This runs for every entry, and only configuration changes need further work.
         if was_capped || self.configuration.is_joint() {
             self.on_applied(was_capped);
         }
     }
 
-    /// More is applied than before, when a change was not yet if `was_capped`.
+    /// Continues work that was waiting for entries to be applied. `was_capped` says whether a
+    /// configuration change was pending before.
     pub(crate) fn on_applied(&mut self, was_capped: bool) {
         if self.role == Role::Leader && was_capped {
-            // What follows a change waited for it, and a smaller quorum may have it already.
+            // The entries after the change could not commit until now, and the new quorum may
+            // already have them.
             self.maybe_commit();
         }
         self.maybe_leave_joint();
     }
 
-    /// Drops entries up to `up_to` from memory, as far as they are durable here; they are applied.
+    /// Drops applied entries up to `up_to` from memory, as far as they are durable on this replica.
     pub fn compact_log(&mut self, up_to: Index) {
         self.log.compact(up_to.min(self.log.unstable.persisted()));
     }
 
-    /// Bytes of the entries in memory, for the caller's bound on what it keeps.
+    /// The size of the entries in memory, so that the caller can decide when to compact.
     pub fn log_size_bytes(&self) -> usize {
         self.log.size_bytes()
     }
 
-    /// Appends entries from `from` on to `out`: at least one, then up to `size_bytes_max`.
+    /// Adds entries to `out`, starting at `from`: at least one, and then as many as fit in
+    /// `size_bytes_max`.
     ///
     /// # Errors
-    /// [`LogError`] when `from` is not in memory.
+    /// [`LogError`] if `from` is not in memory.
     pub fn entries(
         &self,
         from: Index,
@@ -369,47 +381,47 @@ impl RaftNode {
         self.log.read(from, size_bytes_max, out).map(|_| ())
     }
 
-    /// Term of the entry at `index`; none when it was dropped or does not exist.
+    /// The term of the entry at `index`, or `None` if it was compacted or does not exist.
     pub fn term_of(&self, index: Index) -> Option<Term> {
         self.log.term_of(index)
     }
 
-    /// Tells how this replica is doing.
+    /// Updates the health of this replica's disk and state.
     pub fn set_health(&mut self, health: LocalHealth) {
         self.health = health;
     }
 
-    /// This replica.
+    /// The ID of this replica.
     pub fn id(&self) -> ReplicaId {
         self.config.id
     }
 
-    /// Role, leader and term.
+    /// The current role, leader and term.
     pub fn soft_state(&self) -> SoftState {
         SoftState { role: self.role, leader: self.leader, term: self.ballot.term }
     }
 
-    /// The term that is durable here.
+    /// The newest term that is durable on this replica.
     pub fn durable_term(&self) -> Term {
         self.ballot_durable.term
     }
 
-    /// Commit index.
+    /// The commit index.
     pub fn commit(&self) -> Index {
         self.log.commit()
     }
 
-    /// Term, vote and commit index as they are now, durable or not.
+    /// The current term, vote and commit index, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
         HardState { term: self.ballot.term, vote: self.ballot.vote, commit: self.log.commit() }
     }
 
-    /// The configuration in effect: that of the last applied change.
+    /// The configuration in effect, which is the result of the last applied change.
     pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
 
-    /// Checks what no correct peer gets wrong, before anything is changed.
+    /// Refuses a message that no correct peer would send. This runs before any state changes.
     fn check_message(&self, message: &Message) -> Result<(), StepError> {
         if message.to != self.config.id || message.from == self.config.id {
             return Err(StepError::Misaddressed);
@@ -417,7 +429,7 @@ impl RaftNode {
         if message.from == ReplicaId(0) || TERM_MAX < message.term {
             return Err(StepError::Malformed);
         }
-        // Only the answer of a newborn replica may carry term 0.
+        // Term 0 is valid only in a response from a replica that has not seen any term yet.
         let is_answer = matches!(message.body, Body::PreVoteResponse { .. } | Body::StaleTerm);
         if message.term == Term(0) && !is_answer {
             return Err(StepError::Malformed);
@@ -460,14 +472,15 @@ impl RaftNode {
         membership::is_voter(&self.configuration, id)
     }
 
-    /// Whether this replica alone is a quorum.
+    /// Whether this replica is a quorum on its own.
     pub(crate) fn is_sole_quorum(&self) -> bool {
         let own = self.config.id;
         0 < quorum::joint_reached(&self.configuration, |id| u64::from(id == own))
     }
 }
 
-/// Whether entries follow `previous` without a gap, in terms that never decrease.
+/// Whether `entries` follow `previous` without a gap, with terms that never decrease or exceed
+/// `term`.
 fn is_contiguous(previous: EntryId, entries: &[Entry], term: Term) -> bool {
     let mut before = previous;
     if INDEX_MAX < before.index || (before.index == Index(0)) != (before.term == Term(0)) {
@@ -483,7 +496,7 @@ fn is_contiguous(previous: EntryId, entries: &[Entry], term: Term) -> bool {
     before.term <= term
 }
 
-/// Checks what recovery found and makes the log of it.
+/// Validates the recovered entries and builds the log from them.
 fn restore_log(
     hard_state: &HardState,
     log_base: EntryId,
@@ -513,9 +526,9 @@ fn restore_log(
         before = entry.id();
         kept.push_back(entry);
     }
-    // A leader proposes a change only after it has applied the one before: so every change but the
-    // last one in a log is committed. Without this a replica that forgot its commit index could
-    // campaign, and win, two configurations behind the quorum that commits now.
+    // A leader proposes a change only after it has applied the previous one, so every change in a
+    // log except the last is committed. Without this rule, a replica that lost its commit index
+    // could win an election in a configuration that is two changes out of date.
     let changes = kept.iter().rev().filter(|entry| entry.kind == EntryKind::ConfigChange);
     let changes = changes.filter(|entry| applied.index < entry.index);
     let change_committed = changes.map(|entry| entry.index).nth(1).unwrap_or_default();
@@ -523,8 +536,8 @@ fn restore_log(
     Ok(RaftLog::new(base, kept, applied.index, commit))
 }
 
-/// Greatest term and index that are believed: far from where adding one could overflow, and even
-/// 2^20 forced elections (see `--force-new-cluster`) a second would take half a million years.
+/// The largest term that is accepted from a peer. It is far from overflow: even at 2^20 elections
+/// per second, reaching it would take over 100,000 years.
 pub const TERM_MAX: Term = Term(1 << 62);
-/// See [`TERM_MAX`].
+/// The largest index that is accepted from a peer or from disk. See [`TERM_MAX`].
 pub const INDEX_MAX: Index = Index(1 << 62);

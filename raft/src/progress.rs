@@ -1,8 +1,14 @@
-//! What a leader knows of one follower, and how much it may send it.
+//! The leader's record of one follower: how much of the log it has, what to send next, and the
+//! flow-control window.
 //!
-//! Invariants: matched < next. In `Probe` one append is on its way at most, and only a heartbeat's
-//! answer allows the next try. In `Replicate` next runs ahead at sending, within the window. In
-//! `Snapshot` no append is sent. Source: Raft thesis section 10.2.1; fact sheet of scenarios D, E.
+//! Invariants:
+//! - `matched` is less than `next`.
+//! - In `Probe`, at most one append is in flight. A lost one is resent only after a heartbeat
+//!   response.
+//! - In `Replicate`, `next` advances as appends are sent, within the window.
+//! - In `Snapshot`, no append is sent.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.
 
 use std::collections::VecDeque;
 
@@ -12,21 +18,21 @@ use crate::types::{DiskHealth, Index};
 /// How entries are sent to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressState {
-    /// Where the logs agree is not known: one append at a time.
+    /// The leader does not know where the logs match, and sends one append at a time.
     Probe,
-    /// Appends are sent one after the other without waiting.
+    /// The leader pipelines appends without waiting for responses.
     Replicate,
-    /// It needs what was dropped here: a state transfer runs.
+    /// The follower needs entries that the leader has compacted, so a snapshot is being sent.
     Snapshot {
-        /// Last index of the state that is transferred.
+        /// The last index that the snapshot contains.
         pending: Index,
     },
 }
 
-/// Appends on their way: bounded in number and in bytes.
+/// The unacknowledged appends to one follower, bounded in number and in bytes.
 #[derive(Debug)]
 pub(crate) struct Inflights {
-    /// Last index and size of each append, oldest first.
+    /// The last index and the size of each append, oldest first.
     sent: VecDeque<(Index, usize)>,
     size_bytes: usize,
     count_max: usize,
@@ -39,13 +45,13 @@ pub(crate) struct Progress {
     pub matched: Index,
     pub next: Index,
     pub state: ProgressState,
-    /// In `Probe`: an append is on its way, or was lost.
+    /// In `Probe`, whether an append has been sent and has had no response.
     pub is_probe_sent: bool,
-    /// A periodic heartbeat was sent: its answer may show that appends were lost.
+    /// Whether a periodic heartbeat was sent, whose response triggers a check for lost appends.
     pub is_resend_due: bool,
-    /// Heard of since the last check of the quorum.
+    /// Whether the follower has responded in the current check-quorum period.
     pub is_recently_active: bool,
-    /// Highest commit index that was sent along.
+    /// The highest commit index sent to the follower.
     pub commit_sent: Index,
     /// How soon it wants to hear more.
     pub commit_notice_mode: CommitNoticeMode,
@@ -55,7 +61,8 @@ pub(crate) struct Progress {
     pub is_send_due: bool,
     /// A quorum counts on it for now: it gets entries at once.
     pub is_in_quorum: bool,
-    /// Newest round of heartbeats that it answered, and the leader's tick at which it was sent.
+    /// The newest heartbeat round that the follower acknowledged. `round_tick` is the tick at which
+    /// the leader sent it.
     pub round: u64,
     pub round_tick: u64,
     pub disk: DiskHealth,
@@ -71,8 +78,8 @@ impl Inflights {
         Inflights { sent: VecDeque::new(), size_bytes: 0, count_max, size_bytes_max }
     }
 
-    /// Whether the window takes no further append. One that is larger than the window in bytes
-    /// still goes out alone.
+    /// Whether the window has no space for another append. The last append may overshoot the byte
+    /// limit, so an append of any size can be sent.
     pub(crate) fn is_full(&self) -> bool {
         self.sent.len() == self.count_max || self.size_bytes_max <= self.size_bytes
     }
@@ -84,7 +91,7 @@ impl Inflights {
         self.size_bytes += size_bytes;
     }
 
-    /// An answer for `matched` frees every append up to it.
+    /// Frees every append up to `matched`.
     pub(crate) fn free_to(&mut self, matched: Index) {
         while let Some((last, size_bytes)) = self.sent.front() {
             if matched < *last {
@@ -106,7 +113,7 @@ impl Inflights {
 }
 
 impl Progress {
-    /// A follower of which nothing is known, at the end of the leader's log.
+    /// The progress of a follower about which nothing is known. Probing starts at `next`.
     pub(crate) fn new(next: Index, inflights: Inflights) -> Progress {
         assert!(Index(0) < next);
         Progress {
@@ -131,7 +138,8 @@ impl Progress {
     }
 
     pub(crate) fn become_probe(&mut self) {
-        // After a transfer the follower holds the state, whatever its answers said before.
+        // After a snapshot the follower has everything up to `pending`, even if it has not
+        // acknowledged that yet.
         self.next = match self.state {
             ProgressState::Snapshot { pending } => self.matched.next().max(pending.next()),
             ProgressState::Probe | ProgressState::Replicate => self.matched.next(),
@@ -159,7 +167,7 @@ impl Progress {
         self.inflights.reset();
     }
 
-    /// Whether nothing may be sent now.
+    /// Whether no append may be sent now.
     pub(crate) fn is_paused(&self) -> bool {
         match self.state {
             ProgressState::Probe => self.is_probe_sent,
@@ -168,7 +176,7 @@ impl Progress {
         }
     }
 
-    /// An append with `size_bytes` of entries up to `last` was sent.
+    /// Records an append with `size_bytes` of entries up to `last`.
     pub(crate) fn on_sent(&mut self, last: Index, size_bytes: usize) {
         assert!(self.next <= last);
         match self.state {
@@ -181,7 +189,8 @@ impl Progress {
         }
     }
 
-    /// The follower holds everything up to `matched`. Answers whether that is news.
+    /// Records that the follower has everything up to `matched`. Returns whether the match index
+    /// advanced.
     pub(crate) fn maybe_advance(&mut self, matched: Index) -> bool {
         let is_news = self.matched < matched;
         if is_news {
@@ -192,8 +201,8 @@ impl Progress {
         is_news
     }
 
-    /// The follower does not hold the entry `rejected` that an append followed. `hint` is the last
-    /// index that may agree. Answers false for an answer that is out of date.
+    /// Moves `next` back after the follower rejected an append that followed index `rejected`.
+    /// `hint` is the last index that could match. Returns false if the rejection is stale.
     pub(crate) fn maybe_step_back(&mut self, rejected: Index, hint: Index) -> bool {
         match self.state {
             ProgressState::Replicate => {
@@ -205,11 +214,12 @@ impl Progress {
             }
             ProgressState::Snapshot { .. } => false,
             ProgressState::Probe => {
-                // One append at a time: anything but an answer to that one is old.
+                // Only one probe is in flight, so any other rejection is stale.
                 if self.next.previous() != rejected {
                     return false;
                 }
-                // The follower lost entries that it had acknowledged. Another probe would be the same one.
+                // The follower lost entries that it had acknowledged. Another probe would only be
+                // rejected again.
                 if rejected <= self.matched {
                     return false;
                 }

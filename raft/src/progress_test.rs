@@ -1,5 +1,5 @@
-//! One follower's progress alone: the window, and what stale answers may do.
-//! Source: fact sheet of scenarios 48 to 51, 54 to 57.
+//! Unit tests of a follower's progress: the flow-control window, and the handling of stale
+//! responses.
 
 use super::*;
 
@@ -43,7 +43,7 @@ fn a_stale_response_never_moves_a_follower_back() {
 
 #[test]
 fn a_rejection_steps_back_once_and_not_below_what_matches() {
-    // (state, matched, next, rejected, hint) -> next, or none when the answer is old
+    // (state, matched, next, rejected, hint, expected next or `None` for a stale rejection)
     let replicate = ProgressState::Replicate;
     let probe = ProgressState::Probe;
     let transfer = ProgressState::Snapshot { pending: Index(9) };

@@ -1,29 +1,34 @@
-//! Majority arithmetic for simple and joint configurations; pure functions, no allocation.
+//! Quorum arithmetic for simple and joint configurations: counts votes and finds the highest value
+//! that a majority has reached.
 //!
-//! Invariants: an empty list of voters agrees to everything, so that a configuration which is not
-//! joint is the joint one with an empty half. Source: Raft thesis sections 3.3, 4.3.
+//! Invariants:
+//! - An empty set of voters agrees to everything, so a simple configuration behaves like a joint
+//!   one with an empty half.
+//! - No function here allocates.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", sections 3.3 and 4.3.
 
 use crate::message::Verdict;
 use crate::types::{Configuration, ReplicaId};
 
-/// State of an election.
+/// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
     /// Neither won nor lost yet.
     Pending,
-    /// A majority said yes, in both halves.
+    /// A majority of each half has granted its vote.
     Won,
-    /// A majority of yes can no longer be reached in one half.
+    /// One half can no longer reach a majority.
     Lost,
 }
 
-/// Smallest majority of `count` voters.
+/// The size of a majority of `count` voters.
 pub fn majority_count(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// The greatest number that a majority of `voters` has reached, by `reached`; `u64::MAX` without
-/// voters.
+/// The highest value that a majority of `voters` has reached, where `reached` gives each voter's
+/// value. Returns `u64::MAX` if there are no voters.
 pub fn majority_reached(voters: &[ReplicaId], reached: impl Fn(ReplicaId) -> u64) -> u64 {
     assert!(voters.len() <= MEMBERS_COUNT_MAX);
     if voters.is_empty() {
@@ -35,11 +40,11 @@ pub fn majority_reached(voters: &[ReplicaId], reached: impl Fn(ReplicaId) -> u64
         *number = reached(*voter);
     }
     numbers.sort_unstable();
-    // Five voters, sorted upwards: three have reached the number in slot 2.
+    // For example, with five sorted values, three voters have reached the one at position 2.
     numbers[voters.len() - majority_count(voters.len())]
 }
 
-/// The greatest number that both majorities of a configuration have reached.
+/// The highest value that a majority of each half of the configuration has reached.
 pub fn joint_reached(
     configuration: &Configuration,
     reached: impl Fn(ReplicaId) -> u64 + Copy,
@@ -48,7 +53,7 @@ pub fn joint_reached(
     incoming.min(majority_reached(&configuration.voters_outgoing, reached))
 }
 
-/// Where an election among `voters` stands.
+/// The state of an election among `voters`.
 pub fn majority_vote(
     voters: &[ReplicaId],
     verdict: impl Fn(ReplicaId) -> Option<Verdict>,
@@ -75,7 +80,7 @@ pub fn majority_vote(
     }
 }
 
-/// Where an election stands in both halves of a configuration.
+/// The state of an election that needs a majority of each half of the configuration.
 pub fn joint_vote(
     configuration: &Configuration,
     verdict: impl Fn(ReplicaId) -> Option<Verdict> + Copy,
@@ -89,5 +94,5 @@ pub fn joint_vote(
     }
 }
 
-/// Most members (voters of both halves and learners) a group may have.
+/// The maximum length of each list of members in a configuration.
 pub const MEMBERS_COUNT_MAX: usize = 32;

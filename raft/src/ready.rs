@@ -1,38 +1,42 @@
-//! What a replica owes the world after some steps.
+//! [`Ready`], the batch of work that a replica gives its caller: what to persist, send, apply and
+//! read.
 //!
-//! Invariants: everything in one Ready was decided before it was filled; `number` names what
-//! `messages_after_persist` wait for. Source: the contract in lib.rs; replication.md, "What leaves
-//! when".
+//! The crate documentation says how the caller must handle it.
+//!
+//! Invariants:
+//! - A Ready holds only decisions that were made before it was filled.
+//! - `messages_after_persist` wait for the write that `number` identifies.
 
 use crate::message::Message;
 use crate::types::{Entry, HardState, Index, ReadState, ReadyNumber, Snapshot, SoftState};
 
-/// A buffer that [`RaftNode::ready`](crate::RaftNode::ready) fills again and again.
+/// A reusable buffer that [`RaftNode::ready`](crate::RaftNode::ready) fills.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// Give this to `persisted` when everything of this and all earlier Readys is durable. A Ready
-    /// with nothing to persist has the number of the last one that had.
+    /// Pass this to `persisted` once this Ready and all earlier ones are durable. A Ready with
+    /// nothing to persist repeats the previous number.
     pub number: ReadyNumber,
-    /// To be written if present: term or vote changed.
+    /// The hard state to persist, if the term or vote changed.
     pub hard_state: Option<HardState>,
-    /// To be installed if present, before the entries: it replaces the whole log.
+    /// A snapshot to install before `entries` are written. It replaces the whole log.
     pub snapshot: Option<Snapshot>,
-    /// To be written, in order. The first one replaces what was written for its index and for
-    /// every index after it.
+    /// Entries to persist, in order. They replace all stored entries from the first one's index on.
     pub entries: Vec<Entry>,
-    /// To be sent at once.
+    /// Messages to send immediately.
     pub messages_now: Vec<Message>,
-    /// To be held until `persisted(number)` was called, then sent; forgotten in a crash.
+    /// Messages to send after calling `persisted(number)`. They are dropped in a crash.
     pub messages_after_persist: Vec<Message>,
-    /// To be applied, in order, durable here or not.
+    /// Entries to apply, in order, even if they are not durable on this replica yet.
     pub committed: Vec<Entry>,
-    /// Reads that may be answered once their index is applied.
+    /// Reads that may be served once their index has been applied.
     pub read_states: Vec<ReadState>,
-    /// Contexts of reads that will not be answered: the leader changed. Ask again.
+    /// The contexts of reads that were dropped because the leader changed. The caller should retry
+    /// them.
     pub reads_lost: Vec<u64>,
-    /// Role, leader or term changed to this.
+    /// The new role, leader and term, if any of them changed.
     pub soft_state: Option<SoftState>,
-    /// Commit index at this moment; worth writing along with something else, never alone.
+    /// The current commit index. It may be stored along with other data, but does not justify a
+    /// write of its own.
     pub commit: Index,
 }
 
@@ -42,7 +46,7 @@ impl Ready {
         self.hard_state.is_some() || !self.entries.is_empty() || self.snapshot.is_some()
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the Ready has no work for the caller.
     pub fn is_empty(&self) -> bool {
         !self.must_persist()
             && self.messages_now.is_empty()
@@ -53,7 +57,7 @@ impl Ready {
             && self.soft_state.is_none()
     }
 
-    /// Empties it and keeps its memory.
+    /// Empties the Ready and keeps its allocations.
     pub fn clear(&mut self) {
         self.hard_state = None;
         self.snapshot = None;

@@ -1,9 +1,17 @@
-//! Appends and heartbeats: the leader's and the follower's half side by side.
+//! Log replication on the leader and on followers: appends, commit notices, heartbeats, snapshots,
+//! and advancing the commit index.
 //!
-//! Invariants: a leader commits by counting only entries of its own term, and counts itself only
-//! for what is durable here; a follower acknowledges only what agrees with the leader's log, and the
-//! acknowledgement leaves after it is durable. Appends of one step leave together, at the flush.
-//! Source: Raft thesis sections 3.5, 3.6.2, 10.2.1; fact sheet of scenarios C, D.
+//! Invariants:
+//! - A leader commits by counting replicas only for entries of its own term, and counts itself only
+//!   for entries that are durable on its disk.
+//! - A follower acknowledges only entries that match the leader's log, and only after they are
+//!   durable.
+//! - The entries proposed in one step are sent together, when the caller takes the next `Ready`.
+//! - No append is sent to a follower while it is being sent a snapshot.
+//! - A snapshot never lowers the commit index. Its data travels outside this crate.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", sections 3.5, 3.6.2, 5 and 10.2;
+//! docs/design/replication.md.
 
 use bytes::Bytes;
 
@@ -14,18 +22,18 @@ use crate::progress::{Inflights, Progress, ProgressState};
 use crate::quorum::joint_reached;
 use crate::types::{DiskHealth, Entry, EntryId, EntryKind, Index, ReplicaId, Role, Term};
 
-/// What a transfer of state came to, as its sender knows.
+/// The result of sending a snapshot, as seen by the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotOutcome {
-    /// The receiver has all of it.
+    /// The receiver has the whole snapshot.
     Succeeded,
-    /// It ended early.
+    /// Sending was aborted.
     Failed,
 }
 
-// The leader.
+// The leader's side.
 impl RaftNode {
-    /// Appends an entry of the own term; it is sent at the next flush.
+    /// Appends an entry in the leader's term. The next flush sends it.
     pub(crate) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> EntryId {
         assert!(self.role == Role::Leader);
         let id = self.log.append(self.ballot.term, kind, data);
@@ -35,7 +43,8 @@ impl RaftNode {
         id
     }
 
-    /// What an entry counts for in the limit of uncommitted bytes; the first of a term is free.
+    /// The size that an entry counts for in the limit on uncommitted bytes. The first entry of a
+    /// term is exempt.
     fn charge_bytes(&self, entry: &Entry) -> usize {
         if entry.index == self.term_start { 0 } else { entry.size_bytes() }
     }
@@ -55,8 +64,8 @@ impl RaftNode {
         Progress::new(next, Inflights::new(count_max, size_bytes_max))
     }
 
-    /// Sends what the followers lack and the window allows; once a step, so that entries proposed
-    /// together travel together.
+    /// Sends the followers what they lack, as far as their windows allow, and processes new reads.
+    /// This runs once per step, so entries that were proposed together share an append.
     pub(crate) fn flush(&mut self) {
         if self.is_flush_due && self.role == Role::Leader {
             let mut peers = std::mem::take(&mut self.peers);
@@ -70,7 +79,8 @@ impl RaftNode {
         self.flush_reads();
     }
 
-    /// Sends one append if there is news and the window is open.
+    /// Sends one append or commit notice, if the follower needs one and is not paused. Returns
+    /// whether an append was sent.
     fn maybe_send_append(&mut self, to: ReplicaId, progress: &mut Progress) -> bool {
         let has_news =
             progress.next <= self.log.last().index || progress.commit_sent < self.log.commit();
@@ -90,8 +100,8 @@ impl RaftNode {
         self.send_append(to, progress)
     }
 
-    /// Tells the commit index to a follower that was sent everything: nothing is asked of it, so
-    /// it need not answer, which spares both sides a message and a step for every proposal.
+    /// Sends a commit notice to a follower that has been sent all entries. Unlike an empty append
+    /// it needs no response, which saves a message and a wake-up per proposal.
     fn send_commit(&mut self, to: ReplicaId, progress: &mut Progress) {
         let previous = self.log.last();
         assert!(progress.next == previous.index.next());
@@ -101,8 +111,8 @@ impl RaftNode {
         self.send_now(to, Body::Commit { previous, commit, lease: self.lease_served() });
     }
 
-    /// Sends an append, with what entries the window allows, or starts a state transfer where the
-    /// entries were dropped.
+    /// Sends an append with as many entries as allowed. If the entries have been compacted, starts
+    /// a snapshot instead and returns false.
     fn send_append(&mut self, to: ReplicaId, progress: &mut Progress) -> bool {
         let previous = progress.next.previous();
         let Some(term) = self.log.term_of(previous) else {
@@ -192,7 +202,7 @@ impl RaftNode {
             ProgressState::Probe if progress.matched == matched => progress.become_replicate(),
             ProgressState::Probe => {}
             ProgressState::Replicate => progress.inflights.free_to(matched),
-            // The log goes on where the state ends, no matter which state that was.
+            // The follower has reached the leader's log, whether through this snapshot or another.
             ProgressState::Snapshot { .. } if base <= progress.matched => {
                 progress.become_replicate();
             }
@@ -209,8 +219,8 @@ impl RaftNode {
     #[cold]
     #[inline(never)]
     fn on_rejected(&mut self, from: ReplicaId, previous: Index, hint: EntryId) {
-        // The follower has nothing that agrees after `hint`, and this log nothing that agrees with
-        // it after its own last entry of that term or an earlier one: whole terms are skipped.
+        // No entry of the follower after `hint` can match. Neither can an entry of this log whose
+        // term is later than the hint's. This skips whole terms on both sides.
         let agreed = if Term(0) < hint.term {
             self.log.last_at_most(hint.index, hint.term).index
         } else {
@@ -221,7 +231,8 @@ impl RaftNode {
         }
     }
 
-    /// Commits what a quorum holds durably, if it is of the own term (thesis figure 3.7).
+    /// Commits the entries that are durable on a quorum, provided that the last of them is from the
+    /// current term (thesis, figure 3.7).
     pub(crate) fn maybe_commit(&mut self) {
         assert!(self.role == Role::Leader);
         let reached = self.reached_with(self.log.unstable.persisted()).min(self.log.last().index);
@@ -244,13 +255,14 @@ impl RaftNode {
         self.log.commit_to(commit);
         self.is_flush_due |= !self.peers.is_empty();
         if self.log.applied() < self.pending_configuration {
-            // Who comes or goes by it is to know.
+            // Members that a configuration change adds or removes must learn of its commit
+            // promptly.
             self.broadcast_commit();
         }
         self.reads.flush_again();
     }
 
-    /// What a quorum holds if this replica has everything up to `persisted`.
+    /// The highest index on a quorum, assuming that this replica has everything up to `persisted`.
     fn reached_with(&self, persisted: Index) -> Index {
         let (own, peers) = (self.config.id, &self.peers);
         Index(joint_reached(&self.configuration, |id| {
@@ -258,9 +270,9 @@ impl RaftNode {
         }))
     }
 
-    /// What follows a change of the configuration commits by the new configuration's quorum: so no
-    /// further than the first change that is not applied. Without this a new leader could commit
-    /// two changes by the quorum before both.
+    /// Caps `commit` at the first unapplied configuration change, because later entries need the
+    /// new configuration's quorum. Without the cap, a new leader could commit two changes with the
+    /// quorum that preceded both.
     fn cap_at_change(&self, commit: Index) -> Index {
         if self.pending_configuration <= self.log.applied() {
             return commit;
@@ -268,7 +280,7 @@ impl RaftNode {
         self.log.first_unapplied_change(commit).unwrap_or(commit)
     }
 
-    /// Tells everybody that this leader lives: the periodic heartbeat.
+    /// Sends the periodic heartbeat to every follower.
     pub(crate) fn broadcast_heartbeat(&mut self) {
         assert!(self.role == Role::Leader);
         self.heartbeat_elapsed_ticks = 0;
@@ -282,7 +294,8 @@ impl RaftNode {
     }
 
     pub(crate) fn send_heartbeat(&mut self, to: ReplicaId, progress: &Progress) {
-        // Capped: the follower may hold other entries beyond what is known to agree.
+        // The commit index is capped because the follower may have different entries beyond its
+        // match index.
         let commit = self.log.commit().min(progress.matched);
         let round = self.round;
         let lease = self.lease_served();
@@ -305,7 +318,7 @@ impl RaftNode {
         let is_probe = progress.state == ProgressState::Probe;
         let is_transfer = matches!(progress.state, ProgressState::Snapshot { .. });
         if progress.is_resend_due && !is_transfer && (is_probe || progress.matched < last) {
-            // Whatever was on its way may be lost: even an empty append finds that out.
+            // Appends in flight may have been lost. Even an empty append reveals that.
             progress.is_resend_due = false;
             progress.is_probe_sent = false;
             self.resend_append(from);
@@ -320,7 +333,8 @@ impl RaftNode {
         }
     }
 
-    /// Messages to `peer` were lost: what was on its way is sent again after it answers.
+    /// Reports that messages to `peer` may have been lost. The leader goes back to probing that
+    /// follower.
     pub fn report_unreachable(&mut self, peer: ReplicaId) {
         if self.role != Role::Leader {
             return;
@@ -329,13 +343,13 @@ impl RaftNode {
             && progress.state == ProgressState::Replicate
         {
             progress.become_probe();
-            // Others may have to take its place in the quorum.
+            // Another follower may have to replace it in the thrifty quorum.
             self.is_flush_due = true;
         }
     }
 }
 
-// The follower.
+// The follower's side.
 impl RaftNode {
     pub(crate) fn on_append(
         &mut self,
@@ -349,14 +363,16 @@ impl RaftNode {
             return Ok(());
         }
         if self.configuration.members().next().is_none() {
-            // The changes in the log mean nothing without what they started from: applied to
-            // nothing, the one that adds this replica would make it a group of its own.
+            // Configuration changes in the log are relative to the initial configuration, which
+            // this replica lacks. Applying the entry that adds this replica to an empty
+            // configuration would make it a group of its own.
             self.respond_to_append(from, AppendOutcome::Uninitialized);
             return Ok(());
         }
         if previous.index < self.log.base().index {
-            // These entries were dropped here, and what is committed agrees with every leader. A later
-            // term at a committed index proves otherwise: the majority was put back to an older state.
+            // These entries were compacted here, so they are committed and must match every
+            // leader's. A later term at a committed index disproves that: a majority has been
+            // rolled back to an older state.
             let committed = self.log.committed();
             let mut ids = std::iter::once(previous).chain(entries.iter().map(Entry::id));
             if let Some(id) = ids.find(|id| id.index <= committed.index && committed.term < id.term)
@@ -376,8 +392,8 @@ impl RaftNode {
             return Ok(());
         }
         if !entries.is_empty() && self.log.is_apply_behind(self.config.unapplied_size_bytes_max) {
-            // Acknowledged they would pile up in memory. As if lost they are sent again, and the leader's
-            // window holds back what comes behind them.
+            // Backpressure: accepting the entries would pile them up in memory. The leader treats
+            // the append as lost and resends it, and its window holds back later entries.
             return Ok(());
         }
         let matched = self.log.append_after(previous, entries)?;
@@ -398,7 +414,8 @@ impl RaftNode {
             return Ok(());
         }
         if !self.log.matches(previous) || self.recovery.is_collecting() {
-            // Something was lost in between: the leader hears of it as from an empty append.
+            // An earlier append was lost. Handle the notice as an empty append, so that the leader
+            // finds out.
             return self.on_append(from, previous, commit, Vec::new());
         }
         self.log.commit_to(commit.min(previous.index));
@@ -414,7 +431,8 @@ impl RaftNode {
     pub(crate) fn on_heartbeat(&mut self, from: ReplicaId, commit: Index, round: u64) {
         assert!(self.role == Role::Follower);
         if self.log.last().index < commit {
-            // The leader caps this index at what this replica acknowledged, so entries were lost here.
+            // The leader caps this index at what this replica acknowledged, so this replica has
+            // lost entries.
             self.begin_recovery();
         }
         if self.recovery.is_collecting() {

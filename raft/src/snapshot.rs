@@ -12,19 +12,20 @@ use crate::types::{Index, ReplicaId, Role, Snapshot};
 
 // The leader.
 impl RaftNode {
-    /// A checkpoint is durable and could be transferred. An older one than before changes nothing.
+    /// Reports a durable checkpoint that the caller can send as a snapshot. A checkpoint older than
+    /// the last one is ignored.
     pub fn checkpointed(&mut self, checkpoint: Snapshot) {
         assert!(checkpoint.last.index <= self.log.applied());
         if self.checkpoint.last.index < checkpoint.last.index {
             self.checkpoint = checkpoint;
-            // A follower may have waited for it.
+            // A follower may have been waiting for a usable checkpoint.
             self.is_flush_due |= !self.peers.is_empty();
         }
     }
 
-    /// The caller's state was replaced by that of `snapshot`, which the log contains and which is
-    /// ahead of what was applied: entries up to its last one are not handed out any more, and
-    /// changes of the configuration among them are in effect.
+    /// Reports that the caller replaced its state with `snapshot`, which must end at a committed,
+    /// unapplied entry of the log. The entries that it covers are no longer returned for applying,
+    /// and its configuration takes effect.
     pub fn snapshot_adopted(&mut self, snapshot: &Snapshot) {
         let was_capped = self.log.applied() < self.pending_configuration;
         self.log.adopt(snapshot.last.index);
@@ -34,7 +35,8 @@ impl RaftNode {
         self.on_applied(was_capped);
     }
 
-    /// Asks the caller to transfer the newest checkpoint, if that helps and somebody is there.
+    /// Asks the caller to send the newest checkpoint, if the follower is active and the checkpoint
+    /// would let it catch up.
     #[cold]
     #[inline(never)]
     pub(crate) fn maybe_send_snapshot(&mut self, to: ReplicaId, progress: &mut Progress) {
@@ -49,7 +51,7 @@ impl RaftNode {
         self.send_now(to, Body::Snapshot { snapshot });
     }
 
-    /// The transfer to `peer` ended.
+    /// Reports that the caller has finished or aborted sending a snapshot to `peer`.
     pub fn report_snapshot(&mut self, peer: ReplicaId, outcome: SnapshotOutcome) {
         if self.role != Role::Leader {
             return;
@@ -61,16 +63,17 @@ impl RaftNode {
             return;
         }
         if outcome == SnapshotOutcome::Failed {
-            // As if it had never started: go on from what the follower is known to hold.
+            // Resume from the follower's match index, as if the snapshot had never started.
             progress.state = ProgressState::Snapshot { pending: progress.matched };
         }
         progress.become_probe();
-        // Its own answer, or that to the next heartbeat, allows the next append.
+        // Wait for the follower's response to the snapshot or to a heartbeat before the next
+        // append.
         progress.is_probe_sent = true;
     }
 
-    /// The first entry that a running transfer will need next: keep the log from there on, within
-    /// the caller's bound.
+    /// The lowest index that a follower will need after the snapshot that it is being sent. The
+    /// caller should keep the log from there on, as far as its memory limit allows.
     pub fn first_index_needed_after_snapshot(&self) -> Option<Index> {
         let pending = self.peers.values().filter_map(|progress| match progress.state {
             ProgressState::Snapshot { pending } => Some(pending.next()),
@@ -82,7 +85,7 @@ impl RaftNode {
 
 // The follower.
 impl RaftNode {
-    /// The state of `snapshot` is here, received in full and not installed yet.
+    /// Handles a snapshot whose data the caller has received in full but not yet installed.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_snapshot(&mut self, from: ReplicaId, snapshot: Snapshot) {
@@ -96,7 +99,7 @@ impl RaftNode {
             return;
         }
         if self.log.matches(last) {
-            // The entries are here already, and a snapshot contains only what is committed.
+            // The log already has these entries, and a snapshot contains only committed ones.
             self.log.commit_to(last.index);
         } else {
             self.log.restore(last);

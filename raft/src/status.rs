@@ -1,63 +1,62 @@
-//! What a replica knows at the moment, for status requests, metrics and tests.
-//!
-//! Invariant: a copy; nothing in the protocol reads it. Source: architecture.md section 7.
+//! A read-only copy of a replica's state, for status requests, metrics and tests. The protocol
+//! itself never reads it.
 
 use crate::node::RaftNode;
 use crate::progress::{Progress, ProgressState};
 use crate::types::{Configuration, DiskHealth, EntryId, Index, ReplicaId, Role, Term};
 
-/// Everything a replica knows at the moment.
+/// The state of a replica at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This replica.
+    /// The ID of the replica.
     pub id: ReplicaId,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// Its vote in that term.
+    /// The vote in the current term.
     pub vote: Option<ReplicaId>,
-    /// Its role.
+    /// The current role.
     pub role: Role,
-    /// The leader it knows of.
+    /// The leader, if known.
     pub leader: Option<ReplicaId>,
-    /// Commit index.
+    /// The commit index.
     pub commit: Index,
-    /// Applied index.
+    /// The applied index.
     pub applied: Index,
-    /// Last entry of its log.
+    /// The last entry in the log.
     pub last: EntryId,
-    /// First index in memory.
+    /// The first index that is in memory.
     pub first: Index,
-    /// Up to here its log is durable.
+    /// The last index that is durable on this replica.
     pub persisted: Index,
-    /// Whom a leader transfer runs to.
+    /// The target of the leader transfer in progress, if any.
     pub transfer_target: Option<ReplicaId>,
-    /// Configuration in effect.
+    /// The configuration in effect.
     pub configuration: Configuration,
-    /// A leader's view of the others; empty elsewhere.
+    /// On the leader, the progress of every other replica. Empty on other replicas.
     pub peers: Vec<PeerStatus>,
 }
 
 /// A leader's view of one other replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Who it is.
+    /// The ID of the follower.
     pub id: ReplicaId,
-    /// It is known to hold the log up to here.
+    /// The last index that the follower is known to have.
     pub matched: Index,
-    /// The next entry to be sent.
+    /// The next index to send.
     pub next: Index,
-    /// How entries are sent.
+    /// How entries are sent to the follower.
     pub state: ProgressState,
-    /// Appends on their way.
+    /// The number of unacknowledged appends.
     pub inflight_count: usize,
-    /// Heard of since the last check of the quorum.
+    /// Whether the follower has responded in the current check-quorum period.
     pub is_recently_active: bool,
-    /// How its disk is doing.
+    /// The disk health that the follower last reported.
     pub disk: DiskHealth,
 }
 
 impl RaftNode {
-    /// Everything known, for status requests and metrics. Allocates.
+    /// Copies the replica's state for status requests and metrics. This allocates.
     pub fn status(&self) -> Status {
         let is_leader = self.role == Role::Leader;
         Status {

@@ -73,15 +73,16 @@ impl RaftNode {
         }
     }
 
-    /// Whether an entry waits for its quorum while a follower was not sent it.
+    /// Whether an entry is uncommitted while a deferred follower has not been sent it. The caller
+    /// bounds this delay by calling [`RaftNode::release_held_entries`].
     pub fn has_held_entries(&self) -> bool {
         let last = self.log.last().index;
         let is_held = |progress: &Progress| progress.is_deferred() && progress.next <= last;
         self.role == Role::Leader && self.log.commit() < last && self.peers.values().any(is_held)
     }
 
-    /// The quorum takes longer than the caller waits: everybody is sent everything, and the next quorum is made
-    /// of those who are quicker.
+    /// Sends the held entries to all followers, because the chosen quorum is taking too long. The
+    /// followers that acknowledge first form the next quorum.
     #[cold]
     #[inline(never)]
     pub fn release_held_entries(&mut self) {

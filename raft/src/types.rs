@@ -1,8 +1,11 @@
-//! The numbers and small values of the protocol.
+//! The basic value types of Raft: terms, indexes, entries, configurations and persistent state.
 //!
-//! Invariants: a term, an index and a replica id are never mixed up (newtypes); 0 is "before the
-//! first" for terms and indexes; a configuration's lists are sorted and free of duplicates.
-//! Source: Raft thesis, figure 3.1 (state) and section 4 (configurations).
+//! Invariants:
+//! - Terms, indexes and replica IDs are distinct types.
+//! - Term 0 and index 0 come before the first real term and entry.
+//! - The lists of a configuration are sorted and have no duplicates.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.1 and chapter 4.
 
 use bytes::Bytes;
 
@@ -14,160 +17,168 @@ pub struct Term(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Index(pub u64);
 
-/// Names one replica of the group: the member's id. Never reused.
+/// Identifies a replica of the group. It equals the member ID and is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u64);
 
-/// Numbers the [`Ready`](crate::Ready)s that carry something to make durable, from 1.
+/// The sequence number of a [`Ready`](crate::Ready) that has something to persist. The first is 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadyNumber(pub u64);
 
-/// What identifies an entry: two logs that hold the same (index, term) agree up to it.
+/// Identifies an entry. Two logs that have an entry with the same index and term are identical up
+/// to that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryId {
-    /// Place in the log.
+    /// The position in the log.
     pub index: Index,
-    /// Term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
 }
 
-/// What an entry is to Raft itself.
+/// The kind of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A new leader's first entry: it changes no state and lets older entries commit.
+    /// A new leader's first entry. It changes no state, but allows older entries to commit.
     #[default]
     Empty,
-    /// A command of the state machine.
+    /// A command for the state machine.
     Command,
-    /// A change of the configuration, in the caller's encoding. Empty data is Raft's own: it leaves
-    /// a joint configuration.
+    /// A configuration change in the caller's encoding. Empty data means leaving a joint
+    /// configuration.
     ConfigChange,
 }
 
-/// One element of the Raft log. The bytes are never copied or encoded again by this crate.
+/// One entry of the Raft log. This crate never copies or inspects its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Place in the log.
+    /// The position in the log.
     pub index: Index,
-    /// What it is to Raft.
+    /// The kind of entry.
     pub kind: EntryKind,
-    /// The caller's bytes.
+    /// The caller's payload.
     pub data: Bytes,
 }
 
-/// What must be durable before any message that depends on it leaves. The commit index is a help
-/// for a quick restart, it needs no sync of its own.
+/// The state that must be durable before any message that depends on it is sent. The commit index
+/// only speeds up a restart and needs no sync of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// Latest term seen.
+    /// The latest term seen.
     pub term: Term,
-    /// Who got this replica's vote in that term.
+    /// The candidate that this replica voted for in that term.
     pub vote: Option<ReplicaId>,
-    /// Commit index known when this was written.
+    /// The commit index at the time of writing.
     pub commit: Index,
 }
 
-/// What this replica is at the moment.
+/// The role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader or waits for one.
     #[default]
     Follower,
-    /// Asks whether an election could be won, without changing any term.
+    /// Checks whether it could win an election, without changing any term.
     PreCandidate,
-    /// Asks for votes in a term of its own.
+    /// Requests votes in a new term.
     Candidate,
-    /// Leads its term.
+    /// Leads the group in the current term.
     Leader,
 }
 
-/// What clients and operators want to know; not durable.
+/// The part of a replica's state that clients and operators observe. It is not persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoftState {
-    /// Role of this replica.
+    /// The role of this replica.
     pub role: Role,
-    /// The leader it knows of.
+    /// The leader, if known.
     pub leader: Option<ReplicaId>,
-    /// Term in which this holds.
+    /// The current term.
     pub term: Term,
 }
 
-/// Who belongs to the group. Joint while `voters_outgoing` is not empty: then both lists have to
-/// agree on every vote and commit.
+/// The members of the group. While `voters_outgoing` is not empty the configuration is joint, and
+/// every election and commit needs a majority of both lists of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// Voters; in a joint configuration those of the new one.
+    /// The voters. In a joint configuration, the voters of the new configuration.
     pub voters: Vec<ReplicaId>,
-    /// Voters of the configuration that is being left.
+    /// In a joint configuration, the voters of the old configuration.
     pub voters_outgoing: Vec<ReplicaId>,
     /// Replicas that receive the log and do not vote.
     pub learners: Vec<ReplicaId>,
     /// Voters of `voters_outgoing` that become learners when the joint configuration is left.
     pub learners_next: Vec<ReplicaId>,
-    /// Whether the leader proposes by itself to leave the joint configuration.
+    /// Whether the leader automatically proposes to leave the joint configuration.
     pub is_auto_leave: bool,
 }
 
-/// A checkpoint of the state machine as Raft sees it: all of the log up to `last`.
+/// Describes a checkpoint of the state machine, which reflects the log up to `last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last entry it contains.
+    /// The last entry that the checkpoint contains.
     pub last: EntryId,
     /// The configuration after that entry.
     pub configuration: Configuration,
 }
 
-/// What recovery found, all of it durable (see storage.md, WAL rule 4).
+/// The durable state from which a replica starts.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
-    /// Newest hard state in the log of this member; default at birth.
+    /// The newest stored hard state, or the default on the first start.
     pub hard_state: HardState,
-    /// Last entry contained in the state machine's checkpoint; default at birth.
+    /// The last entry that the state machine's checkpoint contains, or the default on the first
+    /// start.
     pub applied: EntryId,
-    /// Configuration after that entry; at birth the bootstrap configuration, or an empty one for a
-    /// replica that joins a group that lives: that one takes a snapshot first, from a checkpoint
+    /// The configuration as of `applied`.
+    ///
+    /// On the first start this is the bootstrap configuration, or an empty one for a replica that
+    /// joins an existing group. A joining replica must first receive a snapshot of a checkpoint
     /// later than index 0.
     pub configuration: Configuration,
-    /// Entries found, contiguous. Those at or below `applied` are kept, for followers that lag, if
-    /// they follow `log_base` without a gap; else they are dropped.
+    /// The stored entries, without gaps. Those at or below `applied` are kept for lagging followers
+    /// if they directly follow `log_base`, and are dropped otherwise.
     pub entries: Vec<Entry>,
-    /// The entry before the first of `entries`, if it is known; its index is not above `applied`.
+    /// The entry just before `entries`, if known. Its index is at most that of `applied`.
     pub log_base: EntryId,
-    /// Number of this start, durably raised before it: tells an answer meant for an earlier life.
+    /// A number that the caller durably increases before each start. It identifies responses to
+    /// requests from before the restart.
     pub incarnation: u64,
 }
 
-/// How this replica's disk is doing, told to the others.
+/// The health of a replica's disk, as reported to the other replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskHealth {
-    /// Age of the oldest write that is not synced yet, microseconds.
+    /// The age of the oldest unsynced write, in microseconds.
     pub sync_age_us: u32,
-    /// Over one of the caller's bounds (that age, the fill of its log queue, apply waiting for a
-    /// checkpoint): hand over leadership, do not campaign, refuse proposals.
+    /// Whether the disk has exceeded one of the caller's limits: the sync age, the length of the
+    /// write queue, or the time that applying waits for a checkpoint. A stuck replica refuses
+    /// proposals, transfers leadership away and does not campaign.
     pub is_stuck: bool,
 }
 
-/// What keeps this replica from campaigning, or from counting on itself, told by the caller.
+/// Local problems that restrict a replica's role. The caller reports them with
+/// [`RaftNode::set_health`](crate::RaftNode::set_health).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalHealth {
-    /// The disk that carries the log.
+    /// The health of the disk that holds the log.
     pub disk: DiskHealth,
-    /// Its syncs take longer than a quorum is given: as a leader it has the others make one.
+    /// Syncs take longer than the caller waits for a thrifty quorum. As leader, this replica then
+    /// prefers a quorum of followers.
     pub is_disk_slow: bool,
-    /// A state transfer runs: the tree is not complete.
+    /// The state machine is incomplete because a snapshot is being received.
     pub is_state_incomplete: bool,
-    /// A piece of the log has to be repaired from a peer first.
+    /// Part of the log must first be repaired from a peer.
     pub is_log_corrupt: bool,
 }
 
-/// A read that may now be answered from any state that contains `index`.
+/// A confirmed read. It may be served from any state that has applied `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadState {
-    /// The number given to `read_index`.
+    /// The number that was passed to `read_index`.
     pub context: u64,
-    /// Answer once the applied index has reached this.
+    /// The index that must be applied before the read is served.
     pub index: Index,
 }
 
@@ -201,24 +212,24 @@ impl ReadyNumber {
 }
 
 impl Entry {
-    /// What identifies this entry.
+    /// The entry's index and term.
     pub fn id(&self) -> EntryId {
         EntryId { index: self.index, term: self.term }
     }
 
-    /// Bytes this entry counts for in every limit of this crate.
+    /// The size that this entry counts for in all of this crate's limits.
     pub fn size_bytes(&self) -> usize {
         self.data.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
 impl EntryId {
-    /// Whether a log that ends here is at least as complete as one that ends at `other`
-    /// (thesis section 3.6.1).
+    /// Whether a log that ends with this entry is at least as up to date as one that ends with
+    /// `other` (Raft thesis, section 3.6.1).
     pub fn is_up_to_date_with(self, other: EntryId) -> bool {
         (other.term, other.index) <= (self.term, self.index)
     }
 }
 
-/// A fixed charge for each entry, so that a flood of empty ones is bounded too.
+/// A fixed size added to each entry, so that byte limits also bound the number of empty entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;

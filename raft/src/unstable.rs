@@ -1,40 +1,42 @@
-//! What was handed to the caller and is not known to be durable yet.
+//! Tracks the writes that the caller has been given and has not yet reported as durable.
 //!
-//! Invariants: persisted <= handed <= last index. Several hand-overs may be outstanding; each
-//! remembers how far it went. A truncation shortens what the outstanding ones may later confirm, so
-//! a write whose entries were overwritten meanwhile never marks the new ones as durable, even if
-//! the very same (index, term) came back (fact sheet of scenarios, 90).
+//! Invariants:
+//! - persisted <= submitted <= the last index of the log.
+//! - Several writes may be pending, and each records how far it reaches.
+//! - Truncating the log also limits what pending writes can confirm. A write whose entries were
+//!   overwritten therefore never marks their replacements as durable, even if the same index and
+//!   term have returned.
 
 use std::collections::VecDeque;
 
 use crate::types::{EntryId, Index, ReadyNumber, ReplicaId, Term};
 
-/// The part of the log that may be lost in a crash, and the hard state with it.
+/// The pending writes of the log and the hard state, which a crash may lose.
 #[derive(Debug)]
 pub(crate) struct Unstable {
-    /// Entries up to here were handed out to be made durable.
+    /// The last index submitted for writing.
     submitted: Index,
-    /// Entries up to here are durable.
+    /// The last durable index.
     persisted: Index,
-    /// Number of the newest hand-over.
+    /// The number of the newest write.
     number: ReadyNumber,
-    /// Hand-overs not confirmed yet, oldest first.
+    /// The unconfirmed writes, oldest first.
     outstanding: VecDeque<PendingWrite>,
 }
 
-/// Term and vote, as one value.
+/// A term and this replica's vote in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub term: Term,
     pub vote: Option<ReplicaId>,
 }
 
-/// What one Ready asked to make durable.
+/// What one Ready asked the caller to persist.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWrite {
     pub number: ReadyNumber,
     pub ballot: Option<Ballot>,
-    /// The last entry handed over.
+    /// The last entry of the write.
     pub last: Option<EntryId>,
     pub snapshot: Option<Index>,
 }
@@ -57,7 +59,7 @@ impl Unstable {
         self.persisted
     }
 
-    /// The hand-over that everything so far waits for.
+    /// The number of the newest write.
     pub(crate) fn number(&self) -> ReadyNumber {
         self.number
     }
@@ -66,12 +68,12 @@ impl Unstable {
         !self.outstanding.is_empty()
     }
 
-    /// Whether a snapshot handed over is not durable yet.
+    /// Whether a submitted snapshot is not durable yet.
     pub(crate) fn has_snapshot(&self) -> bool {
         self.outstanding.iter().any(|hand_over| hand_over.snapshot.is_some())
     }
 
-    /// Remembers a hand-over and gives it its number.
+    /// Records a new pending write and returns its number.
     pub(crate) fn submit(
         &mut self,
         ballot: Option<Ballot>,
@@ -88,19 +90,20 @@ impl Unstable {
         number
     }
 
-    /// Takes back the oldest hand-over if it is at or below `number`.
+    /// Removes and returns the oldest pending write if its number is at most `number`.
     pub(crate) fn confirm(&mut self, number: ReadyNumber) -> Option<PendingWrite> {
         assert!(number <= self.number, "a Ready is confirmed that was never made");
         if self.outstanding.front()?.number <= number { self.outstanding.pop_front() } else { None }
     }
 
-    /// Entries up to `index` are durable.
+    /// Records that the entries up to `index` are durable.
     pub(crate) fn persist_to(&mut self, index: Index) {
         assert!(index <= self.submitted);
         self.persisted = self.persisted.max(index);
     }
 
-    /// The entries from `from` on are replaced: nothing outstanding speaks of them any more.
+    /// Records that the entries from `from` on are being replaced. Pending writes that reach them
+    /// no longer confirm any entries.
     pub(crate) fn truncate_from(&mut self, from: Index) {
         let kept = from.previous();
         self.submitted = self.submitted.min(kept);
@@ -110,8 +113,8 @@ impl Unstable {
         }
     }
 
-    /// The whole log is replaced by a snapshot up to `index`; of the old log only what was
-    /// committed, up to `commit`, lives on inside it.
+    /// Records that a snapshot up to `index` replaces the log. Only old entries up to `commit`
+    /// still count as durable, because the snapshot contains them.
     pub(crate) fn restore(&mut self, index: Index, commit: Index) {
         assert!(commit < index);
         self.submitted = index;

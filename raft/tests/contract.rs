@@ -1,5 +1,5 @@
-//! The contract of Ready with several writes on their way, and restarts: scenarios 88 to 96 of
-//! the fact sheet, in its order, and the rules of replication.md that concern this crate.
+//! Tests of the contract between a node and its caller: which messages wait for a sync, overlapping
+//! writes, restarts, failover hints, and members that join.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -44,7 +44,7 @@ fn shapes(messages: &[Message]) -> Vec<&'static str> {
 
 #[test]
 fn messages_that_claim_durable_state_wait_for_the_sync() {
-    // Something is on its way to the disk: now it shows who waits for it.
+    // A pending write makes it visible which messages wait for the sync.
     let busy = || {
         let mut node = solo(1, 3, &[], 1);
         node.step(message(2, 1, append(EntryId::default(), &[1], 0))).unwrap();
@@ -87,7 +87,7 @@ fn a_leader_sends_in_parallel_with_its_own_write() {
     assert_eq!(sent.entries.len(), 1);
     assert_eq!(shapes(&sent.messages_now), ["append", "append"]);
     assert!(sent.messages_after_persist.is_empty());
-    // Two followers are a quorum: the leader's slow disk does not hold up the group.
+    // Two followers form a quorum, so the leader's slow disk does not delay the commit.
     step_unsynced(&mut node, message(2, 1, accepted(2)));
     assert_eq!(node.commit(), Index(1));
     step_unsynced(&mut node, message(3, 1, accepted(2)));
@@ -141,14 +141,14 @@ fn the_entries_of_a_ready_overwrite_the_log_from_their_first_index() {
     };
     node.step(message(2, 2, append(entry_id(4, 1), &[2, 2], 0))).unwrap();
     assert_eq!(written(&take(&mut node)), [(5, 2), (6, 2)]);
-    // Behind, inside and before what is on its way.
+    // Append after, inside and before the pending writes.
     node.step(message(2, 2, append(entry_id(6, 2), &[2], 0))).unwrap();
     assert_eq!(written(&take(&mut node)), [(7, 2)]);
     node.step(message(3, 3, append(entry_id(5, 2), &[3], 0))).unwrap();
     assert_eq!(written(&take(&mut node)), [(6, 3)]);
     node.step(message(2, 4, append(entry_id(2, 1), &[4, 4], 0))).unwrap();
     assert_eq!(written(&take(&mut node)), [(3, 4), (4, 4)]);
-    // Twice in one Ready: only the last state of the log is written.
+    // With two appends in one Ready, only the final state of the log is written.
     node.step(message(2, 4, append(entry_id(4, 4), &[4, 4], 0))).unwrap();
     node.step(message(3, 5, append(entry_id(5, 4), &[5], 0))).unwrap();
     assert_eq!(written(&take(&mut node)), [(5, 4), (6, 5)]);
@@ -163,7 +163,8 @@ fn a_restart_replays_after_the_checkpoint_and_applies_once() {
     }
     assert!(cluster.checkpoint(1, 1));
     cluster.propose(1, "d");
-    // The harness fails on an index applied twice or skipped, in one life and from a checkpoint.
+    // The harness fails if an index is skipped or applied twice, including after a restart from a
+    // checkpoint.
     cluster.restart(1);
     assert_eq!(cluster.status(1).applied, Index(4));
     cluster.tick(40);
@@ -177,7 +178,7 @@ fn a_restart_replays_after_the_checkpoint_and_applies_once() {
 #[test]
 fn delayed_ticks_start_one_election_not_many() {
     let mut cluster = Cluster::with_leader(3);
-    // A member stood still for an hour: its caller counts that as one tick.
+    // However long a member was suspended, its caller counts that as one tick.
     cluster.tick_one(3, 1);
     cluster.settle();
     assert_eq!(cluster.leader(), Some(1));
@@ -207,7 +208,7 @@ fn an_overwritten_proposal_differs_from_its_replacement_by_term() {
     assert!(applied.iter().any(|id| id.index == lost.index));
 }
 
-// Replication.md: "Elections and slow disks", rule 1.
+// Failover hints.
 
 fn hinted(seed: u64) -> RaftNode {
     let config = Config {
@@ -287,7 +288,7 @@ fn a_failover_hint_elects_a_leader_long_before_the_timeout() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1));
 }
 
-/// Each has its own vote, and the third voter is the one that is gone: neither wins or loses.
+/// Both candidates vote for themselves and the third voter is down, so neither wins or loses.
 #[test]
 fn a_failover_hint_retries_a_split_vote_long_before_the_timeout() {
     for seed in 0..50 {
@@ -311,7 +312,7 @@ fn a_failover_hint_retries_a_split_vote_long_before_the_timeout() {
     }
 }
 
-/// Its votes may wait for slow disks.
+/// The outstanding votes may be waiting for slow disks.
 #[test]
 fn a_failover_hint_does_not_interrupt_an_election_without_refusals() {
     let mut node = hinted(1);
@@ -333,7 +334,7 @@ fn a_failover_hint_does_not_interrupt_an_election_without_refusals() {
     assert_eq!(node.soft_state().role, Role::PreCandidate);
 }
 
-// Replication.md: "Damage", rule 3.
+// Incomplete state.
 
 #[test]
 fn a_replica_with_incomplete_state_does_not_campaign() {
@@ -348,7 +349,7 @@ fn a_replica_with_incomplete_state_does_not_campaign() {
         })
     };
     assert!(!asks(&mut node));
-    // Nor when it is told to.
+    // The replica does not campaign on `TimeoutNow` either.
     step(&mut node, 2, 1, heartbeat(0, 1));
     let sent = step(&mut node, 2, 1, Body::TimeoutNow);
     assert!(matches!(sent[..], [Message { body: Body::TransferRequest { .. }, .. }]), "{sent:?}");
@@ -357,7 +358,7 @@ fn a_replica_with_incomplete_state_does_not_campaign() {
     assert!(asks(&mut node));
 }
 
-// Replication.md: "Membership", rule 2.
+// Members that join.
 
 #[test]
 fn an_unknown_replica_gets_votes_but_counts_in_no_quorum() {
@@ -382,7 +383,7 @@ fn an_unknown_replica_gets_votes_but_counts_in_no_quorum() {
 
 #[test]
 fn a_lagging_voter_can_elect_a_member_it_does_not_know_yet() {
-    // 4 joins while 3 is away; then 1 and 2 need each other and the newcomer needs 3.
+    // Replica 4 joins while 3 is isolated. After 1 crashes, a quorum needs 2, 3 and 4.
     let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
     cluster.change(1, &change([ChangeStep::AddVoter(id(4))]));
@@ -414,7 +415,7 @@ fn a_new_member_needs_a_snapshot_before_it_accepts_entries() {
     cluster.assert_converged(&[1, 2, 3, 4]);
 }
 
-// Replication.md: "What leaves when", rule 3.
+// Durability and batching.
 
 #[test]
 fn a_replica_acknowledges_only_after_its_sync() {

@@ -1,5 +1,5 @@
-//! Terms, states, elections, pre-vote and check-quorum: scenarios 1 to 30 of the fact sheet, one
-//! test each, in its order. Scenario 12 stands in single_voter.rs.
+//! Tests of terms, roles, voting, pre-vote and check-quorum. Elections in a group of one are in
+//! single_voter.rs.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -39,7 +39,7 @@ fn without_pre_vote(number: u64) -> Config {
     Config { is_pre_vote: false, ..config(number) }
 }
 
-/// Candidate 1 of `voters`, in term 1.
+/// Replica 1 of `voters`, as a candidate in term 1.
 fn candidate(voters: u64) -> RaftNode {
     let mut node = solo_with(without_pre_vote(1), voters, &[], 0);
     node.campaign().unwrap();
@@ -166,7 +166,7 @@ fn a_majority_of_grants_wins_and_a_majority_of_refusals_loses() {
         for slot in 0..granted + refused {
             let verdict = if slot < refused { Verdict::Refused } else { Verdict::Granted };
             step(&mut node, 2 + slot, 1, vote(verdict));
-            // Saying it twice does not count twice.
+            // A duplicate vote does not count twice.
             step(&mut node, 2 + slot, 1, vote(verdict));
         }
         assert_eq!(node.soft_state().role, expected, "{voters} {granted} {refused}");
@@ -213,7 +213,7 @@ fn a_vote_outlives_a_crash() {
 
 #[test]
 fn no_vote_for_a_log_that_is_less_up_to_date() {
-    // (own terms, candidate's last, expected)
+    // (terms of the voter's log, the candidate's last index and term, expected verdict)
     let cases: [(&[u64], (u64, u64), Verdict); 8] = [
         (&[1], (1, 1), Verdict::Granted),
         (&[1], (2, 1), Verdict::Granted),
@@ -427,11 +427,11 @@ fn a_replica_with_a_live_leader_votes_only_for_a_transfer() {
     cluster.node(2).step(request(pre_vote_request(last))).unwrap();
     assert_eq!(cluster.status(2).term, Term(1));
     assert_eq!(verdicts(&drain(cluster.node(2))), [Verdict::Refused]);
-    // The leader itself is as steadfast.
+    // The leader ignores the request too.
     let message = Message { to: id(1), ..request(vote_request(last)) };
     cluster.node(1).step(message).unwrap();
     assert_eq!(cluster.role(1), Role::Leader);
-    // Not heard for T: the vote is free.
+    // After an election timeout without the leader, a follower votes again.
     let mut silent = solo(2, 3, &[], 1);
     step(&mut silent, 1, 1, heartbeat(0, 1));
     for _ in 0..10 {
@@ -505,7 +505,7 @@ fn a_forgotten_leader_is_found_again_by_its_heartbeat() {
     assert_eq!(verdicts(&answers), [Verdict::Granted]);
     step(&mut node, 1, 1, heartbeat(0, 2));
     assert_eq!(node.soft_state().leader, Some(id(1)));
-    // The timeout went on all the time.
+    // Forgetting the leader does not reset the election timer.
     let mut node = solo(2, 3, &[], 1);
     step(&mut node, 1, 1, heartbeat(0, 1));
     for _ in 0..5 {
@@ -612,7 +612,7 @@ fn pre_vote_can_be_switched_on_member_by_member() {
     cluster.elect(1);
     cluster.isolate(3);
     cluster.tick(50);
-    // A candidate of a high term, with a log that misses an entry.
+    // Replica 3 becomes a candidate with a high term and a log that lacks an entry.
     cluster.propose(1, "a");
     assert!(cluster.status(1).term < cluster.status(3).term);
     let stuck = cluster.status(3).term;

@@ -1,4 +1,4 @@
-//! Leader transfer: scenarios 75 to 80 of the fact sheet, in its order.
+//! Tests of leader transfer, both on request and because the leader's disk is stuck or slow.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -10,7 +10,8 @@ use raft::{
     Role, Term, TransferError,
 };
 
-/// Leader 1 of three; 2 holds everything, 3 nothing.
+/// Replica 1 as the leader of three. Follower 2 has acknowledged the whole log, and follower 3
+/// nothing.
 fn leader() -> RaftNode {
     let mut node = solo(1, 3, &[], 0);
     make_leader(&mut node);
@@ -130,14 +131,14 @@ fn a_target_that_declines_ends_the_transfer_immediately() {
     let mut cluster = Cluster::with_leader(3);
     cluster.tick(3);
     cluster.node(1).transfer_leader(id(3)).unwrap();
-    // Since it told how its disk does, that became worse.
+    // The target's disk gets stuck after its last health report.
     cluster.node(3).set_health(stuck);
     assert!(cluster.node(1).propose(EntryKind::Command, "a".into()).is_err());
     cluster.settle();
     assert_eq!((cluster.leader(), cluster.status(1).transfer_target), (Some(1), None));
     cluster.propose(1, "a");
     assert_eq!(cluster.commands(), ["a"]);
-    // Nobody but the target has a say in it.
+    // Only the target can decline.
     let mut node = leader();
     node.transfer_leader(id(3)).unwrap();
     step(&mut node, 2, 1, Body::TransferRequest { target: id(1) });
@@ -155,7 +156,7 @@ fn a_recovered_disk_cancels_only_an_automatic_transfer() {
     for is_asked in [false, true] {
         let mut cluster = Cluster::with_leader(3);
         cluster.tick(3);
-        // The followers hold what is committed, but not yet all of the log.
+        // The followers have the committed entries, but not the whole log.
         for number in [2, 3] {
             cluster.replicas.get_mut(&number).unwrap().is_sync_held = true;
         }
@@ -239,13 +240,13 @@ fn a_stuck_leader_transfers_to_the_best_voter_if_there_is_one() {
     cluster.node(3).set_health(health(900, false));
     cluster.tick(1);
     cluster.node(1).set_health(health(80_000, true));
-    // The stuck disk syncs nothing any more; the transfer needs no write there.
+    // The stuck disk completes no more syncs. The transfer needs no write on the leader.
     cluster.replicas.get_mut(&1).unwrap().is_sync_held = true;
     let refused = cluster.node(1).propose(EntryKind::Command, "x".into());
     assert_eq!(refused, Err(ProposeError::DiskStuck));
     cluster.tick(2);
     assert_eq!(cluster.leader(), Some(3));
-    // With none better it stays.
+    // Without a healthier voter, the leader stays.
     let mut cluster = Cluster::with_leader(3);
     for number in 1..=3 {
         cluster.node(number).set_health(health(80_000, true));
@@ -255,7 +256,8 @@ fn a_stuck_leader_transfers_to_the_best_voter_if_there_is_one() {
     assert_eq!(cluster.node(1).transfer_leader(id(2)), Err(TransferError::TargetStuck));
 }
 
-/// Its entries wait for a checkpoint, its log is idle: nobody's write is younger than none.
+/// The leader is stuck on a checkpoint while its log is idle, so no follower can have a lower sync
+/// age.
 #[test]
 fn a_stuck_leader_without_an_unsynced_write_transfers_too() {
     let disk = |sync_age_us, is_stuck| DiskHealth { sync_age_us, is_stuck };
@@ -270,13 +272,13 @@ fn a_stuck_leader_without_an_unsynced_write_transfers_too() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// It refuses proposals from then on, so the hand-over waits for no heartbeat.
+/// A stuck leader refuses proposals, so the transfer must not wait for the next heartbeat.
 #[test]
 fn a_stuck_leader_transfers_on_the_next_tick() {
     const HEARTBEAT_TICKS: u32 = 10;
     let disk = DiskHealth { sync_age_us: 80_000, is_stuck: true };
     let health = raft::LocalHealth { disk, ..Default::default() };
-    // Wherever between two heartbeats the disk is found to be stuck.
+    // The disk may get stuck at any tick between two heartbeats.
     for ticks_before in 0..HEARTBEAT_TICKS {
         let with_heartbeat = |number| {
             let heartbeat_interval_ticks = HEARTBEAT_TICKS;
@@ -331,7 +333,8 @@ fn set_sync_ages(cluster: &mut Cluster, ages_ms: [u32; 3], is_leader_stuck: bool
 fn a_slow_disk_costs_the_leadership_only_if_it_stays_clearly_slower() {
     let timeout_ticks = config(1).election_timeout_ticks;
     let mut cluster = Cluster::with_leader(3);
-    // Short stalls, a disk that all share, and a disk that is slower but fast enough.
+    // None of these causes a transfer: short stalls, disks that are all slow, and a disk that is
+    // slower but fast enough.
     for _ in 0..10 {
         set_sync_ages(&mut cluster, [500, 0, 0], false);
         cluster.tick(2 * timeout_ticks);
@@ -346,7 +349,7 @@ fn a_slow_disk_costs_the_leadership_only_if_it_stays_clearly_slower() {
     set_sync_ages(&mut cluster, [100, 50, 10], false);
     cluster.tick(7 * timeout_ticks);
     assert_eq!(cluster.leader(), Some(3));
-    // The next move waits.
+    // A second transfer has to wait for the cool-down.
     set_sync_ages(&mut cluster, [10, 50, 100], false);
     cluster.tick(25 * timeout_ticks);
     assert_eq!(cluster.leader(), Some(3));

@@ -1,5 +1,4 @@
-//! Changes of the configuration, simple and joint: scenarios 64 to 74 of the fact sheet, in its
-//! order; 71 stands in quorum.rs.
+//! Tests of simple and joint configuration changes. The quorum arithmetic is tested in quorum.rs.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -23,7 +22,7 @@ fn numbers(list: &[raft::ReplicaId]) -> Vec<u64> {
     list.iter().map(|id| id.0).collect()
 }
 
-/// voters | outgoing | learners | learners next, as text.
+/// Formats a configuration as `voters|outgoing|learners|next learners`.
 fn text(configuration: &Configuration) -> String {
     let Configuration { voters, voters_outgoing, learners, learners_next, is_auto_leave } =
         configuration;
@@ -32,7 +31,7 @@ fn text(configuration: &Configuration) -> String {
     format!("{}{}", lists.join("|"), if *is_auto_leave { " auto" } else { "" })
 }
 
-/// Applies changes one after the other and shows each outcome.
+/// Applies the changes in order and compares each resulting configuration or error with `expected`.
 fn check(voters: u64, changes: &[ConfigurationChange], expected: &[&str]) {
     let mut configuration = Configuration::of_voters((1..=voters).map(id));
     let mut shown = Vec::new();
@@ -150,7 +149,7 @@ fn a_new_member_does_not_depose_the_leader() {
     let mut cluster = Cluster::with_leader(1);
     cluster.change(1, &change([AddVoter(id(2))]));
     assert_eq!(cluster.role(1), Role::Leader);
-    // It counts as heard for the period in which it joined, not for ever.
+    // The new member counts as active only for the check-quorum period in which it joined.
     cluster.tick(9);
     assert_eq!(cluster.role(1), Role::Leader);
     cluster.add_replica(config(2));
@@ -270,7 +269,7 @@ fn the_leader_leaves_an_automatic_joint_configuration_by_itself() {
 fn a_new_leader_leaves_its_predecessors_joint_configuration() {
     let mut cluster = Cluster::with((1..=4).map(config).collect(), 1..=3);
     cluster.elect(1);
-    // The entry that leaves is never sent.
+    // Drop the entry that leaves the joint configuration.
     cluster.is_lost = |message| match &message.body {
         raft::Body::Append { entries, .. } => {
             let leaves = |entry: &raft::Entry| {
@@ -414,7 +413,7 @@ fn every_member_applies_a_change_at_the_same_index() {
         assert_eq!(numbers(&cluster.status(number).configuration.learners), [4]);
         assert_eq!(cluster.history[entry.index.0 as usize - 1].kind, EntryKind::ConfigChange);
     }
-    // A learner's progress shows when it may be promoted.
+    // A learner's match index shows when it can be promoted.
     cluster.add_replica(config(4));
     assert!(cluster.checkpoint(1, 9));
     cluster.tick(3);
@@ -433,7 +432,7 @@ fn every_member_applies_a_change_at_the_same_index() {
 
 #[test]
 fn a_lost_commit_index_cannot_cause_a_campaign_two_configurations_behind() {
-    // Entries 2 and 4 are changes: the first must have been applied by who proposed the second.
+    // Entries 2 and 4 are changes. The leader that proposed the second must have applied the first.
     let mut restored = Restored {
         configuration: Configuration::of_voters((1..=3).map(id)),
         entries: entries(0, &[1, 1, 1, 1]),
@@ -457,7 +456,8 @@ fn a_lost_commit_index_cannot_cause_a_campaign_two_configurations_behind() {
 
 #[test]
 fn the_last_voter_learns_from_a_refused_vote_that_it_is_the_last() {
-    // 3 was demoted and knows so; 2 lost that knowledge, and the end of its log, in a crash.
+    // Replica 3 knows that it was demoted. Replica 2 lost its commit index and the end of its log
+    // in a crash.
     let mut node = solo(2, 3, &[1, 1], 1);
     node.campaign().unwrap();
     drain(&mut node);
@@ -465,7 +465,7 @@ fn the_last_voter_learns_from_a_refused_vote_that_it_is_the_last() {
     let body = raft::Body::PreVoteResponse { verdict: raft::Verdict::Refused, committed };
     step(&mut node, 3, 1, body);
     assert_eq!(node.commit(), Index(2));
-    // An entry that this log does not hold teaches nothing.
+    // A committed entry that this log does not have is ignored.
     let mut other = solo(2, 3, &[1, 1], 2);
     for committed in [entry_id(2, 2), entry_id(9, 1), EntryId::default()] {
         let body = raft::Body::PreVoteResponse { verdict: raft::Verdict::Refused, committed };

@@ -1,4 +1,4 @@
-//! Quorum arithmetic against the definition, in words and by brute force: scenario 71.
+//! Tests of the quorum arithmetic, by example and by exhaustive comparison with its definition.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

@@ -1,4 +1,4 @@
-//! Linearizable reads: scenarios 81 to 87 of the fact sheet, in its order, and leader leases.
+//! Tests of linearizable reads through the read index and through the leader's lease.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -37,7 +37,7 @@ fn ready(node: &mut RaftNode) -> Ready {
     ready
 }
 
-/// Leader 1 of `voters` whose first entry is committed.
+/// Replica 1 as the leader of `voters`, with its first entry committed.
 fn leader(config: Config, voters: u64) -> RaftNode {
     let mut node = solo_with(config, voters, &[], 0);
     make_leader(&mut node);
@@ -126,7 +126,7 @@ fn within_its_lease_a_leader_serves_reads_immediately() {
     step(&mut node, 2, 1, heartbeat_response(round));
     node.read_index(2).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 2, index: Index(1) }]);
-    // T is 10 and the margin 2: the tick of the round and six more.
+    // With a timeout of 10 and a margin of 2, the lease covers the round's tick and seven more.
     for _ in 0..7 {
         node.tick();
         drain(&mut node);
@@ -172,7 +172,7 @@ fn learners_read_too() {
     cluster.node(3).read_index(5).unwrap();
     cluster.settle();
     assert_eq!(take_read_states(&mut cluster, 3), [ReadState { context: 5, index: entry.index }]);
-    // Its own answers to heartbeats confirm nothing.
+    // A learner's heartbeat responses do not confirm reads.
     cluster.cut(1, 2);
     cluster.node(1).read_index(6).unwrap();
     cluster.tick(3);
@@ -264,7 +264,7 @@ fn a_response_from_before_a_pause_confirms_no_later_read() {
     let mut node = leader(config(1), 3);
     node.read_index(1).unwrap();
     ready(&mut node);
-    // One drain: the answer to round 1, sent long ago, and a read of now.
+    // One step sees both a delayed response to round 1 and a new read.
     let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(1) };
     node.step(message).unwrap();
     node.read_index(2).unwrap();
@@ -297,7 +297,7 @@ fn a_follower_bound_by_a_lease_ignores_hints_and_withholds_votes() {
     node.peer_unreachable_hint(id(1));
     assert_eq!(node.soft_state().leader, Some(id(1)));
     assert_eq!(node.campaign(), Err(CampaignError::LeaderLeaseActive));
-    // Not even a higher term ends the promise.
+    // A higher term does not end the lease.
     step(&mut node, 3, 4, Body::StaleTerm);
     let request = |cause| Body::VoteRequest {
         last: EntryId::default(),
@@ -379,7 +379,7 @@ fn a_response_to_an_earlier_incarnation_completes_no_read() {
     node.read_index(5).unwrap();
     let asked = drain(&mut node);
     let Body::ReadIndexRequest { round } = asked[0].body else { panic!("{asked:?}") };
-    // The leader still had a question of the life before, and answers it on today's connection.
+    // The leader responds on the new connection to a request from before the restart.
     let answer = |round| Message {
         from: id(1),
         to: id(2),
@@ -392,8 +392,8 @@ fn a_response_to_an_earlier_incarnation_completes_no_read() {
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 5, index: Index(3) }]);
 }
 
-/// Killed before its first write was durable, a replica has the same start number again, and so its questions have
-/// the same numbers.
+/// A replica that is killed before its first write is durable restarts with the same incarnation,
+/// so it reuses its request numbers.
 #[test]
 fn requests_from_a_closed_connection_are_dropped() {
     let mut leader = solo(1, 3, &[], 0);
@@ -403,7 +403,8 @@ fn requests_from_a_closed_connection_are_dropped() {
     let asked = step(&mut leader, 2, 1, question.clone());
     assert_eq!(rounds(&asked).len(), 2, "a round for it is on its way");
     leader.report_closed(id(2));
-    // The next life's acknowledgement commits a write; then it asks, and answers both rounds.
+    // The restarted follower's acknowledgement commits a write. It then repeats the request number
+    // and acknowledges both rounds.
     let written = leader.propose(raft::EntryKind::Command, "w".into()).unwrap().index;
     drain(&mut leader);
     step(&mut leader, 2, 1, accepted(written.0));

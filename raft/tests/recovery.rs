@@ -1,4 +1,4 @@
-//! A replica that may have forgotten votes or entries.
+//! Tests of how a replica rejoins its group after it may have lost votes or log entries.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

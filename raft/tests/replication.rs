@@ -1,5 +1,4 @@
-//! Log replication and flow control: scenarios 31 to 52 of the fact sheet, in its order. 41 and 45
-//! stand in single_voter.rs, the general case of 53 in snapshots.rs.
+//! Tests of log replication, the commit rules, flow control and commit notices.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -12,7 +11,8 @@ use raft::{
     Index, Message, ProgressState, ProposeError, RaftNode, Snapshot, StepError, Term,
 };
 
-/// Leader 1 of `voters`, whose log had these terms before.
+/// Replica 1 as the newly elected leader of `voters`. Its log had entries of these terms before the
+/// election.
 fn leader(voters: u64, terms: &[u64], term: u64) -> RaftNode {
     leader_with(config(1), voters, terms, term)
 }
@@ -27,7 +27,7 @@ fn propose(node: &mut RaftNode, size_bytes: usize) {
     node.propose(EntryKind::Command, vec![0u8; size_bytes].into()).unwrap();
 }
 
-/// (previous index, count of entries) of each append among `messages` for `to`.
+/// The previous index and the number of entries of each append to `to`.
 fn appends(messages: &[Message], to: u64) -> Vec<(u64, usize)> {
     let shape = |message: &Message| match &message.body {
         Body::Append { previous, entries, .. } if message.to == id(to) => {
@@ -79,9 +79,9 @@ fn an_append_is_accepted_only_after_a_matching_entry() {
         (entry_id(0, 0), None),
         (entry_id(1, 1), None),
         (entry_id(2, 2), None),
-        // The entry before is of another term: the last that may agree is (1, 1).
+        // The previous entry has a different term. The last entry that could match is (1, 1).
         (entry_id(2, 1), Some(entry_id(1, 1))),
-        // The log is too short: its end may agree.
+        // The follower's log is too short. Its last entry could match.
         (entry_id(5, 3), Some(entry_id(2, 2))),
     ];
     for (previous, rejected) in cases {
@@ -145,7 +145,7 @@ fn replacing_a_committed_entry_is_an_error() {
         assert_eq!(node.step(message), Err(conflict));
         assert_eq!(terms(&node), before);
     }
-    // What agrees with it may come again, from any point, with more after it.
+    // Matching committed entries may be sent again from any index, with new entries after them.
     let mut node = solo(1, 3, &[1, 1, 2, 2], 3);
     step(&mut node, 2, 3, append(entry_id(4, 2), &[], 3));
     let answers = step(&mut node, 2, 3, append(entry_id(0, 0), &[1, 1], 0));
@@ -216,7 +216,7 @@ fn a_followers_commit_index_is_capped_by_its_log_and_never_decreases() {
         step(&mut node, 2, 1, heartbeat(0, 1));
         assert_eq!(node.commit(), Index(expected));
     }
-    // Entries beyond the append may differ from the leader's: they stay uncommitted.
+    // Entries beyond the append may differ from the leader's, so they stay uncommitted.
     let mut node = solo(1, 3, &[1, 1, 1], 2);
     step(&mut node, 2, 2, append(entry_id(0, 0), &[1], 3));
     assert_eq!(node.commit(), Index(1));
@@ -224,7 +224,7 @@ fn a_followers_commit_index_is_capped_by_its_log_and_never_decreases() {
 
 #[test]
 fn only_entries_of_the_current_term_are_committed_by_counting() {
-    // Figure 3.7 of the thesis: entry 2 of term 2 stands on a majority and may still be replaced.
+    // Raft thesis, figure 3.7: entry 2 of term 2 is on a majority but can still be replaced.
     let mut node = leader(3, &[1, 2], 2);
     assert_eq!(node.status().term, Term(3));
     step(&mut node, 2, 3, accepted(2));
@@ -270,7 +270,7 @@ fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
     let mut node = solo(1, 3, &[1, 1, 2], 2);
     assert_eq!(step(&mut node, 2, 2, commit(entry_id(2, 1), 1)), []);
     assert_eq!(node.commit(), Index(1));
-    // What lies behind `previous` may be another leader's.
+    // Entries after `previous` may come from another leader.
     assert_eq!(step(&mut node, 2, 2, commit(entry_id(2, 1), 3)), []);
     assert_eq!(node.commit(), Index(2));
     assert_eq!(step(&mut node, 2, 2, commit(entry_id(2, 1), 1)), []);
@@ -295,7 +295,7 @@ fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
 
 #[test]
 fn every_kind_of_divergent_log_is_repaired() {
-    // Figure 3.6 of the thesis: the leader's log and six followers'.
+    // Raft thesis, figure 3.6: the logs of a leader and six followers.
     let leader_terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let followers: [&[u64]; 6] = [
         &[1, 1, 1, 4, 4, 5, 5, 6, 6],
@@ -313,7 +313,7 @@ fn every_kind_of_divergent_log_is_repaired() {
             replica.disk.hard_state = HardState { term: Term(7), vote: None, commit: Index(0) };
             cluster.restart(number);
         }
-        // The third one has an empty log and gives the vote that 2 may refuse.
+        // Replica 3 has an empty log, so it grants the vote that replica 2 may refuse.
         cluster.elect(1);
         cluster.propose(1, "x");
         cluster.tick(1);
@@ -324,7 +324,7 @@ fn every_kind_of_divergent_log_is_repaired() {
 
 #[test]
 fn backtracking_skips_whole_terms_on_both_sides() {
-    // (leader's terms, follower's terms, greatest number of rejections)
+    // (leader's terms, follower's terms, maximum number of rejections)
     let cases: [(&[u64], &[u64], usize); 4] = [
         (&[1, 1, 1, 1, 1, 1, 1, 1, 1, 6], &[1, 2, 2, 2, 2, 2, 2, 2, 2, 2], 2),
         (&[1, 3, 3, 3, 3, 3, 3, 3, 3, 6], &[1, 2, 2, 2, 2, 2, 2, 2, 2, 2], 1),
@@ -416,14 +416,15 @@ fn uncommitted_bytes_are_bounded_until_a_quorum_acknowledges() {
     assert!(node.propose(EntryKind::Command, "x".into()).is_err());
     step(&mut node, 2, 1, accepted(2));
     node.propose(EntryKind::Command, "x".into()).unwrap();
-    // The bound belongs to a term: the next one starts at nothing.
+    // The count of uncommitted bytes restarts at 0 in a new term.
     propose(&mut node, 900);
     step(&mut node, 2, 5, Body::StaleTerm);
     make_leader(&mut node);
     propose(&mut node, 900);
 }
 
-/// Three that let 1000 bytes wait for apply, led by 1; one of them applies nothing for now.
+/// A group of three, led by replica 1, with a limit of 1000 unapplied bytes. Replica `number` does
+/// not apply.
 fn with_apply_held(number: u64) -> Cluster {
     let bounded = |number| Config { unapplied_size_bytes_max: 1000, ..config(number) };
     let mut cluster = Cluster::with((1..=3).map(bounded).collect(), 1..=3);
@@ -432,7 +433,8 @@ fn with_apply_held(number: u64) -> Cluster {
     cluster
 }
 
-/// Its disk takes the log and not the pages, say: what it acknowledged would pile up in its memory.
+/// This happens when a disk accepts log writes but not page writes. Acknowledged entries would pile
+/// up in memory.
 #[test]
 fn a_follower_whose_apply_is_behind_holds_a_bounded_log() {
     let mut cluster = with_apply_held(3);
@@ -480,7 +482,7 @@ fn removing_a_member_shrinks_the_quorum() {
         )
         .unwrap();
     cluster.settle();
-    // Three of four agreed on the removal; from then on two of three are enough.
+    // Three of four replicas committed the removal. From now on, two of three suffice.
     cluster.isolate(3);
     cluster.isolate(4);
     let before = cluster.status(1).commit;
@@ -614,7 +616,7 @@ fn an_append_is_bounded_and_carries_at_least_one_entry() {
     assert_eq!(appends(&drain(&mut node), 2), [(1, 3), (4, 1), (5, 1), (6, 1)]);
 }
 
-/// Commit indexes told alone, with whom.
+/// The receiver and the commit index of each commit notice.
 fn commits(messages: &[Message]) -> Vec<(u64, u64)> {
     let told = |message: &Message| match message.body {
         Body::Commit { commit, .. } => Some((message.to.0, commit.0)),
@@ -623,7 +625,7 @@ fn commits(messages: &[Message]) -> Vec<(u64, u64)> {
     messages.iter().filter_map(told).collect()
 }
 
-/// Leader 1 of three, whose follower 2 has everything and can wait for news of commits.
+/// Replica 1 as the leader of three. Follower 2 has the whole log and accepts piggybacked commits.
 fn leader_with_piggybacked_notices() -> RaftNode {
     let mut node = leader(3, &[], 0);
     step(&mut node, 2, 1, accepted(1));
@@ -657,7 +659,7 @@ fn a_commit_that_a_follower_waits_for_is_sent_immediately() {
     propose(&mut node, 1);
     drain(&mut node);
     assert_eq!(commits(&step(&mut node, 2, 1, accepted(3))), []);
-    // A read of its own: it has to apply what the answer names.
+    // For a read, the follower must be able to apply up to the read index.
     assert_eq!(commits(&read_at(&mut node, 2, 2)), [(2, 3)]);
 }
 

@@ -1,10 +1,11 @@
-//! Random groups under random faults, one seed one run: the safety properties of Raft (thesis
-//! figure 3.2) hold throughout, and once the faults end the group makes progress.
+//! Randomised tests: runs a group under random faults, checks Raft's safety properties throughout,
+//! and checks that the group makes progress once the faults end.
 //!
-//! The harness checks election safety, state-machine safety and leader completeness at every step;
-//! here come log matching, linearizable reads and the end of the run. Source: fact sheet of
-//! scenarios 97 to 102. A failing seed is printed; `run_one`
-//! replays it.
+//! The harness checks election safety, state-machine safety and leader completeness at every step.
+//! This file adds log matching and linearizable reads. A failure prints its seed, which `run_one`
+//! replays.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.2.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -37,13 +38,14 @@ impl Dice {
 struct Run {
     dice: Dice,
     cluster: Cluster,
-    /// All clocks run alike, as lease reads demand.
+    /// Whether lease reads are on. All clocks then run at the same rate.
     is_lease: bool,
-    /// Members may change.
+    /// Whether the run includes membership changes.
     is_changing: bool,
     proposed_count: u64,
     read_count: u64,
-    /// Context of a read -> the highest commit index anywhere when it was asked.
+    /// For each pending read's context, the highest commit index on any replica when the read
+    /// started.
     reads: BTreeMap<u64, Index>,
     completed_read_count: u64,
 }
@@ -78,7 +80,7 @@ impl Run {
         let mut cluster = Cluster::with_configuration(configs.collect(), configuration);
         let is_changing = dice.roll(3) == 0;
         if is_changing {
-            // One that joins, if a change says so.
+            // A spare replica that a membership change can add.
             cluster.add_replica(Config { seed, ..config(count + 1) });
         }
         Run {
@@ -135,7 +137,7 @@ impl Run {
             if waiting == 0 {
                 return;
             }
-            // Mostly in order; sometimes any message; sometimes lost or repeated.
+            // Deliver mostly in order, but sometimes reorder, drop or duplicate a message.
             let slot = if self.dice.roll(4) == 0 { self.dice.roll(waiting) } else { 0 };
             let envelope = self.cluster.network.remove(slot as usize).unwrap();
             match self.dice.roll(20) {
@@ -263,7 +265,8 @@ impl Run {
         let _ = self.cluster.node(target).propose_configuration(&change, encode(&change));
     }
 
-    /// All faults end: a leader is found, everybody converges, a command commits.
+    /// Ends all faults, then waits until a leader is elected, a command commits and all members
+    /// converge.
     fn recover(&mut self) {
         self.cluster.heal();
         for number in self.cluster.numbers() {
@@ -278,7 +281,7 @@ impl Run {
             self.cluster.tick(1);
             self.check_reads();
             let Some(leader) = self.cluster.leader() else { continue };
-            // A newborn member waits for one.
+            // A new member may be waiting for a snapshot.
             self.cluster.checkpoint(leader, 2);
             if !is_proposed {
                 let data = Bytes::from_static(b"last");
@@ -290,7 +293,7 @@ impl Run {
             if commands.last().is_some_and(|command| command == "last") && self.is_converged() {
                 return;
             }
-            // What was dropped when the proposal's leader lost its term is proposed again.
+            // Propose again if the command was lost in a change of leader.
             is_proposed &= self.cluster.role(leader) == Role::Leader
                 && self.cluster.status(leader).last.index
                     > Index(self.cluster.history.len() as u64)
@@ -303,7 +306,7 @@ impl Run {
         self.cluster.numbers().iter().map(|number| self.cluster.status(*number)).collect()
     }
 
-    /// Whether every member of the last configuration applied everything.
+    /// Whether every member of the final configuration has applied everything.
     fn is_converged(&self) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
         let status = self.cluster.status(leader);
@@ -348,7 +351,7 @@ fn properties_hold_for_many_seeds() {
         answered_count += answered;
     }
     println!("{SEEDS_COUNT} seeds: {committed_count} commands, {answered_count} reads");
-    // A run in which nothing happens would prove nothing.
+    // Guard against runs in which nothing happens.
     assert!(SEEDS_COUNT * 20 < committed_count, "{committed_count} commands");
     assert!(SEEDS_COUNT * 5 < answered_count, "{answered_count} reads");
 }

@@ -1,5 +1,5 @@
-//! A group of one voter, driven as the shard drives it: every rule of the contract in lib.rs that
-//! concerns durability. Source: fact sheet of scenarios 12, 41, 46, 61, 87, 88 to 92.
+//! Tests of a group with one voter, driven directly through `Ready`: durability, restarts, byte
+//! limits and log compaction.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ fn ready(node: &mut RaftNode) -> Ready {
     ready
 }
 
-/// Persists and applies everything at once.
+/// Persists and applies everything immediately, and returns the applied entries.
 fn settle(node: &mut RaftNode) -> Vec<Entry> {
     let mut applied = Vec::new();
     while node.has_ready() {

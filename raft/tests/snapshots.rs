@@ -1,5 +1,4 @@
-//! State transfer: scenarios 53 to 63 of the fact sheet, in its order. 61 stands in
-//! single_voter.rs.
+//! Tests of when a leader sends a snapshot and how a follower installs it.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -15,7 +14,7 @@ fn propose(node: &mut RaftNode, size_bytes: usize) {
     node.propose(EntryKind::Command, vec![0u8; size_bytes].into()).unwrap();
 }
 
-/// (previous index, count of entries) of each append among `messages` for `to`.
+/// The previous index and the number of entries of each append to `to`.
 fn appends(messages: &[Message], to: u64) -> Vec<(u64, usize)> {
     let shape = |message: &Message| match &message.body {
         Body::Append { previous, entries, .. } if message.to == id(to) => {
@@ -46,7 +45,8 @@ fn heartbeat_response(round: u64) -> Body {
     Body::HeartbeatResponse { round, disk: Default::default() }
 }
 
-/// Leader 1 with a compacted log; 3 was away all the time.
+/// A group whose leader, replica 1, has compacted entries that the isolated replica 3 never
+/// received.
 fn compacted() -> Cluster {
     let mut cluster = Cluster::with_leader(3);
     cluster.isolate(3);
@@ -69,7 +69,7 @@ fn a_follower_behind_the_log_gets_a_snapshot_and_then_entries() {
     cluster.assert_converged(&[1, 2, 3]);
 }
 
-/// Leader 1 whose checkpoint ends at 11, and 3 in state Snapshot.
+/// Replica 1 as the leader, sending follower 3 a snapshot that ends at index 11.
 fn sending_snapshot() -> RaftNode {
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: None, commit: Index(11) },
@@ -110,7 +110,8 @@ fn no_snapshot_is_sent_to_an_inactive_follower() {
     let mut cluster = compacted();
     cluster.tick(15);
     cluster.are_snapshots_held = true;
-    // Silent for a whole period of check-quorum: not even when it seems reachable again.
+    // The follower has been inactive for a whole check-quorum period, so it gets no snapshot until
+    // it responds.
     cluster.propose(1, "x");
     cluster.tick(2);
     assert!(cluster.held_snapshots.is_empty());
@@ -146,14 +147,14 @@ fn an_acknowledgement_ends_the_snapshot_state_without_a_report() {
     cluster.heal();
     cluster.tick(3);
     let first = cluster.held_snapshots.pop().unwrap();
-    // The leader goes on, checkpoints again, and has to send what is newer than `first`.
+    // The leader appends another entry, which the follower needs after the snapshot.
     cluster.propose(1, "x");
     cluster.deliver(first);
     cluster.settle();
     cluster.tick(3);
     cluster.assert_converged(&[1, 2, 3]);
     assert_eq!(state(cluster.node(1), 3), ProgressState::Replicate);
-    // An older state than the pending one, from which the log goes on.
+    // Reporting an older checkpoint meanwhile does not disturb the follower's progress.
     let mut node = sending_snapshot();
     node.checkpointed(Snapshot::default());
     step(&mut node, 3, 2, accepted(11));
@@ -255,7 +256,7 @@ fn compacted_entries_are_unavailable_and_older_checkpoints_are_ignored() {
 
 #[test]
 fn snapshots_in_quick_succession_survive_a_crash_at_each_step() {
-    // 0: before the Ready, 1: before the sync, 2: after it.
+    // Crash before the Ready (0), before the sync (1) or after the sync (2).
     for crash_at in 0..3 {
         let mut cluster = compacted();
         cluster.are_snapshots_held = true;
@@ -301,7 +302,7 @@ fn a_snapshot_overtakes_what_is_being_applied() {
     assert_eq!(handed.len(), 3);
     node.applied(Index(1));
     step(&mut node, 2, 1, Body::Snapshot { snapshot: snapshot(9, 1) });
-    // The caller's report of what it had begun before is late, and harmless.
+    // A late report of entries from before the snapshot is harmless.
     node.applied(Index(3));
     assert_eq!(node.status().applied, Index(9));
 }
@@ -324,7 +325,7 @@ fn a_state_is_adopted_ahead_of_what_was_handed_out() {
         let status = node.status();
         assert_eq!((status.applied, status.configuration), (Index(3), state.configuration));
         assert_eq!(status.last, entry_id(5, 1), "the log is what it was");
-        // What is behind the state comes next, each entry once.
+        // The entries after the snapshot follow, each exactly once.
         let mut after: Vec<Index> = ready.committed.iter().map(|entry| entry.index).collect();
         after.retain(|index| Index(3) < *index);
         node.step(commits(5)).unwrap();

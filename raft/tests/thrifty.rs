@@ -1,4 +1,5 @@
-//! Whom entries leave for at once, and who gets them later: the rules of thrift.rs, one test each.
+//! Tests of thrifty replication: which followers get new entries immediately, and when the others
+//! get them.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -11,7 +12,7 @@ use raft::{
     Term,
 };
 
-/// Leader 1, whose followers have its first entry and can all wait for news.
+/// Replica 1 as the leader. All followers have its first entry and accept piggybacked commits.
 fn thrifty_leader(voters: u64) -> RaftNode {
     let mut node = solo(1, voters, &[], 0);
     make_leader(&mut node);
@@ -25,7 +26,7 @@ fn thrifty_leader(voters: u64) -> RaftNode {
     node
 }
 
-/// Who was sent entries, and up to which index.
+/// The receiver and the last index of each append that has entries.
 fn receivers(messages: &[Message]) -> Vec<(u64, u64)> {
     let receiver = |message: &Message| match &message.body {
         Body::Append { entries, .. } => Some((message.to.0, entries.last()?.index.0)),
@@ -34,7 +35,7 @@ fn receivers(messages: &[Message]) -> Vec<(u64, u64)> {
     messages.iter().filter_map(receiver).collect()
 }
 
-/// Proposes an entry; answers who was sent entries.
+/// Proposes an entry and returns the [`receivers`] of the resulting appends.
 fn propose(node: &mut RaftNode) -> Vec<(u64, u64)> {
     node.propose(EntryKind::Command, Bytes::from_static(b"x")).unwrap();
     receivers(&drain(node))
@@ -56,7 +57,7 @@ fn entries_go_to_a_quorum_first_and_to_the_rest_with_the_commit() {
     let tells = |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
     assert!(sent.iter().any(tells), "{sent:?}");
     assert!(!node.has_unsent_commit());
-    // The same one goes on being spared.
+    // The same follower stays deferred.
     assert_eq!(propose(&mut node), [(2, 4)]);
 }
 
@@ -69,15 +70,15 @@ fn two_of_five_voters_are_deferred() {
 #[test]
 fn a_waiting_follower_gets_entries_immediately_and_joins_the_quorum() {
     let mut node = thrifty_leader(3);
-    // Its own proposal.
+    // Follower 3 waits for its own proposal.
     node.propose(EntryKind::Command, Bytes::from_static(b"x")).unwrap();
     node.expedite_commit(id(3));
     assert_eq!(receivers(&drain(&mut node)), [(3, 2)]);
     step(&mut node, 3, 1, accepted(2));
-    // A read at the other one, which has to apply what the answer names.
+    // Follower 2 has a read, so it must be able to apply up to the read index.
     assert_eq!(receivers(&read_at(&mut node, 2, 3)), [(2, 2)]);
     step(&mut node, 2, 1, accepted(2));
-    // Watches there: whatever comes.
+    // A follower with watches wants every commit immediately.
     node.set_commit_notice_mode(id(2), CommitNoticeMode::Immediate);
     assert_eq!(propose(&mut node), [(2, 3)]);
     node.set_commit_notice_mode(id(3), CommitNoticeMode::Immediate);
@@ -97,7 +98,7 @@ fn a_late_follower_is_replaced_in_the_quorum() {
     step(&mut node, 2, 1, accepted(2));
     step(&mut node, 3, 1, accepted(3));
     assert_eq!(propose(&mut node), [(3, 4)], "nor is it at once when it is back");
-    // But it is if the other one is late, however it came by what is committed.
+    // Follower 2 rejoins the quorum when follower 3 is the slower one.
     node.broadcast_commit();
     assert_eq!(receivers(&drain(&mut node)), [(2, 4)]);
     step(&mut node, 2, 1, accepted(4));
@@ -105,7 +106,7 @@ fn a_late_follower_is_replaced_in_the_quorum() {
     assert_eq!(propose(&mut node), [(2, 5)]);
 }
 
-/// The leader's own write takes longer than those of both followers.
+/// The leader's own write takes longer than the writes of both followers.
 #[test]
 fn a_leader_whose_disk_stalls_leaves_the_quorum() {
     let mut node = thrifty_leader(3);
@@ -132,7 +133,7 @@ fn a_leader_whose_disk_stalls_leaves_the_quorum() {
     assert_eq!(propose(&mut node), [(2, 4)]);
 }
 
-/// Two followers forward one after the other: the first one's client still waits for its commit.
+/// Two followers forward proposals in turn, while the first one is still waiting for its commit.
 #[test]
 fn a_follower_is_not_deferred_while_it_waits_for_a_commit() {
     let mut node = thrifty_leader(3);
@@ -184,7 +185,7 @@ fn no_follower_is_deferred_during_a_membership_change_or_transfer() {
     assert_eq!(receivers(&drain(&mut node)), [(2, 2), (3, 2)]);
 }
 
-/// Only the leader and one follower hold what is committed; then the leader is gone.
+/// Only the leader and one follower have the committed entry when the leader crashes.
 #[test]
 fn a_deferred_follower_cannot_lead_without_the_committed_entries() {
     let mut cluster = Cluster::with_leader(3);
@@ -197,7 +198,7 @@ fn a_deferred_follower_cannot_lead_without_the_committed_entries() {
     assert_eq!(lasts, [2, 2, 1], "one was spared");
     assert_eq!(cluster.commands(), ["a"], "and the entry is committed");
     cluster.crash(1);
-    // The one that lacks it tries first.
+    // The follower that lacks the entry campaigns first.
     cluster.tick_one(3, 30);
     cluster.settle();
     cluster.tick(30);

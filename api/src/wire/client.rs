@@ -1,8 +1,11 @@
-//! The client's side of one connection, bytes in and bytes out: requests become frames under
-//! increasing ids, received bytes become messages.
+//! The client side of one binary-protocol connection, without I/O. It encodes requests as frames
+//! with increasing IDs and decodes received bytes into messages.
 //!
-//! Invariants: hello is the first frame out; an answer cut into chunks is handed over whole; what
-//! belongs to which call is the caller's to know.
+//! The caller matches responses to its calls by request ID.
+//!
+//! Invariants:
+//! - The hello is the first frame sent.
+//! - A response that arrives in several frames is reassembled before the caller sees it.
 
 use std::collections::BTreeMap;
 
@@ -20,89 +23,89 @@ use super::response::WireResponseHeader;
 use super::watch::{WatchCanceled, decode_events};
 use crate::EventList;
 
-/// What a server says.
+/// A message from the server.
 #[derive(Debug)]
 pub enum Message<'a> {
-    /// The answer to hello: the connection is open.
+    /// The response to the hello. The connection is now open.
     Hello(&'a ServerHello),
-    /// The answer to a request: [`super::Answer::decode`] takes the body.
+    /// The response to a request. Decode `body` with [`super::Answer::decode`].
     Response {
-        /// The request.
+        /// The ID of the request.
         request_id: u64,
-        /// Which kind of answer.
+        /// The kind of response.
         opcode: Opcode,
-        /// Its whole body.
+        /// The complete body.
         body: &'a [u8],
     },
-    /// A request failed, or with id 0 the connection.
+    /// A request failed. With ID 0, the whole connection failed.
     Error {
-        /// The request, or 0.
+        /// The ID of the request, or 0.
         request_id: u64,
-        /// A gRPC code.
+        /// The gRPC status code.
         code: u32,
-        /// The text.
+        /// The error message.
         message: &'a str,
     },
-    /// A watch is open.
+    /// A watch was created.
     WatchCreated {
-        /// The watch.
+        /// The ID of the watch.
         watch_id: u64,
-        /// Its revision is where the watch stands if it asked for what comes next.
+        /// A watch without a start revision reports the events after this header's revision.
         header: WireResponseHeader,
     },
-    /// Events of a watch; [`super::events_cost_bytes`] is what they cost of its credit.
+    /// Events of a watch. They use up [`super::events_cost_bytes`] of the watch's credit.
     WatchEvents {
-        /// The watch.
+        /// The ID of the watch.
         watch_id: u64,
-        /// The revision the server stands at.
+        /// Holds the store's current revision.
         header: WireResponseHeader,
-        /// At least one; those of one revision are never torn apart.
+        /// At least one event. The events of one revision are never split across messages.
         events: EventList,
     },
-    /// Everything up to the header's revision was delivered.
+    /// A progress notification: all events up to the header's revision have been delivered.
     WatchProgressed {
-        /// The watch.
+        /// The ID of the watch.
         watch_id: u64,
-        /// The revision.
+        /// Holds the revision that the watch has reached.
         header: WireResponseHeader,
     },
     /// The last message of a watch.
     WatchCanceled {
-        /// The watch.
+        /// The ID of the watch.
         watch_id: u64,
-        /// The revision the server stands at; 0 after a compaction.
+        /// Holds the store's current revision, or 0 if compaction ended the watch.
         header: WireResponseHeader,
-        /// Why.
+        /// Why the watch ended.
         canceled: WatchCanceled<'a>,
     },
-    /// Please move to a new connection.
+    /// The server asks the client to move to a new connection.
     Reconnect {
-        /// Where to; empty is where this one went.
+        /// The endpoint to connect to. Empty means the current endpoint.
         endpoint: &'a str,
     },
-    /// The server ends the connection soon.
+    /// The server is about to close the connection.
     GoAway {
-        /// Requests with a larger id were not executed.
+        /// Requests with a larger ID were not executed.
         request_id_last: u64,
-        /// A gRPC code.
+        /// The gRPC status code.
         code: u32,
-        /// The text.
+        /// The reason.
         message: &'a str,
     },
 }
 
-/// What a client sends and gets one answer to.
+/// A request that gets exactly one response.
 pub trait ClientRequest {
-    /// The message's number.
+    /// The opcode of the request's frame.
     fn opcode(&self) -> Opcode;
 
-    /// Whether executing it twice may differ from executing it once.
+    /// Whether executing the request twice may differ from executing it once.
     fn is_write(&self) -> bool;
 
-    /// Appends the body.
+    /// Appends the request's body to `output`.
     fn encode(&self, output: &mut Vec<u8>);
 
-    /// The features that a server must have to understand it.
+    /// The feature bits that a server needs in order to understand the request.
     fn features(&self) -> u64 {
         0
     }
@@ -136,11 +139,11 @@ impl ClientRequest for ClusterRequest<'_> {
     }
 }
 
-/// A request that the server would not take.
+/// The request exceeds the server's maximum frame size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestTooLarge;
 
-/// See the file's head.
+/// The client's protocol state for one connection.
 #[derive(Debug)]
 pub struct ClientSession {
     output: Vec<u8>,
@@ -148,13 +151,13 @@ pub struct ClientSession {
     server: Option<ServerHello>,
     request_id_last: u64,
     frame_size_bytes_max: usize,
-    /// Bodies whose last chunk did not come yet, by request id.
+    /// Partly received bodies, by request ID.
     partial: BTreeMap<u64, (Opcode, Vec<u8>)>,
     partial_size_bytes: usize,
 }
 
 impl ClientSession {
-    /// Begins a connection: hello is in the output.
+    /// Starts a session and queues the hello for sending.
     pub fn new(hello: &ClientHello<'_>) -> ClientSession {
         assert!(limits::FRAME_SIZE_BYTES_MIN <= hello.frame_size_bytes_max as usize);
         let mut output = Vec::new();
@@ -173,15 +176,16 @@ impl ClientSession {
         }
     }
 
-    /// The server's hello, once it has come.
+    /// The server's hello, once it has been received.
     pub fn server(&self) -> Option<&ServerHello> {
         self.server.as_ref()
     }
 
-    /// Appends a request and returns its id.
+    /// Queues a request and returns its ID.
     ///
     /// # Errors
-    /// [`RequestTooLarge`] if no frame of the server's bound holds it; nothing is appended.
+    /// [`RequestTooLarge`] if the request exceeds the server's maximum frame size. Nothing is
+    /// queued.
     pub fn request(&mut self, request: &impl ClientRequest) -> Result<u64, RequestTooLarge> {
         assert!(request.opcode().opens_request());
         let request_id = self.request_id_last + 1;
@@ -197,24 +201,24 @@ impl ClientSession {
         Ok(request_id)
     }
 
-    /// Appends a ping and returns its id.
+    /// Queues a ping and returns its ID.
     pub fn ping(&mut self) -> u64 {
         self.request_id_last += 1;
         self.push_empty(Opcode::Ping, self.request_id_last);
         self.request_id_last
     }
 
-    /// Ends a watch; its last message is still to come.
+    /// Asks the server to cancel a watch. The watch ends with [`Message::WatchCanceled`].
     pub fn watch_cancel(&mut self, watch_id: u64) {
         self.push_empty(Opcode::WatchCancel, watch_id);
     }
 
-    /// Asks for a progress notice.
+    /// Requests a progress notification for a watch.
     pub fn watch_progress(&mut self, watch_id: u64) {
         self.push_empty(Opcode::WatchProgress, watch_id);
     }
 
-    /// Lets a watch send so many bytes more.
+    /// Allows a watch to send another `credit_bytes` of events.
     pub fn watch_credit(&mut self, watch_id: u64, credit_bytes: i64) {
         assert!(0 < watch_id && watch_id <= self.request_id_last);
         assert!(0 <= credit_bytes);
@@ -223,22 +227,23 @@ impl ClientSession {
         end_frame(&mut self.output, start, Opcode::WatchCredit, watch_id);
     }
 
-    /// What is to be sent.
+    /// The bytes that are waiting to be sent.
     pub fn output(&self) -> &[u8] {
         &self.output
     }
 
-    /// Takes what is to be sent and leaves `empty` in its place, whose memory is used again.
+    /// Takes the bytes that are waiting to be sent. `empty` becomes the new buffer, so its
+    /// allocation is reused.
     #[must_use]
     pub fn take_output(&mut self, empty: Vec<u8>) -> Vec<u8> {
         assert!(empty.is_empty());
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Takes received bytes and hands the messages in them to `on_message`.
+    /// Processes received bytes and calls `on_message` for each complete message.
     ///
     /// # Errors
-    /// [`Malformed`]: the connection is of no more use.
+    /// [`Malformed`] if the bytes violate the protocol. The connection must then be closed.
     pub fn feed(
         &mut self,
         bytes: &[u8],
@@ -329,7 +334,8 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Before hello is answered nothing but small requests may be sent ahead.
+    /// The server's frame limit. Until the server's hello arrives, this is the smallest limit that
+    /// any server has.
     fn request_size_bytes_max(&self) -> usize {
         let server = self.server.as_ref();
         server.map_or(limits::FRAME_SIZE_BYTES_MIN, |hello| hello.frame_size_bytes_max as usize)
@@ -342,7 +348,8 @@ impl ClientSession {
     }
 }
 
-/// Room for the frame of a short request: most are, and their buffer grows once only.
+/// Capacity reserved before a request is encoded. Most requests fit, so the buffer grows at most
+/// once for them.
 const REQUEST_SIZE_BYTES_EXPECTED: usize = 192;
 
 fn decode_message(frame: Frame<'_>) -> Result<Message<'_>, Malformed> {

@@ -1,8 +1,11 @@
-//! What a client may ask about the cluster rather than the store: its members, and who leads.
+//! Binary-protocol encoding of the requests that manage members and leadership, and of member
+//! lists.
 //!
-//! These are rare and small, so they stand apart from the requests of the store, and a server that
-//! has nothing to say to them need not know them ([`super::WireApplication::on_cluster_request`]).
-//! Source: docs/format/wire.md; the meanings are those of etcd's services Cluster and Maintenance.
+//! These requests have their own type so that a server without a cluster need not handle them (see
+//! [`super::WireApplication::on_cluster_request`]). They mean the same as in etcd's Cluster and
+//! Maintenance services.
+//!
+//! Source: docs/format/wire.md.
 
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -13,47 +16,48 @@ use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text};
 use crate::Member;
 
-/// A request about the cluster.
+/// A request that lists or changes the members of the cluster, or moves its leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterRequest<'a> {
     /// Lists the members.
     MemberList {
-        /// Whether the list is read through the leader; else it is the member's own.
+        /// Whether to confirm with the leader that the list is current. Otherwise the member
+        /// returns its local list.
         is_linearizable: bool,
     },
     /// Adds a member.
     MemberAdd {
-        /// Whether it begins as a learner.
+        /// Whether the new member joins as a learner.
         is_learner: bool,
-        /// Where the other members reach it.
+        /// The URLs at which the other members reach the new member.
         peer_urls: Vec<&'a str>,
     },
     /// Removes a member.
     MemberRemove {
-        /// Who.
+        /// The ID of the member.
         id: u64,
     },
-    /// Gives a member other peer URLs.
+    /// Replaces a member's peer URLs.
     MemberUpdate {
-        /// Who.
+        /// The ID of the member.
         id: u64,
-        /// Where the others reach it from now on.
+        /// The new peer URLs.
         peer_urls: Vec<&'a str>,
     },
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     MemberPromote {
-        /// Who.
+        /// The ID of the learner.
         id: u64,
     },
-    /// Hands leadership to a member.
+    /// Transfers leadership to another member.
     MoveLeader {
-        /// Who.
+        /// The ID of the member that is to lead.
         target_id: u64,
     },
 }
 
 impl<'a> ClusterRequest<'a> {
-    /// The message's number.
+    /// The opcode of the request's frame.
     pub fn opcode(&self) -> Opcode {
         match self {
             ClusterRequest::MemberList { .. } => Opcode::MemberList,
@@ -65,7 +69,7 @@ impl<'a> ClusterRequest<'a> {
         }
     }
 
-    /// Whether executing it twice may differ from executing it once.
+    /// Whether executing the request twice may differ from executing it once.
     pub fn is_write(&self) -> bool {
         !matches!(self, ClusterRequest::MemberList { .. })
     }
@@ -89,7 +93,8 @@ impl<'a> ClusterRequest<'a> {
         }
     }
 
-    /// Decodes the body of a frame of a client; `None` if its opcode is none of these.
+    /// Decodes the body of a client's frame. Returns `None` if the opcode is not that of a cluster
+    /// request.
     pub(super) fn decode(
         opcode: Opcode,
         body: &'a [u8],
@@ -171,10 +176,10 @@ const _: () = assert!(size_of::<MemberFields>() == 24);
 
 const MEMBER_IS_LEARNER: u8 = 1;
 
-/// The fields of a member and the size of an empty name.
+/// The encoded size of a member with an empty name and no URLs.
 const MEMBER_SIZE_BYTES_MIN: usize = size_of::<MemberFields>() + 4;
 
-/// The size of an empty text.
+/// The encoded size of an empty string.
 const TEXT_SIZE_BYTES_MIN: usize = 4;
 
 pub(super) fn encode_members(members: &[Member], output: &mut Vec<u8>) {

@@ -1,4 +1,5 @@
-//! What is encoded comes back; what is not whole or not meant is refused, never a panic.
+//! Tests of the binary protocol's codec: every message survives a round trip, and truncated or
+//! invalid input is refused without a panic.
 
 use proptest::prelude::*;
 
@@ -21,7 +22,8 @@ fn encoded(request: &impl ClientRequest) -> Vec<u8> {
     body
 }
 
-/// One answer of each kind, with its opcode and body, and what it should decode to.
+/// One response of each kind: its opcode, its encoded body, and the header and value that it must
+/// decode to.
 fn sample_responses(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, WireResponseHeader, Answer)> {
     let range = sample.range_response();
     let put = sample.put_response();
@@ -110,7 +112,7 @@ proptest! {
         prop_assert!(Request::decode(opcode, &body).is_err());
         body.push(0);
         prop_assert!(ClusterRequest::decode(opcode, &body).unwrap().is_err());
-        // What is cut off may be a whole URL; less than the fixed part is nothing.
+        // Cutting off a whole URL leaves a valid request, so cut into the fixed part.
         prop_assert!(ClusterRequest::decode(opcode, &body[..cut as usize % 8]).unwrap().is_err());
     }
 
@@ -143,7 +145,7 @@ proptest! {
         prop_assert_eq!(decode_events(&body), Ok((header, events)));
     }
 
-    /// The checksums would refuse these bytes; here they reach the decoders all the same.
+    /// Frame checksums would catch these mutations, so the test calls the decoders directly.
     #[test]
     fn mutated_bodies_never_panic(seed: u64, changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
         let mut sample = Sample(seed);
@@ -160,7 +162,7 @@ proptest! {
         let body = mutate(encoded(&request));
         let decoded = Request::decode(request.opcode(), &body);
         if let Ok(request) = decoded {
-            // What is understood is exactly what was received: nothing is lost or ignored.
+            // A request that decodes accounts for every byte of its body.
             prop_assert_eq!(encoded(&request).len(), body.len());
         }
         for opcode in Opcode::ALL {

@@ -1,45 +1,45 @@
-//! What is wrong with received bytes. Each has a code and a text to send before closing.
+//! The ways in which received bytes can violate the binary protocol.
 
 use std::fmt;
 
-/// Bytes that are no frame, or a frame that is no message. The connection ends with it: after it
-/// nothing on the stream can be trusted to be where it should be.
+/// A violation of the binary protocol. It ends the connection, because the rest of the stream can
+/// no longer be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// The header's checksum is wrong: not this protocol, or a damaged stream.
+    /// The header checksum is wrong: the peer uses a different protocol, or the stream is corrupt.
     HeaderChecksum,
-    /// The body's checksum is wrong.
+    /// The body checksum is wrong.
     BodyChecksum,
-    /// A frame larger than the bound, or smaller than its header.
+    /// The frame is larger than the limit or smaller than its header.
     FrameSize,
-    /// A byte that must be zero is not.
+    /// A reserved byte is not zero.
     Reserved,
-    /// An opcode that this side does not know, or may not receive.
+    /// The opcode is unknown or not valid in this direction.
     Opcode,
-    /// A flag that does not go with the opcode.
+    /// A flag is not valid for the opcode.
     Flags,
-    /// A request id that is zero, not larger than the one before, or not open.
+    /// The request ID is zero, does not increase, or refers to no request.
     RequestId,
     /// The body ends too early.
     Truncated,
-    /// The body goes on after its end.
+    /// The body has extra bytes at its end.
     Trailing,
-    /// A field holds a number without a meaning; its name.
+    /// The named field has an invalid value.
     Field(&'static str),
-    /// A text is not UTF-8.
+    /// A string is not valid UTF-8.
     Text,
-    /// Something else than hello came first, or hello came again.
+    /// The first message was not a hello, or a second hello arrived.
     Hello,
-    /// Hello without the magic number.
+    /// The hello lacks the magic number.
     Magic,
-    /// Transactions nest too deeply.
+    /// Transactions are nested too deeply.
     TxnDepth,
-    /// An answer in chunks exceeds what this side is willing to put together.
+    /// A response in several frames exceeds the size that the client will reassemble.
     ReplySize,
 }
 
 impl Malformed {
-    /// The text for the peer.
+    /// The error message that is sent to the peer.
     pub fn message(self) -> &'static str {
         match self {
             Malformed::HeaderChecksum => "wire: frame header checksum mismatch",

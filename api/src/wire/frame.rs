@@ -1,9 +1,14 @@
-//! The frame: the unit of integrity on the wire. A header with a checksum of its own, so that its
-//! size can be trusted before the body is there, and the body's checksum in it.
+//! Framing of the binary protocol. A frame is a 32-byte header followed by a body.
 //!
-//! Invariants: a frame is never taken by halves; the checksum of an empty body is that of no
-//! bytes. The header stays the same in every version of the protocol.
-//! Source: docs/format/wire.md; xxh3 as in the write-ahead log.
+//! The header and the body have separate XXH3 checksums, so the receiver can trust the frame's size
+//! before the body has arrived.
+//!
+//! Invariants:
+//! - A frame is returned only when it is complete and both checksums match.
+//! - An empty body has the checksum of the empty byte string.
+//! - The header's layout is the same in every protocol version.
+//!
+//! Source: docs/format/wire.md.
 
 use xxhash_rust::xxh3::xxh3_64;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -29,33 +34,33 @@ pub struct FrameHeader {
     pub flags: u8,
     /// Zero.
     pub reserved: U16,
-    /// The request that the frame belongs to; 0 is the connection itself.
+    /// The ID of the request that the frame belongs to, or 0 for the connection itself.
     pub request_id: U64,
 }
 
 const _: () = assert!(size_of::<FrameHeader>() == FRAME_HEADER_SIZE_BYTES);
 
-/// The message goes on in the next frame of the same opcode and request id.
+/// The message continues in the next frame with the same opcode and request ID.
 pub const FLAG_MORE: u8 = 1;
 
-/// A frame whose checksums hold.
+/// A frame whose checksums have been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// What it means.
+    /// The kind of message.
     pub opcode: Opcode,
-    /// Whether its message goes on in a later frame.
+    /// Whether the message continues in a later frame.
     pub more: bool,
-    /// The request it belongs to.
+    /// The ID of the request that the frame belongs to.
     pub request_id: u64,
     /// Everything after the header.
     pub body: &'a [u8],
 }
 
-/// The first frame of `bytes` and its size, or `None` if it is not all there yet. A frame larger
-/// than `size_bytes_max` is refused as soon as its header is there.
+/// Parses the first frame in `bytes` and returns it with its size, or `None` if it is incomplete. A
+/// frame larger than `size_bytes_max` is refused as soon as its header has arrived.
 ///
 /// # Errors
-/// [`Malformed`] if no continuation of `bytes` can be a frame.
+/// [`Malformed`] if `bytes` cannot be the start of a valid frame.
 #[inline]
 pub fn check_frame(
     bytes: &[u8],
@@ -88,7 +93,7 @@ pub fn check_frame(
     Ok(Some((Frame { opcode, more, request_id: header.request_id.get(), body }, size)))
 }
 
-/// Leaves room for a header; the body is written behind it. The answer goes to [`end_frame`].
+/// Reserves space for a header and returns its offset. Append the body, then call [`end_frame`].
 #[must_use]
 pub(super) fn begin_frame(output: &mut Vec<u8>) -> usize {
     let start = output.len();
@@ -101,8 +106,9 @@ pub(super) fn end_frame(output: &mut [u8], start: usize, opcode: Opcode, request
     write_header(&mut output[start..], opcode, 0, request_id);
 }
 
-/// As [`end_frame`], but cuts a body larger than `chunk_size_bytes` into frames, all but the last
-/// with [`FLAG_MORE`]. Cutting moves the bytes once; small messages are never moved.
+/// Like [`end_frame`], but splits the body into frames of at most `chunk_size_bytes`. All but the
+/// last have [`FLAG_MORE`]. Splitting moves each byte once; a body that fits in one frame is not
+/// moved.
 pub(super) fn end_frames(
     output: &mut Vec<u8>,
     start: usize,
@@ -120,7 +126,8 @@ pub(super) fn end_frames(
     let body_size_bytes = output.len() - body_start;
     let count = body_size_bytes.div_ceil(body_max);
     output.resize(start + body_size_bytes + count * FRAME_HEADER_SIZE_BYTES, 0);
-    // From the last chunk to the first, so that none is overwritten and no second buffer is needed.
+    // Work backwards, so that no chunk is overwritten before it has moved and no second buffer is
+    // needed.
     for number in (0..count).rev() {
         let from = body_start + number * body_max;
         let size_bytes = body_max.min(body_size_bytes - number * body_max);
@@ -132,7 +139,7 @@ pub(super) fn end_frames(
     }
 }
 
-/// Appends a frame whose body is a few bytes, which need no room to be written in first.
+/// Appends a complete frame with a small fixed-size body.
 #[inline]
 pub(super) fn push_frame<const SIZE_BYTES: usize>(
     output: &mut Vec<u8>,
@@ -150,7 +157,7 @@ fn write_header(frame: &mut [u8], opcode: Opcode, flags: u8, request_id: u64) {
     frame[..FRAME_HEADER_SIZE_BYTES].copy_from_slice(header.as_bytes());
 }
 
-/// The header of the frame with this body.
+/// Builds the header for a frame with this body.
 #[inline]
 fn header_of(body: &[u8], opcode: Opcode, flags: u8, request_id: u64) -> FrameHeader {
     let size = u32::try_from(FRAME_HEADER_SIZE_BYTES + body.len());

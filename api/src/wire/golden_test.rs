@@ -1,4 +1,5 @@
-//! Bytes of version 1, written down: whoever changes one of these breaks clients in the field.
+//! Golden bytes for every message of protocol version 1. A change that fails this test breaks
+//! deployed clients.
 
 use std::fmt::Write;
 
@@ -19,10 +20,10 @@ use crate::{
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 
-/// One line a frame: opcode, then the bytes.
+/// One line per frame: the opcode, then the bytes in hexadecimal.
 const GOLDEN: &str = include_str!("../../testdata/wire-v1.txt");
 
-/// As above, of the requests about the cluster and about who calls.
+/// The frames of cluster requests and authentication, in the format of [`GOLDEN`].
 const GOLDEN_CLUSTER: &str = "\
     MemberList \
     337168846f06254b2e79db643559bc2f280000004100000001000000000000000100000000000000\n\
@@ -115,7 +116,7 @@ fn txn_request() -> Request<'static> {
     })
 }
 
-/// In the order of their opcodes; the watch is request 6.
+/// One request of each kind, in opcode order. The watch gets request ID 6.
 fn requests() -> Vec<Request<'static>> {
     vec![
         Request::Range(RangeRequest {
@@ -162,7 +163,7 @@ fn requests() -> Vec<Request<'static>> {
     ]
 }
 
-/// On a connection of their own.
+/// One cluster request of each kind. They are sent on a separate connection.
 fn cluster_requests() -> Vec<ClusterRequest<'static>> {
     let peer_urls = vec!["http://a:2380", "http://b:2380"];
     vec![

@@ -1,7 +1,9 @@
-//! The first message of each side: who speaks which versions and within which bounds.
+//! The handshake of the binary protocol. Each side sends one hello with its protocol versions,
+//! features and limits.
 //!
-//! Invariant: the bytes before `version_max` in the client's hello, and the frame around it, never
-//! change: an old server must be able to tell a new client that it is too new.
+//! Invariants:
+//! - The frame header and the client hello's fields up to `version_max` never change, so an old
+//!   server can always report that a client is too new.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -10,36 +12,36 @@ use super::error::Malformed;
 use super::limits;
 use super::reader::{Reader, check_reserved, push_text};
 
-/// First eight bytes of both hellos, little-endian: `corestne`.
+/// The first eight bytes of both hellos: `corestne`.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"corestne");
 
-/// Oldest version of the protocol that this code speaks.
+/// The oldest protocol version that this crate supports.
 pub const VERSION_MIN: u16 = 1;
 
-/// Newest version of the protocol that this code speaks.
+/// The newest protocol version that this crate supports.
 pub const VERSION_MAX: u16 = 1;
 
 /// Feature: the client follows [`Reconnect`](super::Opcode::Reconnect) hints.
 pub const FEATURE_RECONNECT: u64 = 1;
 
-/// Feature: the server takes a [`VersionRequest`](super::VersionRequest).
+/// Feature: the server accepts a [`VersionRequest`](super::VersionRequest).
 pub const FEATURE_VERSIONS: u64 = 2;
 
-/// All features that this code knows.
+/// All features that this crate supports.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS;
 
-/// What a client says first.
+/// The client's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientHello<'a> {
-    /// Oldest version it speaks.
+    /// The oldest protocol version that the client supports.
     pub version_min: u16,
-    /// Newest version it speaks.
+    /// The newest protocol version that the client supports.
     pub version_max: u16,
-    /// Its features; unknown bits are ignored.
+    /// The client's feature bits. The server ignores unknown ones.
     pub features: u64,
-    /// Largest frame it takes, in bytes.
+    /// The largest frame that the client accepts.
     pub frame_size_bytes_max: u32,
-    /// Name and version of the client, for logs.
+    /// The client's name and version, for logs.
     pub client: &'a str,
 }
 
@@ -55,16 +57,16 @@ impl Default for ClientHello<'_> {
     }
 }
 
-/// Bounds that a server holds its clients to.
+/// The limits that a server imposes on each connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// Largest request, in bytes (etcd's max-request-bytes).
+    /// The maximum size of a request (`--max-request-bytes`).
     pub request_size_bytes_max: u32,
-    /// Most operations in each list of a transaction.
+    /// The maximum number of entries in each list of a transaction.
     pub txn_ops_max: u32,
-    /// Requests that may wait for their answer on one connection.
+    /// The maximum number of requests that may be waiting for a response.
     pub requests_in_flight_max: u32,
-    /// Watches on one connection.
+    /// The maximum number of watches.
     pub watches_max: u32,
 }
 
@@ -80,36 +82,36 @@ impl Default for ServerLimits {
 }
 
 impl ServerLimits {
-    /// Largest frame the server takes: the largest request and what surrounds it.
+    /// The largest frame that the server accepts: the largest request plus framing overhead.
     pub fn frame_size_bytes_max(&self) -> usize {
         let size = self.request_size_bytes_max as usize + limits::FRAME_SLACK_BYTES;
         size.min(limits::FRAME_SIZE_BYTES_MAX)
     }
 }
 
-/// Who answers on a connection.
+/// Identifies the server at the other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerIdentity {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// The answering member's id: that of every header on the connection.
+    /// The ID of the member that sends all responses on this connection.
     pub member_id: u64,
     /// The server's version.
     pub server_version: String,
 }
 
-/// What a server answers.
+/// The server's first message on a connection, with its identity and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerHello {
-    /// The version chosen: the newest that both speak.
+    /// The protocol version in use: the newest that both sides support.
     pub version: u16,
-    /// The features that both know.
+    /// The feature bits that both sides support.
     pub features: u64,
-    /// Largest frame the server takes, in bytes.
+    /// The largest frame that the server accepts.
     pub frame_size_bytes_max: u32,
-    /// Who it is.
+    /// The cluster and member that the connection leads to.
     pub identity: ServerIdentity,
-    /// What it allows.
+    /// The limits that apply to the connection.
     pub limits: ServerLimits,
 }
 
@@ -157,7 +159,7 @@ impl<'a> ClientHello<'a> {
         push_text(output, self.client);
     }
 
-    /// A client newer than this code may say more behind what is known here; that is skipped.
+    /// Decodes a hello. Trailing bytes are ignored, because a newer client may append fields.
     pub(super) fn decode(body: &'a [u8]) -> Result<ClientHello<'a>, Malformed> {
         let mut reader = Reader::new(body);
         let fields: &ClientHelloFields = reader.fixed()?;
@@ -181,7 +183,7 @@ impl<'a> ClientHello<'a> {
         Ok(hello)
     }
 
-    /// The newest version that both sides speak.
+    /// The newest protocol version that both sides support, if there is one.
     pub(super) fn negotiate_version(&self) -> Option<u16> {
         let newest = self.version_max.min(VERSION_MAX);
         (self.version_min.max(VERSION_MIN) <= newest).then_some(newest)

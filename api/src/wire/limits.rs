@@ -1,53 +1,61 @@
-//! Bounds of the binary protocol, and how they relate. Both sides state theirs in hello; these are
-//! the defaults and what a peer may at most ask for.
+//! Size and count limits of the binary protocol.
+//!
+//! Each side announces its own limits in its hello. The constants here are the defaults and the
+//! bounds on what a peer may announce.
 
-/// Size of the header of every frame, in bytes.
+/// The size of every frame header.
 pub const FRAME_HEADER_SIZE_BYTES: usize = 32;
 
-/// What a frame may hold above the largest request: header, fixed fields, a transaction's lists.
+/// How far a frame may exceed the largest request, to allow for the header, fixed fields and a
+/// transaction's lists.
 pub const FRAME_SLACK_BYTES: usize = 512 * 1024;
 
-/// Smallest frame bound that a client may ask for: an error with its text must always fit.
+/// The smallest frame limit that a peer may announce. An error with its message must always fit.
 pub const FRAME_SIZE_BYTES_MIN: usize = 64 * 1024;
 
-/// Largest frame bound that either side accepts.
+/// The largest frame limit that either side accepts.
 pub const FRAME_SIZE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Largest frame before both sides know each other.
+/// The largest frame before the handshake has completed.
 pub const HELLO_SIZE_BYTES_MAX: usize = 1024;
 
-/// Answers and events are cut into frames of at most this size, so that a big one does not hold up
-/// the small ones behind it for long.
+/// Responses and events are split into frames of at most this size, so that a large one does not
+/// delay small ones for long.
 pub const CHUNK_SIZE_BYTES: usize = 256 * 1024;
 
-/// Largest request, as etcd's default.
+/// The default limit on the size of a request. It equals etcd's.
 pub const REQUEST_SIZE_BYTES_MAX: usize = 1_572_864;
 
-/// Output that may pend before a session stops taking requests.
+/// A session stops processing requests while this much output is unsent.
 pub const OUTPUT_PENDING_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Input that may wait behind an unfinished frame or a busy shard; beyond it the connection ends.
+/// How much unprocessed input a session buffers beyond one maximum frame. More closes the
+/// connection.
 pub const INPUT_PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Requests of one connection that may wait for their answer; more wait in the socket.
+/// The number of requests per connection that may be waiting for a response. Further requests stay
+/// in the socket.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 
-/// Watches on one connection; one more is refused with RESOURCE_EXHAUSTED.
+/// The number of watches per connection. Further watches fail with RESOURCE_EXHAUSTED.
 pub const WATCHES_MAX: usize = 65_536;
 
-/// Credit of one watch; a client that grants more has its grant cut to this.
+/// The most credit that one watch can hold. Larger grants are clamped.
 pub const WATCH_CREDIT_BYTES_MAX: i64 = 64 * 1024 * 1024;
 
-/// How deep transactions may nest: etcd's rule gives each level at least one operation less.
+/// The maximum nesting depth of transactions. etcd lowers the operation limit by at least one per
+/// level, so its default limit allows no more.
 pub const TXN_DEPTH_MAX: usize = 128;
 
-/// Longest text in an error, a hint or a version, in bytes; a longer one is cut.
+/// The maximum size of a string such as an error message, an endpoint or a version. Longer strings
+/// are truncated.
 pub const TEXT_SIZE_BYTES_MAX: usize = 4096;
 
-/// URLs of one member in a request or an answer; more are refused, and not shown.
+/// The maximum number of URLs in one of a member's lists. A request with more is refused, and a
+/// response omits the excess.
 pub const MEMBER_URLS_MAX: usize = 64;
 
-/// Largest answer that a client puts together from its chunks.
+/// The largest response that a client reassembles from frames.
 pub const RESPONSE_SIZE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 const _: () = {

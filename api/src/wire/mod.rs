@@ -1,13 +1,17 @@
-//! The binary client protocol: many small frames, pipelined, answered out of order.
+//! The binary client protocol: pipelined requests with out-of-order responses. This module encodes
+//! and decodes it and does no I/O.
 //!
-//! One frame is one message: a fixed 32-byte header and a body (`frame`). A client opens with
-//! hello (`hello`), then sends requests (`request`) under strictly increasing request ids; the
-//! server answers each once (`reply`), in any order, and a watch sends events under the id of the
-//! request that opened it for as long as it has credit (`watch`). `session` is the server's side
-//! of a connection, `client` the client's; both are bytes in, bytes out.
+//! Each message travels in a frame with a 32-byte header (`frame`). A client starts with a
+//! handshake (`hello`) and then sends requests with strictly increasing IDs (`request`). The server
+//! responds to each request once, in any order (`response`). A watch sends events under the ID of
+//! the request that created it for as long as it has credit (`watch`).
 //!
-//! The byte tables are in docs/format/wire.md. Invariant: a walk over received requests allocates
-//! nothing, except the three lists of a transaction.
+//! [`WireSession`] is the server side of a connection and [`ClientSession`] is the client side.
+//!
+//! Invariants:
+//! - Decoding a request allocates only for lists: the three lists of a transaction, and peer URLs.
+//!
+//! Source: docs/format/wire.md.
 
 mod client;
 mod cluster;

@@ -1,10 +1,10 @@
-//! The numbers of the messages. A reply has its request's number with bit 7 set.
+//! The opcodes of the binary protocol. A response has its request's opcode with bit 7 set.
 
 use super::error::Malformed;
 
 macro_rules! opcodes {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// What a frame means.
+        /// The kind of message that a frame carries.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Opcode {
@@ -12,7 +12,7 @@ macro_rules! opcodes {
         }
 
         impl Opcode {
-            /// Every opcode there is.
+            /// Every opcode.
             pub const ALL: &'static [Opcode] = &[$(Opcode::$name,)*];
         }
     };
@@ -21,9 +21,9 @@ macro_rules! opcodes {
 opcodes! {
     /// Client: opens the connection.
     Hello = 0x01,
-    /// Client: is anybody there; answered by the session itself.
+    /// Client: checks that the server is alive. The session itself responds.
     Ping = 0x02,
-    /// Client: says who calls on this connection.
+    /// Client: authenticates the connection as a user.
     Authenticate = 0x03,
     /// Client: reads a range of keys.
     Range = 0x10,
@@ -31,17 +31,17 @@ opcodes! {
     Put = 0x11,
     /// Client: deletes a range of keys.
     DeleteRange = 0x12,
-    /// Client: a transaction.
+    /// Client: runs a transaction.
     Txn = 0x13,
-    /// Client: drops old revisions.
+    /// Client: discards old revisions.
     Compact = 0x14,
-    /// Client: opens a watch; its request id is the watch's id from then on.
+    /// Client: creates a watch. The request's ID becomes the watch's ID.
     WatchCreate = 0x20,
-    /// Client: ends a watch.
+    /// Client: cancels a watch.
     WatchCancel = 0x21,
-    /// Client: asks a watch for a progress notice.
+    /// Client: requests a progress notification for a watch.
     WatchProgress = 0x22,
-    /// Client: lets a watch send so many bytes more.
+    /// Client: allows a watch to send more bytes.
     WatchCredit = 0x23,
     /// Client: grants a lease.
     LeaseGrant = 0x30,
@@ -49,11 +49,11 @@ opcodes! {
     LeaseRevoke = 0x31,
     /// Client: renews a lease.
     LeaseKeepAlive = 0x32,
-    /// Client: asks for a lease's remaining time.
+    /// Client: requests a lease's remaining time.
     LeaseTimeToLive = 0x33,
     /// Client: lists the leases.
     Leases = 0x34,
-    /// Client: asks the member for its state.
+    /// Client: requests the member's status.
     Status = 0x40,
     /// Client: lists the members of the cluster.
     MemberList = 0x41,
@@ -61,51 +61,51 @@ opcodes! {
     MemberAdd = 0x42,
     /// Client: removes a member.
     MemberRemove = 0x43,
-    /// Client: gives a member other peer URLs.
+    /// Client: replaces a member's peer URLs.
     MemberUpdate = 0x44,
-    /// Client: makes a learner a voter.
+    /// Client: promotes a learner to a voter.
     MemberPromote = 0x45,
-    /// Client: hands leadership to a member.
+    /// Client: transfers leadership.
     MoveLeader = 0x46,
-    /// Client: asks the member for its release and the cluster version.
+    /// Client: requests the member's release and the cluster version.
     Versions = 0x47,
     /// Client: switches the cluster to the highest version that all members support.
     ClusterUpgrade = 0x48,
-    /// Server: answers hello.
+    /// Server: the response to `Hello`.
     HelloReply = 0x81,
-    /// Server: answers a ping.
+    /// Server: the response to `Ping`.
     PingReply = 0x82,
-    /// Server: it is known who calls.
+    /// Server: the connection is authenticated.
     AuthenticateReply = 0x83,
-    /// Server: answers a range.
+    /// Server: the response to `Range`.
     RangeReply = 0x90,
-    /// Server: answers a put.
+    /// Server: the response to `Put`.
     PutReply = 0x91,
-    /// Server: answers a deletion.
+    /// Server: the response to `DeleteRange`.
     DeleteRangeReply = 0x92,
-    /// Server: answers a transaction.
+    /// Server: the response to `Txn`.
     TxnReply = 0x93,
-    /// Server: answers a compaction.
+    /// Server: the response to `Compact`.
     CompactReply = 0x94,
-    /// Server: a watch is open.
+    /// Server: a watch was created.
     WatchCreated = 0xa0,
-    /// Server: a watch is over.
+    /// Server: a watch has ended.
     WatchCanceled = 0xa1,
     /// Server: a watch has delivered everything up to a revision.
     WatchProgressed = 0xa2,
     /// Server: events of a watch.
     WatchEvents = 0xa4,
-    /// Server: answers a grant.
+    /// Server: the response to `LeaseGrant`.
     LeaseGrantReply = 0xb0,
-    /// Server: answers a revocation.
+    /// Server: the response to `LeaseRevoke`.
     LeaseRevokeReply = 0xb1,
-    /// Server: answers a renewal.
+    /// Server: the response to `LeaseKeepAlive`.
     LeaseKeepAliveReply = 0xb2,
-    /// Server: answers a question for the remaining time.
+    /// Server: the response to `LeaseTimeToLive`.
     LeaseTimeToLiveReply = 0xb3,
-    /// Server: lists the leases.
+    /// Server: the IDs of all leases.
     LeasesReply = 0xb4,
-    /// Server: the member's state.
+    /// Server: the member's status.
     StatusReply = 0xc0,
     /// Server: the members of the cluster.
     MemberListReply = 0xc1,
@@ -113,25 +113,25 @@ opcodes! {
     MemberAddReply = 0xc2,
     /// Server: a member was removed.
     MemberRemoveReply = 0xc3,
-    /// Server: a member has other peer URLs.
+    /// Server: a member's peer URLs were replaced.
     MemberUpdateReply = 0xc4,
-    /// Server: a learner became a voter.
+    /// Server: a learner was promoted.
     MemberPromoteReply = 0xc5,
-    /// Server: leadership was handed over.
+    /// Server: leadership was transferred.
     MoveLeaderReply = 0xc6,
     /// Server: the member's versions.
     VersionsReply = 0xc7,
     /// Server: the member's versions after the switch.
     ClusterUpgradeReply = 0xc8,
-    /// Server: a request failed (its id), or the connection does (id 0).
+    /// Server: the request with this ID failed, or the connection failed if the ID is 0.
     Error = 0xf0,
-    /// Server: please open a new connection and move there; this one goes on meanwhile.
+    /// Server: asks the client to move to a new connection. This one keeps working meanwhile.
     Reconnect = 0xf1,
-    /// Server: no request above the id given will be executed on this connection.
+    /// Server: no request above the given ID will be executed on this connection.
     GoAway = 0xf2,
 }
 
-/// By their numbers: each frame is looked up here.
+/// A lookup table from number to opcode. It is used for every frame.
 static BY_NUMBER: [Option<Opcode>; NUMBERS] = {
     let mut by_number = [None; NUMBERS];
     let mut at = 0;
@@ -142,7 +142,7 @@ static BY_NUMBER: [Option<Opcode>; NUMBERS] = {
     by_number
 };
 
-/// Of a byte.
+/// The number of values of a byte.
 const NUMBERS: usize = 1 << 8;
 
 impl TryFrom<u8> for Opcode {
@@ -155,13 +155,13 @@ impl TryFrom<u8> for Opcode {
 }
 
 impl Opcode {
-    /// Whether it opens a request: the frame's id is a new one and gets exactly one answer.
+    /// Whether this opcode starts a request, which has a new ID and gets exactly one response.
     pub fn opens_request(self) -> bool {
         !matches!(self, Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit)
             && (self as u8) & SERVER_BIT == 0
     }
 
-    /// Whether it is the answer to a request of its own opcode without bit 7.
+    /// Whether this opcode is the response to a request.
     pub fn is_reply(self) -> bool {
         let request = Opcode::try_from(self as u8 & !SERVER_BIT);
         (self as u8) & SERVER_BIT != 0 && request.is_ok_and(Opcode::opens_request)

@@ -1,9 +1,10 @@
-//! The server's mouth on one connection: answers, events and notices become frames in one output
-//! buffer, and the accounts that bound them are kept here.
+//! The server's output on one binary-protocol connection. It encodes responses, watch events and
+//! notifications into one buffer, and tracks requests in flight and watch credit for flow control.
 //!
-//! Invariants: every request is answered exactly once (`in_flight` counts those that are not yet);
-//! a watch's credit falls by what it sends and may be overdrawn by one message only, else an event
-//! larger than the window could never be sent.
+//! Invariants:
+//! - Every request gets exactly one response. `in_flight` counts those that are still waiting.
+//! - Sending events reduces a watch's credit. One message may overdraw it, because otherwise an
+//!   event larger than the window could never be sent.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +17,22 @@ use super::watch::{WatchCanceled, encode_events};
 use crate::status::{Status, from_reject};
 use crate::{EventList, Response};
 
-/// What became of events handed to a watch.
+/// The result of [`Outbox::watch_events`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Delivery {
-    /// They are in the output; so much credit is left, below 1 nothing more can be sent.
+    /// The events were queued.
     Sent {
-        /// Bytes; may be negative.
+        /// The remaining credit. At 0 or less, no more events can be sent.
         credit_bytes: i64,
     },
-    /// Nothing was sent: the watch has no credit, or there is no such watch any more.
+    /// Nothing was sent, because the watch has no credit or no longer exists.
     NoCredit,
-    /// Nothing was sent: too much output pends on the connection.
+    /// Nothing was sent, because the connection has too much unsent output.
     Congested,
 }
 
-/// See the file's head.
+/// The output buffer and flow-control state of one connection.
 #[derive(Debug)]
 pub struct Outbox {
     output: Vec<u8>,
@@ -42,7 +43,7 @@ pub struct Outbox {
     watches_max: usize,
     request_id_last: u64,
     features: u64,
-    /// Whether GOAWAY was sent; requests above `request_id_last` are not taken any more.
+    /// Whether `GoAway` was sent. Requests above `request_id_last` are then dropped.
     going_away: bool,
     closed: bool,
 }
@@ -76,15 +77,15 @@ impl Outbox {
         }
     }
 
-    /// Answers a request.
+    /// Sends the response to a request.
     pub fn respond(&mut self, request_id: u64, raft_term: u64, reply: WireResponse<'_>) {
         self.finish_request(request_id);
         assert!(reply.opcode().is_reply());
         self.send(reply.opcode(), request_id, |output| reply.encode(raft_term, output));
     }
 
-    /// Answers a put that did not ask for what was there before, as [`Outbox::reply`] would. Most answers
-    /// are these: they do not pass through all that an answer can be.
+    /// A fast path of [`Outbox::respond`] for the most common response: a put without a previous
+    /// key-value.
     pub fn respond_to_put(&mut self, request_id: u64, header: WireResponseHeader) {
         self.finish_request(request_id);
         if !self.closed {
@@ -93,7 +94,7 @@ impl Outbox {
         }
     }
 
-    /// Answers a request with the answer of an applied command, or with the refusal in it.
+    /// Sends the result of an applied command, or an error if the command was rejected.
     pub fn respond_with_applied(&mut self, request_id: u64, raft_term: u64, response: &Response) {
         match response {
             Response::Rejected { reject, .. } => self.error(request_id, &from_reject(*reject)),
@@ -105,7 +106,7 @@ impl Outbox {
         }
     }
 
-    /// Fails a request, or ends a watch that is open with an error: it is gone then.
+    /// Fails a request, or ends an open watch with an error.
     pub fn error(&mut self, request_id: u64, status: &Status) {
         let watch = self.watches.remove(&request_id);
         if watch.is_none_or(|watch| watch.state == WatchState::Requested) {
@@ -114,7 +115,7 @@ impl Outbox {
         self.push_error(request_id, status);
     }
 
-    /// Answers a watch's creation: it is open. `header.revision` is the store's revision now.
+    /// Confirms that a watch was created. `header.revision` is the store's current revision.
     pub fn watch_created(&mut self, watch_id: u64, header: WireResponseHeader) {
         self.finish_request(watch_id);
         let watch = self.watches.get_mut(&watch_id).expect("an unanswered watch is in the table");
@@ -123,7 +124,8 @@ impl Outbox {
         self.send(Opcode::WatchCreated, watch_id, |output| header.encode(output));
     }
 
-    /// Sends events to a watch, all of them or none. Those of one revision must come together.
+    /// Sends all of `events` to a watch, or none. The events of one revision must be passed in one
+    /// call.
     pub fn watch_events(
         &mut self,
         watch_id: u64,
@@ -147,8 +149,8 @@ impl Outbox {
         Delivery::Sent { credit_bytes }
     }
 
-    /// Tells a watch that everything up to `header.revision` was delivered before this. Costs no
-    /// credit: it bounds itself, since the client asks for it or time passes between two.
+    /// Notifies a watch that all events up to `header.revision` have been delivered. This costs no
+    /// credit, because notifications are sent only on request or at intervals.
     pub fn watch_progress(&mut self, watch_id: u64, header: WireResponseHeader) {
         if !self.watches.contains_key(&watch_id) {
             return;
@@ -156,8 +158,8 @@ impl Outbox {
         self.send(Opcode::WatchProgressed, watch_id, |output| header.encode(output));
     }
 
-    /// Ends a watch: by the client's wish (no reason), by compaction, or because it cannot be
-    /// created (etcd's text). Does nothing if there is no such watch.
+    /// Ends a watch because the client canceled it, compaction overtook it, or it could not be
+    /// created. Does nothing if the watch does not exist.
     pub fn watch_canceled(
         &mut self,
         watch_id: u64,
@@ -173,18 +175,18 @@ impl Outbox {
         self.send(Opcode::WatchCanceled, watch_id, |output| canceled.encode(header, output));
     }
 
-    /// Credit of a watch in bytes, or `None` if it is over.
+    /// The credit of a watch, or `None` if the watch has ended.
     pub fn watch_credit_bytes(&self, watch_id: u64) -> Option<i64> {
         self.watches.get(&watch_id).map(|watch| watch.credit_bytes)
     }
 
-    /// The ids of all watches, in order: to end them when the connection does.
+    /// The IDs of all watches in ascending order, for ending them when the connection closes.
     pub fn watch_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.watches.keys().copied()
     }
 
-    /// Asks the client to move to a new connection, to `endpoint` or, if that is empty, to where
-    /// it connected before. A client that does not know hints is left alone.
+    /// Asks the client to reconnect to `endpoint`, or to its current endpoint if that is empty.
+    /// Does nothing if the client does not support this.
     pub fn reconnect(&mut self, endpoint: &str) {
         if self.features & super::hello::FEATURE_RECONNECT == 0 {
             return;
@@ -192,8 +194,8 @@ impl Outbox {
         self.send(Opcode::Reconnect, 0, |output| push_text(output, endpoint));
     }
 
-    /// Announces the end: what came so far is answered, requests from now on are dropped, and the
-    /// client knows that these were not executed. The connection may be closed once
+    /// Starts a graceful shutdown. Requests received so far still get responses. Later ones are
+    /// dropped, and the client knows that they were not executed. The connection may be closed once
     /// [`Outbox::is_idle`].
     pub fn go_away(&mut self, status: &Status) {
         if self.going_away {
@@ -208,30 +210,31 @@ impl Outbox {
         });
     }
 
-    /// Whether no request waits for its answer and no watch is open.
+    /// Whether no request is in flight and no watch is open.
     pub fn is_idle(&self) -> bool {
         self.in_flight == 0 && self.watches.is_empty()
     }
 
-    /// Requests without an answer so far.
+    /// The number of requests that are waiting for a response.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Whether no request may be taken now: too many wait for their answer or too much output
-    /// waits for the socket. Output that was not taken counts, so take only what the socket has
-    /// room for.
+    /// Whether the session must stop processing requests, because too many are in flight or too
+    /// much output is unsent. Only output that has not been taken counts, so take it only when the
+    /// socket can accept it.
     pub fn congested(&self) -> bool {
         self.in_flight_max <= self.in_flight
             || limits::OUTPUT_PENDING_BYTES_MAX <= self.output.len()
     }
 
-    /// What is to be sent.
+    /// The bytes that are waiting to be sent.
     pub fn output(&self) -> &[u8] {
         &self.output
     }
 
-    /// Takes what is to be sent and leaves `empty` in its place, whose memory is used again.
+    /// Takes the bytes that are waiting to be sent. `empty` becomes the new buffer, so its
+    /// allocation is reused.
     #[must_use]
     pub fn take_output(&mut self, empty: Vec<u8>) -> Vec<u8> {
         assert!(empty.is_empty());
@@ -272,7 +275,7 @@ impl Outbox {
         self.going_away
     }
 
-    /// Counts a request in.
+    /// Records that a request is in flight.
     pub(super) fn begin_request(&mut self, request_id: u64) {
         assert!(self.request_id_last < request_id);
         assert!(!self.going_away);
@@ -280,7 +283,7 @@ impl Outbox {
         self.in_flight += 1;
     }
 
-    /// Enters a watch; false if there are too many.
+    /// Registers a watch. Returns false if the connection has too many.
     pub(super) fn maybe_open_watch(&mut self, watch_id: u64, credit_bytes: i64) -> bool {
         if self.watches_max <= self.watches.len() {
             return false;
@@ -291,7 +294,7 @@ impl Outbox {
         true
     }
 
-    /// Adds credit to a watch; what it has now, or `None` if it is over.
+    /// Adds credit to a watch and returns the new total, or `None` if the watch has ended.
     pub(super) fn add_credit(&mut self, watch_id: u64, credit_bytes: i64) -> Option<i64> {
         assert!(0 <= credit_bytes);
         let watch = self.watches.get_mut(&watch_id)?;
@@ -300,7 +303,7 @@ impl Outbox {
         Some(watch.credit_bytes)
     }
 
-    /// The last word on the connection; what is still answered afterwards is not sent.
+    /// Sends a connection-level error. All later responses are discarded.
     pub(super) fn close(&mut self, status: &Status) {
         self.push_error(0, status);
         self.closed = true;
@@ -323,11 +326,12 @@ impl Outbox {
     }
 }
 
-/// Room for the frame of a short answer: most are, and their buffer grows once only.
+/// Capacity reserved before a response is encoded. Most responses fit, so the buffer grows at most
+/// once for them.
 const MESSAGE_SIZE_BYTES_EXPECTED: usize = 128;
 
-/// What a message of events costs: their packed bytes. Both sides reckon with it, frames and
-/// headers are free.
+/// The credit that a message of events uses: the size of the packed events, without framing. Client
+/// and server both use this function.
 pub fn events_cost_bytes(events: &EventList) -> i64 {
     i64::try_from(events.size_bytes()).expect("memory is smaller than 2^63 bytes")
 }

@@ -1,4 +1,5 @@
-//! A walk over a message's body: each step takes what it names or says that it is not there.
+//! A bounds-checked cursor for decoding message bodies, and small helpers for strings, flags and
+//! reserved bytes.
 
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
@@ -6,7 +7,7 @@ use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
 use super::error::Malformed;
 use super::limits::TEXT_SIZE_BYTES_MAX;
 
-/// What is left of a body.
+/// The unread part of a message body.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -16,7 +17,7 @@ impl<'a> Reader<'a> {
         Reader { rest: body }
     }
 
-    /// The next fixed structure.
+    /// Reads a fixed-size structure.
     pub(super) fn fixed<T>(&mut self) -> Result<&'a T, Malformed>
     where
         T: FromBytes + KnownLayout + Immutable + Unaligned,
@@ -27,7 +28,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// The next `size_bytes` bytes.
+    /// Reads `size_bytes` bytes.
     pub(super) fn bytes(&mut self, size_bytes: u64) -> Result<&'a [u8], Malformed> {
         let size = usize::try_from(size_bytes).map_err(|_too_large| Malformed::Truncated)?;
         let taken = self.rest.get(..size).ok_or(Malformed::Truncated)?;
@@ -35,7 +36,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next text: its size as u32, then UTF-8.
+    /// Reads a string: a `u32` length followed by UTF-8.
     pub(super) fn text(&mut self) -> Result<&'a str, Malformed> {
         let size = self.fixed::<U32>()?.get();
         if (TEXT_SIZE_BYTES_MAX as u64) < u64::from(size) {
@@ -44,8 +45,8 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.bytes(u64::from(size))?).map_err(|_| Malformed::Text)
     }
 
-    /// A list's count, if that many items of at least `item_size_bytes_min` bytes can still follow:
-    /// memory is reserved only for what was really sent.
+    /// Checks that `count` items of at least `item_size_bytes_min` bytes each can still follow.
+    /// This keeps a false count from causing a large allocation.
     pub(super) fn check_count(
         &self,
         count: u32,
@@ -59,23 +60,24 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Whether nothing is left.
+    /// Whether the whole body has been read.
     pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// All that is left.
+    /// Returns the unread bytes.
     pub(super) fn rest(self) -> &'a [u8] {
         self.rest
     }
 
-    /// Ends the walk: nothing may be left.
+    /// Checks that the whole body has been read.
     pub(super) fn finish(self) -> Result<(), Malformed> {
         if self.rest.is_empty() { Ok(()) } else { Err(Malformed::Trailing) }
     }
 }
 
-/// Appends a text that [`Reader::text`] takes back, cut to its bound at a character's edge.
+/// Appends a string in the format of [`Reader::text`]. A string over the limit is truncated at a
+/// character boundary.
 pub(super) fn push_text(output: &mut Vec<u8>, text: &str) {
     let mut size = text.len().min(TEXT_SIZE_BYTES_MAX);
     while !text.is_char_boundary(size) {
@@ -86,23 +88,23 @@ pub(super) fn push_text(output: &mut Vec<u8>, text: &str) {
     output.extend_from_slice(&text.as_bytes()[..size]);
 }
 
-/// The size field of a key, value or range end. What does not fit the field fits no frame either:
-/// it is cut here only to be refused when the frame's size is checked.
+/// The length field for a key, value or range end. An oversized length saturates; such a message is
+/// refused later, when the frame's size is checked.
 pub(super) fn size_field(bytes: &[u8]) -> U32 {
     U32::new(u32::try_from(bytes.len()).unwrap_or(u32::MAX))
 }
 
-/// A flag byte of which only the bits of `known` may be set.
+/// Checks that `flags` has no bits outside `known`.
 pub(super) fn check_flags(flags: u8, known: u8) -> Result<u8, Malformed> {
     if flags & !known == 0 { Ok(flags) } else { Err(Malformed::Flags) }
 }
 
-/// Reserved bytes, which must be zero.
+/// Checks that reserved bytes are zero.
 pub(super) fn check_reserved(reserved: &[u8]) -> Result<(), Malformed> {
     if reserved.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(Malformed::Reserved) }
 }
 
-/// `bit` if `condition` holds.
+/// Returns `bit` if `condition` is true, and 0 otherwise.
 pub(super) fn flag(condition: bool, bit: u8) -> u8 {
     if condition { bit } else { 0 }
 }

@@ -1,6 +1,9 @@
-//! Requests on the wire: a fixed part, then the variable bytes whose sizes stand in it. What is
-//! decoded borrows from the received bytes; only a transaction's lists are allocated.
-//! Source: docs/format/wire.md; the fields are etcd's (`crate`).
+//! Binary-protocol encoding of requests: fixed-size fields, followed by the keys and values whose
+//! lengths those fields give.
+//!
+//! A decoded request borrows from the received bytes. Only a transaction's lists are allocated.
+//!
+//! Source: docs/format/wire.md.
 
 use std::fmt;
 
@@ -16,7 +19,7 @@ use crate::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 
-/// A password on its way. It is never printed.
+/// A password. Its `Debug` output hides the text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Password<'a>(pub &'a str);
 
@@ -26,69 +29,69 @@ impl fmt::Debug for Password<'_> {
     }
 }
 
-/// What a client may ask for after hello. Ping and credit are the session's own.
+/// A request about keys, watches, leases, authentication or the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
-    /// Says who calls: what is asked behind the answer is done for this user.
+    /// Authenticates the connection. Requests sent after the response run as this user.
     Authenticate {
-        /// The user.
+        /// The user's name.
         name: &'a str,
-        /// As typed.
+        /// The user's password in plain text.
         password: Password<'a>,
     },
-    /// Reads keys.
+    /// Reads a key or a range of keys.
     Range(RangeRequest<'a>),
     /// Writes a key.
     Put(PutRequest<'a>),
-    /// Deletes keys.
+    /// Deletes a key or a range of keys.
     DeleteRange(DeleteRangeRequest<'a>),
-    /// Guards and branches.
+    /// Runs a transaction.
     Txn(TxnRequest<'a>),
-    /// Drops revisions up to `revision`; `physical` waits until they are gone.
+    /// Discards the history before a revision.
     Compact {
-        /// The revision to compact at.
+        /// The oldest revision that stays readable.
         revision: i64,
-        /// Whether to wait for the removal.
+        /// Whether to respond only after the old versions have been removed.
         physical: bool,
     },
-    /// Opens a watch.
+    /// Creates a watch.
     WatchCreate(WatchCreateRequest<'a>),
-    /// Ends the watch of the same request id.
+    /// Cancels the watch whose ID is this request's ID.
     WatchCancel,
-    /// Asks the watch of the same request id for a progress notice.
+    /// Requests a progress notification for the watch whose ID is this request's ID.
     WatchProgress,
-    /// Grants a lease; id 0 lets the server choose.
+    /// Grants a lease.
     LeaseGrant {
-        /// The id wanted, or 0.
+        /// The ID for the lease, or 0 to let the server choose one.
         id: i64,
-        /// Time to live, in seconds.
+        /// The time to live in seconds.
         ttl_s: i64,
     },
-    /// Revokes a lease.
+    /// Revokes a lease and deletes the keys attached to it.
     LeaseRevoke {
-        /// The lease.
+        /// The ID of the lease.
         id: i64,
     },
     /// Renews a lease.
     LeaseKeepAlive {
-        /// The lease.
+        /// The ID of the lease.
         id: i64,
     },
-    /// Asks for the remaining time of a lease.
+    /// Returns the remaining time of a lease.
     LeaseTimeToLive {
-        /// The lease.
+        /// The ID of the lease.
         id: i64,
         /// Whether to list the attached keys.
         keys: bool,
     },
-    /// Lists the leases.
+    /// Lists the IDs of all leases.
     Leases,
-    /// Asks the member for its state.
+    /// Returns the member's status.
     Status,
 }
 
 impl<'a> Request<'a> {
-    /// The message's number.
+    /// The opcode of the request's frame.
     pub fn opcode(&self) -> Opcode {
         match self {
             Request::Authenticate { .. } => Opcode::Authenticate,
@@ -109,7 +112,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether executing it twice may differ from executing it once. A renewal may be repeated.
+    /// Whether executing the request twice may differ from executing it once. Renewing a lease is
+    /// safe to repeat, so it does not count as a write.
     pub fn is_write(&self) -> bool {
         match self {
             Request::Put(_)
@@ -158,7 +162,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Decodes the body of a client's frame other than hello, ping and credit.
+    /// Decodes the body of a client's frame. The session handles hello, ping and watch credit
+    /// itself.
     pub(super) fn decode(opcode: Opcode, body: &'a [u8]) -> Result<Request<'a>, Malformed> {
         let mut reader = Reader::new(body);
         let request = match opcode {
@@ -245,7 +250,7 @@ pub(super) fn encode_put(put: &PutRequest<'_>, output: &mut Vec<u8>) {
     output.extend_from_slice(put.value);
 }
 
-/// Decodes the body of a put, which nothing may follow.
+/// Decodes a body that holds exactly one put.
 pub(super) fn decode_put_body(body: &[u8]) -> Result<PutRequest<'_>, Malformed> {
     let mut reader = Reader::new(body);
     let put = decode_put(&mut reader)?;

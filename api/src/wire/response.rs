@@ -1,8 +1,10 @@
-//! Answers on the wire: a header with revision and term, then what the opcode says. Cluster and
-//! member stand in hello, once.
+//! Binary-protocol encoding of responses: a header with the revision and Raft term, then a body
+//! that depends on the opcode.
 //!
-//! Key-values go out as they are packed in memory (`crate::KvList`): one copy, no field by
-//! field work. Source: docs/format/wire.md.
+//! The cluster and member IDs are sent only once, in the hello. Key-values are sent in the packed
+//! layout of [`KvList`], so encoding them is a single copy.
+//!
+//! Source: docs/format/wire.md.
 
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -17,54 +19,54 @@ use crate::{
     DeleteRangeResponse, KvList, Member, PutResponse, RangeResponse, Response, TxnResponse,
 };
 
-/// What every answer and every message of a watch begins with.
+/// The start of every response and every watch message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WireResponseHeader {
-    /// The store's revision, by etcd's rules for the request.
+    /// The store's revision, following etcd's rules for this kind of request.
     pub revision: i64,
-    /// Raft term at the answering member.
+    /// The Raft term of the responding member.
     pub raft_term: u64,
 }
 
-/// A lease's remaining time, as etcd tells it.
+/// A lease's remaining time and, optionally, its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTimeToLive {
-    /// The lease asked for.
+    /// The ID of the lease.
     pub id: i64,
-    /// Remaining whole seconds; -1 if there is no such lease.
+    /// The remaining time in whole seconds, or -1 if the lease does not exist.
     pub ttl_s: i64,
-    /// What was granted; 0 if there is no such lease.
+    /// The TTL in seconds with which the lease was granted, or 0 if the lease does not exist.
     pub granted_ttl_s: i64,
-    /// Attached keys, if asked for.
+    /// The keys attached to the lease, if they were requested.
     pub keys: Vec<Vec<u8>>,
 }
 
-/// A member's state, as etcd's status tells it.
+/// The status of one member. The fields match etcd's `StatusResponse`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Version of the server.
+    /// The server's version.
     pub version: String,
-    /// Version of the stored formats; empty before it is decided.
+    /// The version of the storage format. Empty until it has been decided.
     pub storage_version: String,
-    /// Size of the page file, in bytes.
+    /// The size of the page file.
     pub db_size_bytes: i64,
-    /// Of these, in use.
+    /// The part of the page file that is in use.
     pub db_size_in_use_bytes: i64,
-    /// The quota, in bytes; negative when there is none.
+    /// The storage quota. Negative if there is no quota.
     pub db_size_quota_bytes: i64,
-    /// Id of the leader as seen here, 0 if there is none.
+    /// The ID of the leader that this member knows of, or 0 if it knows of none.
     pub leader: u64,
-    /// The commit index.
+    /// The member's Raft commit index.
     pub raft_index: u64,
-    /// The applied index.
+    /// The member's Raft applied index.
     pub raft_applied_index: u64,
     /// Whether the member is a learner.
     pub is_learner: bool,
-    /// No leader, alarms: one text each.
+    /// One message per current problem, such as a missing leader or an active alarm.
     pub errors: Vec<String>,
 }
 
-/// An answer to encode, borrowed from whoever has it.
+/// A response for the server to encode. It borrows its data. The decoded counterpart is [`Answer`].
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs)]
 pub enum WireResponse<'a> {
@@ -90,8 +92,8 @@ pub enum WireResponse<'a> {
 }
 
 impl<'a> WireResponse<'a> {
-    /// The answer to a client in the answer of an applied command. `None` for a refusal, which is
-    /// an error on the wire, and for commands that no client sends here.
+    /// Converts the result of an applied command. Returns `None` for a rejection, which is sent as
+    /// an error, and for results that this protocol sends differently or not at all.
     pub fn from_applied(response: &'a Response) -> Option<WireResponse<'a>> {
         Some(match response {
             Response::Put(put) => WireResponse::Put(put),
@@ -149,7 +151,7 @@ impl<'a> WireResponse<'a> {
             | WireResponse::LeaseTimeToLive { revision, .. }
             | WireResponse::Leases { revision, .. }
             | WireResponse::Status { revision, .. } => *revision,
-            // As in etcd, what is said of the cluster is of no revision.
+            // As in etcd, responses about the cluster have no revision.
             WireResponse::MemberList { .. }
             | WireResponse::MemberAdd { .. }
             | WireResponse::MemberRemove { .. }
@@ -208,7 +210,8 @@ impl WireResponseHeader {
     }
 }
 
-/// The answers a client understands, decoded.
+/// The decoded body of a successful response. Each variant corresponds to the request of the same
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Answer {
@@ -234,10 +237,10 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Decodes a whole answer's body.
+    /// Decodes the complete body of a response.
     ///
     /// # Errors
-    /// [`Malformed`] if the opcode is no answer's or the body is not one of it.
+    /// [`Malformed`] if `opcode` is not that of a response, or the body is not valid for it.
     pub fn decode(opcode: Opcode, body: &[u8]) -> Result<(WireResponseHeader, Answer), Malformed> {
         let mut reader = Reader::new(body);
         let header = WireResponseHeader::decode(&mut reader)?;
@@ -330,7 +333,7 @@ pub(super) fn encode_put(put: &PutResponse, output: &mut Vec<u8>) {
     output.extend_from_slice(put.prev_kv.packed());
 }
 
-/// The body of a put's answer that tells nothing of what was there before: the header, and no bytes of that.
+/// The body of a put response without a previous key-value: the header and a length of 0.
 pub(super) fn plain_put_body(header: WireResponseHeader) -> [u8; 24] {
     let mut body = [0; 24];
     body[..8].copy_from_slice(&header.revision.to_le_bytes());

@@ -1,4 +1,5 @@
-//! Requests and answers of every kind from a seed, for the tests beside.
+//! Generates random requests and responses of every kind from a seed, for the codec and session
+//! tests.
 
 use super::cluster::ClusterRequest;
 use super::request::{Password, Request};
@@ -10,7 +11,7 @@ use crate::{
     RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 
-/// Every key and value is a piece of this.
+/// Every generated key and value is a slice of this array.
 static BYTES: [u8; 4096] = {
     let mut bytes = [0; 4096];
     let mut slot = 0;
@@ -21,7 +22,7 @@ static BYTES: [u8; 4096] = {
     bytes
 };
 
-/// A stream of numbers that depends on the seed alone (splitmix64).
+/// A generator whose output depends only on its seed.
 pub(super) struct Sample(pub(super) u64);
 
 impl Sample {
@@ -41,7 +42,7 @@ impl Sample {
         self.below(2) == 1
     }
 
-    /// Mostly small, sometimes anything.
+    /// Returns a number that is usually small and occasionally arbitrary.
     fn number(&mut self) -> i64 {
         match self.below(4) {
             0 => 0,

@@ -1,9 +1,14 @@
-//! The server's side of one connection: received bytes become requests, answers become bytes.
+//! The server side of one binary-protocol connection, without I/O. It decodes received bytes into
+//! requests and passes them to a [`WireApplication`].
 //!
-//! Invariants: nothing but hello is understood before hello; request ids strictly increase; what
-//! cannot be handled yet waits in a bounded buffer; after the first malformed byte nothing is
-//! handled any more. How the stream was cut into segments changes nothing.
-//! Source: docs/format/wire.md, and its rules for the order of messages.
+//! Invariants:
+//! - The first message must be a hello.
+//! - Request IDs strictly increase.
+//! - Input that cannot be processed yet waits in a bounded buffer.
+//! - Nothing is processed after the first protocol violation.
+//! - The outcome does not depend on how the stream is split into reads.
+//!
+//! Source: docs/format/wire.md.
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
@@ -19,38 +24,41 @@ use super::versions::VersionRequest;
 use super::watch::decode_credit;
 use crate::status::{Code, Status, TOO_MANY_OPS};
 
-/// Whether the session may go on with the next request.
+/// Whether the session may continue with the next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// It may.
+    /// Process the next request.
     Continue,
-    /// The step's budget is spent: the rest waits for [`WireSession::feed`] in a later step.
+    /// The application's budget for this step is used up. The remaining input waits for a later
+    /// [`WireSession::feed`].
     Pause,
 }
 
-/// What became of received bytes.
+/// The result of [`WireSession::feed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum FeedOutcome {
-    /// Every whole frame was handled; give more bytes when there are some.
+    /// Every complete frame was processed. Call `feed` again when more bytes arrive.
     Drained,
-    /// Frames may be left over: the application paused or the connection is congested. Read no
-    /// more from the socket, feed no bytes (`&[]`) in a later step.
+    /// Frames may remain, because the application paused or the connection is congested. Stop
+    /// reading from the socket, and call `feed` with an empty slice in a later step.
     Paused,
-    /// Send the output, then close.
+    /// Send the remaining output, then close the connection.
     Closed,
 }
 
-/// Who executes requests.
+/// Executes the requests that a [`WireSession`] decodes.
 pub trait WireApplication {
-    /// A request came. It is answered once through the outbox, now or later: with a reply or an
-    /// error, and a [`Request::WatchCreate`] with `watch_created` or `watch_canceled`. A
-    /// [`Request::WatchCancel`] or [`Request::WatchProgress`] names an open watch by `request_id`
-    /// and is answered by `watch_canceled` or, when the watch has got there, `watch_progress`.
+    /// Handles a request. The application must respond exactly once through the outbox, now or
+    /// later, with a response or an error.
+    ///
+    /// Respond to [`Request::WatchCreate`] with `watch_created` or `watch_canceled`. For
+    /// [`Request::WatchCancel`] and [`Request::WatchProgress`], `request_id` is the ID of an open
+    /// watch; respond with `watch_canceled`, or with `watch_progress` once the watch has caught up.
     fn on_request(&mut self, outbox: &mut Outbox, request_id: u64, request: Request<'_>) -> Flow;
 
-    /// A request about the cluster came: it is answered once, as those of the store are. Who has
-    /// no cluster to tell of refuses it.
+    /// Handles a request about members or leadership, which also needs exactly one response. The
+    /// default refuses it.
     fn on_cluster_request(
         &mut self,
         outbox: &mut Outbox,
@@ -61,7 +69,7 @@ pub trait WireApplication {
         Flow::Continue
     }
 
-    /// A request about versions came. An application without a cluster refuses it.
+    /// Handles a request about versions. The default refuses it.
     fn on_version_request(
         &mut self,
         outbox: &mut Outbox,
@@ -71,16 +79,16 @@ pub trait WireApplication {
         outbox.error(request_id, &NO_CLUSTER);
     }
 
-    /// A watch may send again: it has `credit_bytes` now, which may still be below 1.
+    /// A watch was granted credit and now has `credit_bytes`, which may still be 0 or less.
     fn on_watch_credit(&mut self, outbox: &mut Outbox, watch_id: u64, credit_bytes: i64);
 }
 
-/// See the file's head.
+/// The server's protocol state for one connection.
 #[derive(Debug)]
 pub struct WireSession {
     state: State,
     outbox: Outbox,
-    /// Bytes from `inbound_start` on wait to become frames; those before it are done.
+    /// Buffered input. The bytes before `inbound_start` have been processed.
     inbound: Vec<u8>,
     inbound_start: usize,
     identity: ServerIdentity,
@@ -101,7 +109,7 @@ impl From<Malformed> for Status {
 }
 
 impl WireSession {
-    /// A connection that was just accepted.
+    /// Creates the session for a newly accepted connection.
     pub fn new(identity: ServerIdentity, limits: ServerLimits) -> WireSession {
         let in_flight_max = limits.requests_in_flight_max as usize;
         WireSession {
@@ -114,17 +122,17 @@ impl WireSession {
         }
     }
 
-    /// Where answers go.
+    /// The outbox through which responses are sent.
     pub fn outbox(&mut self) -> &mut Outbox {
         &mut self.outbox
     }
 
-    /// Bytes of answers that were not taken yet.
+    /// The size of the output that has not been taken yet.
     pub fn unsent_bytes(&self) -> usize {
         self.outbox.output().len()
     }
 
-    /// Whether hello is done and the connection lives.
+    /// Whether the handshake is complete and the session has not been closed.
     pub fn is_open(&self) -> bool {
         self.state == State::Open
     }
@@ -134,18 +142,18 @@ impl WireSession {
         self.state == State::Closed
     }
 
-    /// Whether no more should be read from the socket for now.
+    /// Whether the caller should stop reading from the socket for now.
     pub fn congested(&self) -> bool {
         self.outbox.congested() || limits::FRAME_SLACK_BYTES + self.frame_max() <= self.pending()
     }
 
-    /// Whether bytes wait that an earlier call did not get to (or that are no whole frame yet).
+    /// Whether unprocessed input is buffered, including an incomplete frame.
     pub fn has_pending_input(&self) -> bool {
         0 < self.pending()
     }
 
-    /// Takes received bytes and hands the requests in them, after those that waited, to `app`. All
-    /// of `bytes` is taken; what cannot be handled now is kept.
+    /// Passes the buffered requests, and then those in `bytes`, to `app`. Input that cannot be
+    /// processed now is buffered.
     pub fn feed(&mut self, bytes: &[u8], app: &mut impl WireApplication) -> FeedOutcome {
         if self.state == State::Closed {
             return FeedOutcome::Closed;
@@ -174,7 +182,8 @@ impl WireSession {
         }
     }
 
-    /// Handles frame after frame; how many bytes of `bytes` are done, and why it stopped.
+    /// Processes frames until it has to stop. Returns the number of bytes consumed and the reason
+    /// for stopping.
     fn process_frames(
         &mut self,
         bytes: &[u8],
@@ -261,7 +270,8 @@ impl WireSession {
             return Err(Malformed::RequestId.into());
         }
         if self.outbox.request_id_last() < watch_id {
-            // After GOAWAY the watch may be one that was dropped; before it, it never was.
+            // After `GoAway`, the ID may belong to a request that was dropped. Before it, the ID is
+            // invalid.
             return if self.outbox.is_going_away() {
                 Ok(Flow::Continue)
             } else {
@@ -277,7 +287,7 @@ impl WireSession {
         }
         let request = Request::decode(frame.opcode, frame.body)?;
         if self.outbox.watch_credit_bytes(watch_id).is_none() {
-            // The server's own cancel crossed the client's message.
+            // The server ended the watch while the client's message was in flight.
             return Ok(Flow::Continue);
         }
         Ok(app.on_request(&mut self.outbox, watch_id, request))
@@ -295,7 +305,7 @@ impl WireSession {
         if self.outbox.is_going_away() {
             return Ok(Flow::Continue);
         }
-        // Most requests are these: they do not pass through all others.
+        // Fast path for the most common request.
         if frame.opcode == Opcode::Put {
             let put = decode_put_body(frame.body)?;
             self.outbox.begin_request(request_id);
@@ -348,8 +358,9 @@ impl WireSession {
         FeedOutcome::Closed
     }
 
-    /// Moves what is left to the front once more is done than is left: each byte moves at most
-    /// once on average, however small the budgets of the steps are.
+    /// Moves the unprocessed input to the front of the buffer once at least half of the buffer has
+    /// been processed. Each byte then moves at most once on average, however little each step
+    /// processes.
     fn maybe_compact_inbound(&mut self) {
         assert!(self.inbound_start <= self.inbound.len());
         if self.inbound.len() - self.inbound_start <= self.inbound_start {

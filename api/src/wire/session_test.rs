@@ -1,4 +1,5 @@
-//! The server's session against the client's, without a socket between them.
+//! Tests that connect a server session to a client session in memory: handshake, ordering, flow
+//! control and invalid input.
 
 use proptest::prelude::*;
 
@@ -18,12 +19,12 @@ use super::watch::{WatchCanceled, WatchCreateRequest};
 use crate::status::{COMPACTED, Code, STOPPED};
 use crate::{Event, EventList, EventType, KeyValue, PutResponse, RangeResponse, Reject, Response};
 
-/// Writes down what it is asked, answers what it is told to.
+/// An application that records every request and, if `responds` is set, responds to it.
 #[derive(Default)]
 struct Recorder {
     trace: Vec<String>,
     ids: Vec<u64>,
-    /// Pauses after each so many requests; 0 never does.
+    /// Pauses after every this many requests. 0 never pauses.
     pause_every: usize,
     responds: bool,
 }
@@ -63,7 +64,7 @@ fn server_with(limits: ServerLimits) -> WireSession {
     WireSession::new(identity(), limits)
 }
 
-/// A pair after hello.
+/// A client and a server that have completed the handshake.
 fn pair_with(limits: ServerLimits) -> (ClientSession, WireSession) {
     let mut client = ClientSession::new(&ClientHello::default());
     let mut server = server_with(limits);
@@ -86,7 +87,7 @@ fn pair() -> (ClientSession, WireSession) {
     pair_with(ServerLimits::default())
 }
 
-/// What the client hears of the server's output, in words.
+/// Feeds the server's output to the client and returns the messages in `Debug` format.
 fn received(client: &mut ClientSession, server: &mut WireSession) -> Vec<String> {
     let bytes = server.outbox().take_output(Vec::new());
     let mut messages = Vec::new();
@@ -111,7 +112,7 @@ fn event_of(value: &[u8]) -> EventList {
 
 const NOW: WireResponseHeader = WireResponseHeader { revision: 5, raft_term: 1 };
 
-/// The error of a closed connection, if `output` ends with one.
+/// The message of the connection-level error in `output`, or an empty string.
 fn closing_error(output: &[u8]) -> String {
     let mut rest = output;
     let mut text = String::new();
@@ -480,7 +481,8 @@ fn errors_carry_code_and_text() {
     assert_eq!(heard, [(0, code, Malformed::Opcode.message().to_owned())]);
 }
 
-/// A conversation's bytes: hello, then requests of every kind, credit and cancels.
+/// A client's output: a hello, then random requests mixed with watch credit, progress requests and
+/// cancellations.
 fn conversation(seed: u64, count: usize) -> Vec<u8> {
     let mut sample = Sample(seed);
     let mut client = ClientSession::new(&ClientHello::default());
@@ -503,7 +505,8 @@ fn conversation(seed: u64, count: usize) -> Vec<u8> {
     client.take_output(Vec::new())
 }
 
-/// What a session makes of `bytes` in segments of the sizes that `sample` draws.
+/// Feeds `bytes` to a new session in pieces of random size. Returns the recorded requests, the
+/// output, and whether the session closed.
 fn run(bytes: &[u8], sample: &mut Sample, pause_every: usize) -> (Vec<String>, Vec<u8>, bool) {
     let mut session = server_with(ServerLimits::default());
     let mut app = Recorder { pause_every, responds: true, ..Recorder::default() };

@@ -1,7 +1,9 @@
-//! Transactions on the wire: three counts, then guards and operations one after the other.
+//! Binary-protocol encoding of transactions and their responses. A transaction is three counts
+//! followed by its comparisons and operations.
 //!
-//! Invariants: depth is bounded, and a list's memory is reserved only for items that the body can
-//! still hold.
+//! Invariants:
+//! - The nesting depth is bounded.
+//! - A list is allocated only for as many items as the rest of the body can hold.
 
 use zerocopy::little_endian::{I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -43,7 +45,7 @@ struct CompareFields {
 
 const _: () = assert!(size_of::<CompareFields>() == 24);
 
-/// Stands before each operation and each answer in a transaction.
+/// The prefix of each operation and each operation's response.
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 struct OpFields {
@@ -68,7 +70,8 @@ const KIND_PUT: u8 = 2;
 const KIND_DELETE_RANGE: u8 = 3;
 const KIND_TXN: u8 = 4;
 
-/// A number that etcd does not know either: kept, since etcd has a rule for it.
+/// Encodes an operator or target that etcd does not define. It is preserved because etcd gives it a
+/// meaning.
 const UNKNOWN: u8 = 255;
 
 pub(super) fn encode_request(txn: &TxnRequest<'_>, output: &mut Vec<u8>) {
@@ -228,7 +231,8 @@ fn decode_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, Malformed>
     Ok(Compare { result, target, key, range_end, operand })
 }
 
-/// A transaction's answer without its own revision, which its header or operation carries.
+/// Encodes a transaction's response without its revision, which the enclosing header or operation
+/// carries.
 pub(super) fn encode_response(response: &TxnResponse, output: &mut Vec<u8>) {
     let fields = TxnResponseFields {
         responses_count: count_field(response.responses.len()),
@@ -300,8 +304,8 @@ fn count_field(count: usize) -> U32 {
     U32::new(u32::try_from(count).expect("lists are bounded by the frame"))
 }
 
-/// The smallest operation is a deletion's or a transaction's fixed part.
+/// The size of the smallest operation: an empty deletion or transaction.
 const OP_BODY_SIZE_BYTES_MIN: usize = size_of::<TxnFields>();
 
-/// The smallest answer is a put's, or a transaction's without operations.
+/// The size of the smallest response: that of a put or of an empty transaction.
 const RESPONSE_BODY_SIZE_BYTES_MIN: usize = size_of::<TxnResponseFields>();

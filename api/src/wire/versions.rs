@@ -1,6 +1,9 @@
-//! Requests about a member's release and the cluster version, and their response.
+//! Binary-protocol encoding of the requests that read or upgrade the cluster version, and of their
+//! response.
 //!
-//! A client sends them only to a server that has [`FEATURE_VERSIONS`]. Source: docs/format/wire.md.
+//! A client sends them only to a server that announces [`FEATURE_VERSIONS`].
+//!
+//! Source: docs/format/wire.md.
 
 use zerocopy::little_endian::U16;
 
@@ -11,16 +14,16 @@ use super::opcode::Opcode;
 use super::reader::{Reader, push_text};
 use super::response::WireResponseHeader;
 
-/// A request that is answered with [`Versions`]. It has no body.
+/// A request whose response is [`Versions`]. It has no body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionRequest {
-    /// Asks for them.
+    /// Reads the versions.
     Get,
     /// Switches the cluster to the highest version that the member supports.
     Upgrade,
 }
 
-/// The versions of a member.
+/// A member's release and the cluster versions that it uses and supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Versions {
@@ -33,7 +36,7 @@ pub struct Versions {
 }
 
 impl VersionRequest {
-    /// Decodes a client's frame; `None` if its opcode is another request's.
+    /// Decodes a client's frame. Returns `None` if the opcode is not that of a version request.
     pub(super) fn decode(opcode: Opcode, body: &[u8]) -> Option<Result<VersionRequest, Malformed>> {
         let request = match opcode {
             Opcode::Versions => VersionRequest::Get,
@@ -72,7 +75,7 @@ impl ClientRequest for VersionRequest {
 }
 
 impl Versions {
-    /// Versions from their parts.
+    /// Creates the value from its fields.
     pub fn new(release: &str, cluster_version: u16, cluster_version_max: u16) -> Versions {
         Versions { release: release.to_owned(), cluster_version, cluster_version_max }
     }
@@ -83,10 +86,10 @@ impl Versions {
         push_text(output, &self.release);
     }
 
-    /// Decodes the whole body of a response.
+    /// Decodes the complete body of a response.
     ///
     /// # Errors
-    /// [`Malformed`] if the body is not one.
+    /// [`Malformed`] if the body is invalid.
     pub fn decode(body: &[u8]) -> Result<(WireResponseHeader, Versions), Malformed> {
         let mut reader = Reader::new(body);
         let header = WireResponseHeader::decode(&mut reader)?;

@@ -1,7 +1,10 @@
-//! The messages of a watch. It lives under the id of the request that opened it.
+//! Binary-protocol encoding of watch messages. A watch is identified by the ID of the request that
+//! created it.
 //!
-//! Invariants: created comes before any event; the events of one revision are in one message
-//! (which may be cut into frames); canceled is the last message of an id.
+//! Invariants:
+//! - `WatchCreated` comes before any event.
+//! - The events of one revision are in one message, which may span several frames.
+//! - `WatchCanceled` is the last message for its ID.
 
 use zerocopy::little_endian::{I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -12,36 +15,36 @@ use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_f
 use super::response::WireResponseHeader;
 use crate::{EventList, KvList};
 
-/// Which events a watch leaves out.
+/// Selects which kinds of event a watch reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchFilter {
-    /// None.
+    /// Report puts and deletions.
     #[default]
     All,
-    /// Puts.
+    /// Report only deletions.
     NoPut,
-    /// Deletions.
+    /// Report only puts.
     NoDelete,
-    /// Everything: etcd allows it, the watch only reports progress.
+    /// Report no events. The watch delivers only progress notifications.
     Nothing,
 }
 
-/// Opens a watch on `[key, range_end)`; meanings as in etcd.
+/// A request to watch one key, or the keys in `[key, range_end)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchCreateRequest<'a> {
-    /// First key; empty is from the very first.
+    /// The first key. Empty means the smallest possible key.
     pub key: &'a [u8],
-    /// As in a range.
+    /// The end of the range, as in [`RangeRequest::range_end`](crate::RangeRequest::range_end).
     pub range_end: &'a [u8],
-    /// First revision wanted; 0 is what comes next.
+    /// The first revision to report. 0 means the next revision.
     pub start_revision: i64,
-    /// Bytes that may be sent before more credit comes.
+    /// How many bytes of events the server may send before the client grants more credit.
     pub credit_bytes: i64,
-    /// Whether to tell the revision from time to time while idle.
+    /// Whether to send periodic progress notifications while there are no events.
     pub progress_notify: bool,
-    /// Whether to add the state before each change.
+    /// Whether each event includes the previous key-value.
     pub prev_kv: bool,
-    /// What to leave out.
+    /// Which kinds of event to report.
     pub filter: WatchFilter,
 }
 
@@ -109,7 +112,7 @@ impl<'a> WatchCreateRequest<'a> {
     }
 }
 
-/// A grant of credit: not negative, and cut to the bound.
+/// Checks that a grant of credit is not negative, and clamps it to the limit.
 pub(super) fn check_credit(credit_bytes: i64) -> Result<i64, Malformed> {
     if credit_bytes < 0 {
         return Err(Malformed::Field("credit"));
@@ -125,12 +128,13 @@ pub(super) fn decode_credit(body: &[u8]) -> Result<i64, Malformed> {
     Ok(credit)
 }
 
-/// Why a watch is over.
+/// Why a watch ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchCanceled<'a> {
-    /// Smallest revision that can still be watched, if compaction ended the watch; else 0.
+    /// The oldest revision that can still be watched if compaction ended the watch, and 0
+    /// otherwise.
     pub compact_revision: i64,
-    /// etcd's text; empty for the client's own cancel and for compaction.
+    /// etcd's error message. Empty if the client canceled the watch or compaction ended it.
     pub reason: &'a str,
 }
 
@@ -153,7 +157,8 @@ impl<'a> WatchCanceled<'a> {
     }
 }
 
-/// Events: header, count of kinds as u32, the kinds, then the packed key-values to the end.
+/// Encodes events: the header, the number of events as `u32`, one kind byte per event, then the
+/// packed key-values.
 pub(super) fn encode_events(header: WireResponseHeader, events: &EventList, output: &mut Vec<u8>) {
     let (kinds, kvs) = events.parts();
     header.encode(output);

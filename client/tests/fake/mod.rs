@@ -1,5 +1,7 @@
-//! A server for tests: the real session over real sockets, and a store of a few lines behind it.
-//! Tests hold its answers back, turn their order round, cut its connections.
+//! A fake server for the client's tests: the real protocol session on a loopback socket, backed by
+//! a minimal in-memory store.
+//!
+//! Tests can hold back or reorder its responses and cut its connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,32 +23,32 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 
-/// What tests look at and change.
+/// The server's state, which tests inspect and change.
 #[derive(Default)]
 pub struct ServerState {
-    /// Every put: its revision is its place, from 2.
+    /// Every put in order. The first has revision 2.
     pub history: Vec<(Vec<u8>, Vec<u8>)>,
     pub compact_revision: i64,
-    /// Requests are taken but not answered.
+    /// Requests are executed, but their responses are held back.
     pub hold: bool,
-    /// The answers of one segment leave in reverse.
+    /// Each batch of responses is sent in reverse order.
     pub reverse: bool,
-    /// Bytes to send instead of the next answers, once.
+    /// Bytes to send once, ahead of the next responses.
     pub garbage: Option<Vec<u8>>,
-    /// Connections are cut at their next event when this is not the number they began with.
+    /// Incrementing this closes all existing connections.
     pub cuts: u64,
-    /// Said to every connection, once each.
+    /// An endpoint that each connection is asked to move to, once.
     pub hint: Option<String>,
     pub going_away: bool,
-    /// The members of its cluster.
+    /// The members of the cluster.
     pub members: Vec<Member>,
-    /// Each lease's time to live; a renewal of any other answers 0.
+    /// The TTL of each lease. Renewing any other lease returns 0.
     pub leases: BTreeMap<i64, i64>,
-    /// Callers have to give it, whatever their names.
+    /// If set, authentication is enabled and every user has this password.
     pub password: Option<String>,
-    /// How often one was given.
+    /// The number of authentication attempts.
     pub logins: usize,
-    /// Most requests that came in one segment.
+    /// The most requests that arrived in one read.
     pub batch_max: usize,
     pub connections: usize,
     pub requests: usize,
@@ -58,7 +60,7 @@ pub struct FakeServer {
     pub address: String,
     state: Arc<Mutex<ServerState>>,
     changed: watch::Sender<u64>,
-    /// A connection did something.
+    /// Signalled whenever a connection has processed something.
     activity: Arc<Notify>,
 }
 
@@ -81,7 +83,7 @@ impl FakeServer {
         server
     }
 
-    /// Changes the world, then lets every connection look at it.
+    /// Changes the state, then wakes every connection.
     pub fn change<T>(&self, change: impl FnOnce(&mut ServerState) -> T) -> T {
         let result = change(&mut self.state.lock().unwrap());
         self.changed.send_modify(|version| *version += 1);
@@ -92,7 +94,7 @@ impl FakeServer {
         see(&self.state.lock().unwrap())
     }
 
-    /// Waits until the world is so.
+    /// Waits until the state satisfies a condition.
     pub async fn until(&self, mut so: impl FnMut(&ServerState) -> bool) {
         loop {
             let mut moved = std::pin::pin!(self.activity.notified());
@@ -146,7 +148,7 @@ enum PendingResponse {
 
 struct App {
     state: Arc<Mutex<ServerState>>,
-    /// What was given on this connection.
+    /// The password with which this connection authenticated.
     password: Option<String>,
     watches: BTreeMap<u64, Watched>,
     responses: Vec<(u64, PendingResponse)>,
@@ -392,7 +394,7 @@ impl App {
         }
     }
 
-    /// Sends each watch what it has not seen, one revision a message, while it has credit.
+    /// Sends each watch its pending events, one revision per message, while it has credit.
     fn send_events(&mut self, outbox: &mut Outbox) {
         let mut world = self.state.lock().unwrap();
         let revision = world.revision();

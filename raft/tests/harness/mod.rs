@@ -1,10 +1,11 @@
-//! A whole group in memory: replicas with disks that lose what is not synced, and a network that
-//! delivers, drops, repeats, reorders and cuts.
+//! An in-memory Raft group for tests. Its disks lose unsynced writes in a crash, and its network
+//! can drop, duplicate and reorder messages.
 //!
-//! Invariants checked at every step: at most one leader a term (election safety), one entry an
-//! index among everything applied (state-machine safety), a new leader holds everything that was
-//! applied anywhere (leader completeness), nobody applies twice or skips.
-//! Each test binary uses its part of this, so unused parts are no news.
+//! Invariants, checked at every step:
+//! - There is at most one leader per term (election safety).
+//! - All replicas apply the same entry at each index (state-machine safety).
+//! - A new leader has every entry that any replica has applied (leader completeness).
+//! - No replica skips an entry or applies one twice.
 #![allow(dead_code)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,7 +19,7 @@ use raft::{
 
 pub mod solo;
 
-/// A message on its way, with the incarnations it is from and for.
+/// A message in flight, with the incarnations of its sender and receiver.
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub from_incarnation: u64,
@@ -26,7 +27,7 @@ pub struct Envelope {
     pub message: Message,
 }
 
-/// What one Ready asked to write, until it is synced.
+/// The unsynced write of one Ready, and the messages that wait for it.
 #[derive(Debug)]
 struct Write {
     number: ReadyNumber,
@@ -36,7 +37,7 @@ struct Write {
     messages: Vec<Message>,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub hard_state: HardState,
@@ -52,7 +53,7 @@ pub struct Replica {
     writes: VecDeque<Write>,
     /// Writes are not synced while this is set.
     pub is_sync_held: bool,
-    /// Committed entries handed out and not applied yet.
+    /// Committed entries that are waiting to be applied.
     pub to_apply: VecDeque<Entry>,
     pub is_apply_held: bool,
     pub applied: EntryId,
@@ -65,14 +66,14 @@ pub struct Replica {
 pub struct Cluster {
     pub replicas: BTreeMap<u64, Replica>,
     pub network: VecDeque<Envelope>,
-    /// Directed links that lose everything.
+    /// Directed links that drop every message.
     pub cuts: BTreeSet<(u64, u64)>,
-    /// Kinds of messages that are lost.
+    /// Selects messages to drop.
     pub is_lost: fn(&Message) -> bool,
-    /// Snapshot messages are delivered and reported by the test itself.
+    /// If set, snapshot messages go to `held_snapshots`, and the test delivers and reports them.
     pub are_snapshots_held: bool,
     pub held_snapshots: Vec<Envelope>,
-    /// Everything applied anywhere, in order: the entry at index i stands in slot i - 1.
+    /// Every entry that any replica has applied. The entry with index `i` is at position `i - 1`.
     pub history: Vec<Entry>,
     pub leaders: BTreeMap<Term, u64>,
 }
@@ -81,7 +82,7 @@ pub fn id(number: u64) -> ReplicaId {
     ReplicaId(number)
 }
 
-/// Small and quick: T is 10 ticks, a heartbeat each tick.
+/// A configuration for quick tests: an election timeout of 10 ticks and a heartbeat on every tick.
 pub fn config(number: u64) -> Config {
     let mut config = Config::new(id(number));
     config.election_timeout_ticks = 10;
@@ -179,7 +180,7 @@ impl Replica {
         self.node = Some(RaftNode::new(self.config.clone(), restored).unwrap());
     }
 
-    /// A new life, with what the disk kept.
+    /// Starts a new incarnation from the contents of the disk.
     pub fn start_again(&mut self) {
         self.start();
     }
@@ -188,7 +189,7 @@ impl Replica {
         self.node.as_mut().expect("the replica runs")
     }
 
-    /// Makes one write durable and answers the messages that waited for it.
+    /// Makes the oldest write durable and returns the messages that were waiting for it.
     fn sync_one(&mut self) -> Vec<Message> {
         let Some(write) = self.writes.pop_front() else {
             return Vec::new();
@@ -236,7 +237,7 @@ impl Cluster {
         }
     }
 
-    /// A group whose replica 1 leads and is settled.
+    /// A settled group in which replica 1 leads.
     pub fn with_leader(count: u64) -> Cluster {
         let mut cluster = Cluster::new(count);
         cluster.elect(1);
@@ -266,7 +267,7 @@ impl Cluster {
         leaders.max_by_key(|(_, node)| node.soft_state().term).map(|(number, _)| *number)
     }
 
-    // What happens.
+    // Actions and faults.
 
     pub fn elect(&mut self, number: u64) {
         self.node(number).campaign().unwrap();
@@ -324,7 +325,7 @@ impl Cluster {
         self.is_lost = |_| false;
     }
 
-    /// Loses what is not synced, and every message from and to this life.
+    /// Stops a replica. Its unsynced writes are lost.
     pub fn crash(&mut self, number: u64) {
         let replica = self.replicas.get_mut(&number).unwrap();
         replica.node = None;
@@ -346,8 +347,8 @@ impl Cluster {
         assert!(self.replicas.insert(number, blank).is_none());
     }
 
-    /// Makes the applied state a durable checkpoint and drops the log before it, but for `kept`
-    /// entries. Answers false while the log is not synced that far.
+    /// Checkpoints the applied state and compacts the log, keeping `kept` entries before the
+    /// checkpoint. Returns false if the log is not synced that far.
     pub fn checkpoint(&mut self, number: u64, kept: u64) -> bool {
         let replica = self.replicas.get_mut(&number).unwrap();
         let last = replica.applied;
@@ -366,9 +367,9 @@ impl Cluster {
         true
     }
 
-    // How it spreads.
+    // Driving the replicas and the network.
 
-    /// Takes Readys, writes, syncs, applies and delivers until nothing moves.
+    /// Takes Readys, syncs, applies and delivers messages until there is no work left.
     pub fn settle(&mut self) {
         for _ in 0..100_000 {
             for number in self.numbers() {
@@ -391,7 +392,7 @@ impl Cluster {
         is_writing || is_applying || has_ready
     }
 
-    /// Takes everything the node owes.
+    /// Takes and processes all of a node's Readys.
     pub fn pump(&mut self, number: u64) {
         let mut ready = Ready::default();
         loop {
@@ -415,7 +416,7 @@ impl Cluster {
             assert!(Term(0) < entry.term);
         }
         if let Some(snapshot) = &ready.snapshot {
-            // Installed: what was to be applied is part of it.
+            // The snapshot includes the entries that were waiting to be applied.
             assert!(replica.applied.index < snapshot.last.index);
             replica.to_apply.clear();
             replica.applied = snapshot.last;
@@ -455,7 +456,7 @@ impl Cluster {
         }
     }
 
-    /// Syncs everything written, unless the disk is held.
+    /// Syncs all pending writes, unless `is_sync_held` is set.
     pub fn sync(&mut self, number: u64) {
         let replica = self.replicas.get_mut(&number).unwrap();
         if replica.node.is_none() || replica.is_sync_held {
@@ -475,7 +476,7 @@ impl Cluster {
         self.replicas[&number].writes.len()
     }
 
-    /// Applies up to `count` committed entries and compares them with what others applied.
+    /// Applies up to `count` committed entries and compares them with what other replicas applied.
     pub fn apply(&mut self, number: u64, count: usize) {
         let replica = self.replicas.get_mut(&number).unwrap();
         let Some(node) = &mut replica.node else {
@@ -498,7 +499,7 @@ impl Cluster {
                 }
             }
             if entry.kind == EntryKind::ConfigChange {
-                // A refused change changes nothing, here as everywhere.
+                // A refused change has no effect on any replica.
                 if let Ok(changed) = node.apply_configuration(&decode(&entry.data)) {
                     replica.configuration = changed.clone();
                 }
@@ -508,7 +509,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers the oldest message; answers false when there is none.
+    /// Delivers the oldest message. Returns false if there is none.
     pub fn deliver_first(&mut self) -> bool {
         let Some(envelope) = self.network.pop_front() else {
             return false;
@@ -536,7 +537,7 @@ impl Cluster {
         }
     }
 
-    /// Loses a message; a transfer that breaks off is noticed by its sender.
+    /// Drops a message. If it is a snapshot, the failure is reported to the sender.
     pub fn lose(&mut self, envelope: Envelope) {
         let Envelope { from_incarnation, message, .. } = envelope;
         let is_sent = self.replicas[&message.from.0].incarnation == from_incarnation;
@@ -551,7 +552,7 @@ impl Cluster {
         }
     }
 
-    // What must hold.
+    // Invariant checks.
 
     fn check_leader(&mut self, number: u64, term: Term) {
         let first = *self.leaders.entry(term).or_insert(number);
@@ -565,7 +566,7 @@ impl Cluster {
         }
     }
 
-    /// Log matching: where two logs agree at an index they agree before it.
+    /// Checks log matching: two logs that agree at an index also agree at all earlier ones.
     pub fn check_log_matching(&self) {
         let running: Vec<&RaftNode> =
             self.replicas.values().filter_map(|replica| replica.node.as_ref()).collect();
@@ -576,7 +577,7 @@ impl Cluster {
         }
     }
 
-    /// Every replica that runs holds the same log, applied to its end.
+    /// Asserts that these replicas have the same log and have applied all of it.
     pub fn assert_converged(&self, numbers: &[u64]) {
         for number in numbers {
             let status = self.status(*number);
@@ -586,7 +587,7 @@ impl Cluster {
         self.check_log_matching();
     }
 
-    /// Commands applied anywhere, as text.
+    /// The commands that any replica has applied, as text.
     pub fn commands(&self) -> Vec<String> {
         let commands = self.history.iter().filter(|entry| entry.kind == EntryKind::Command);
         commands.map(|entry| String::from_utf8_lossy(&entry.data).into_owned()).collect()

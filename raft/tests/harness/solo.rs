@@ -1,4 +1,5 @@
-//! One replica alone with a test: messages in, everything owed out.
+//! Helpers for testing a single replica: the test builds its incoming messages and inspects the
+//! outgoing ones.
 
 use bytes::Bytes;
 use raft::{
@@ -8,7 +9,8 @@ use raft::{
 
 use super::{config, id};
 
-/// A replica among `voters`, with entries of these terms and this hard state's term.
+/// Replica `number` of a group of `voters`, in term `term`, with one log entry for each element of
+/// `terms`.
 pub fn solo(number: u64, voters: u64, terms: &[u64], term: u64) -> RaftNode {
     solo_with(config(number), voters, terms, term)
 }
@@ -23,7 +25,7 @@ pub fn solo_with(config: Config, voters: u64, terms: &[u64], term: u64) -> RaftN
     RaftNode::new(config, restored).unwrap()
 }
 
-/// Entries that follow `after`, one for each term.
+/// Entries that follow index `after`, one for each element of `terms`.
 pub fn entries(after: u64, terms: &[u64]) -> Vec<Entry> {
     let entry = |(slot, term): (usize, &u64)| Entry {
         term: Term(*term),
@@ -38,7 +40,7 @@ pub fn entry_id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
 
-/// Everything owed, with every write synced and everything committed applied at once.
+/// Processes all Readys, syncing and applying immediately, and returns the messages sent.
 pub fn drain(node: &mut RaftNode) -> Vec<Message> {
     let mut messages = Vec::new();
     let mut ready = Ready::default();
@@ -64,7 +66,8 @@ pub fn step(node: &mut RaftNode, from: u64, term: u64, body: Body) -> Vec<Messag
     drain(node)
 }
 
-/// A read at a follower of term 1, whose round `voter` answers; what the leader sends then.
+/// Sends the leader of term 1 a read-index request from `reader` and has `voter` acknowledge its
+/// heartbeat round. Returns what the leader sends next.
 pub fn read_at(node: &mut RaftNode, asker: u64, voter: u64) -> Vec<Message> {
     let asked = step(node, asker, 1, Body::ReadIndexRequest { round: 1 });
     let round = asked.iter().find_map(|message| match message.body {
@@ -115,8 +118,8 @@ pub fn rejected(previous: u64, hint: EntryId) -> Body {
     }
 }
 
-/// Makes `node` leader by the votes of everybody else, in its next term; answers what it sent
-/// since.
+/// Elects `node` in its next term with the votes of the other replicas. Returns the messages that
+/// it sends as leader.
 pub fn make_leader(node: &mut RaftNode) -> Vec<Message> {
     node.campaign().unwrap();
     drain(node);
