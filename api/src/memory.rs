@@ -148,14 +148,14 @@ impl MemoryBudget {
             return Err(OverBudget::TooLarge);
         }
         let others_bytes = self.used_bytes().saturating_sub(charge.size_bytes);
-        let has_room = if size.is_large_list() {
+        let fits = if size.is_large_list() {
             others_bytes + size.bytes <= self.limit_bytes()
         } else if size.bytes < LARGE_RESPONSE_BYTES_MIN {
             others_bytes < self.ceiling_bytes()
         } else {
             others_bytes < single_item_ceiling_bytes
         };
-        if !has_room && charge.size_bytes < size.bytes {
+        if !fits && charge.size_bytes < size.bytes {
             return Err(OverBudget::Busy);
         }
         self.resize(charge, size.bytes);

@@ -328,13 +328,13 @@ mod tests {
 
     #[test]
     fn rejects_map_to_etcds_codes_and_messages() {
-        let told = |reject: Reject| (from_reject(reject).code, from_reject(reject).message);
+        let status_of = |reject: Reject| (from_reject(reject).code, from_reject(reject).message);
         let compacted = "etcdserver: mvcc: required revision has been compacted";
-        assert_eq!(told(Reject::Compacted), (Code::OutOfRange, compacted.into()));
+        assert_eq!(status_of(Reject::Compacted), (Code::OutOfRange, compacted.into()));
         let no_space = "etcdserver: mvcc: database space exceeded";
-        assert_eq!(told(Reject::NoSpace), (Code::ResourceExhausted, no_space.into()));
-        assert_eq!(told(Reject::Corrupt).0, Code::DataLoss);
-        assert_eq!(told(Reject::LeaseExists).0, Code::FailedPrecondition);
+        assert_eq!(status_of(Reject::NoSpace), (Code::ResourceExhausted, no_space.into()));
+        assert_eq!(status_of(Reject::Corrupt).0, Code::DataLoss);
+        assert_eq!(status_of(Reject::LeaseExists).0, Code::FailedPrecondition);
     }
 
     #[test]

@@ -24,11 +24,11 @@ impl Backoff {
     /// Returns a random delay between half of the current bound and the bound, then doubles the
     /// bound up to the maximum.
     pub(crate) fn next_delay(&mut self) -> Duration {
-        let whole = self.next;
-        self.next = (whole * 2).min(self.max);
+        let bound = self.next;
+        self.next = (bound * 2).min(self.max);
         let random = RandomState::new().build_hasher().finish();
         let part = u32::try_from(random % 1024).expect("below 1024");
-        whole / 2 + whole / 2 * part / 1024
+        bound / 2 + bound / 2 * part / 1024
     }
 }
 
@@ -40,10 +40,10 @@ mod tests {
     fn delays_double_up_to_the_maximum_and_reset() {
         let (min, max) = (Duration::from_millis(10), Duration::from_millis(70));
         let mut backoff = Backoff::new(min, max);
-        for whole_ms in [10, 20, 40, 70, 70] {
-            let pause = backoff.next_delay();
-            let whole = Duration::from_millis(whole_ms);
-            assert!(whole / 2 <= pause && pause <= whole, "{pause:?} of {whole:?}");
+        for bound_ms in [10, 20, 40, 70, 70] {
+            let delay = backoff.next_delay();
+            let bound = Duration::from_millis(bound_ms);
+            assert!(bound / 2 <= delay && delay <= bound, "{delay:?} of {bound:?}");
         }
         backoff.reset();
         assert!(backoff.next_delay() <= min);

@@ -106,10 +106,10 @@ impl Drop for Inner {
 }
 
 /// Unwraps the response variant that matches the request. Any other variant is a protocol error.
-macro_rules! expect_answer {
+macro_rules! expect_response {
     ($outcome:expr, $pattern:pat => $body:expr) => {{
-        let (header, answer) = $outcome?;
-        match answer {
+        let (header, response) = $outcome?;
+        match response {
             Body::Common($pattern) => Ok(Response { header, body: $body }),
             _ => Err(Error::Protocol(Malformed::Opcode)),
         }
@@ -179,7 +179,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn put_with(&self, put: PutRequest<'_>) -> Result<Response<PutResponse>, Error> {
-        expect_answer!(self.call(Request::Put(put)).await, Answer::Put(put) => put)
+        expect_response!(self.call(Request::Put(put)).await, Answer::Put(put) => put)
     }
 
     /// Reads one key, linearizably. The response's `kvs` is empty if the key does not exist.
@@ -197,7 +197,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn range(&self, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error> {
-        expect_answer!(self.call(Request::Range(range)).await, Answer::Range(range) => range)
+        expect_response!(self.call(Request::Range(range)).await, Answer::Range(range) => range)
     }
 
     /// Deletes one key. Deleting a key that does not exist succeeds, with `deleted` equal to 0.
@@ -221,7 +221,7 @@ impl Client {
         delete: DeleteRangeRequest<'_>,
     ) -> Result<Response<DeleteRangeResponse>, Error> {
         let outcome = self.call(Request::DeleteRange(delete)).await;
-        expect_answer!(outcome, Answer::DeleteRange(delete) => delete)
+        expect_response!(outcome, Answer::DeleteRange(delete) => delete)
     }
 
     /// Runs a transaction atomically. A false comparison is not an error: check `succeeded` in the
@@ -231,7 +231,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn txn(&self, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error> {
         let outcome = self.call(Request::Txn(txn.request().clone())).await;
-        expect_answer!(outcome, Answer::Txn(txn) => txn)
+        expect_response!(outcome, Answer::Txn(txn) => txn)
     }
 
     /// Discards the history before `revision`. Older revisions can then no longer be read or
@@ -241,7 +241,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn compact(&self, revision: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::Compact { revision, physical: false }).await;
-        expect_answer!(outcome, Answer::Compact => ())
+        expect_response!(outcome, Answer::Compact => ())
     }
 
     /// Like [`Client::compact`], but returns only after the old versions have been removed from the
@@ -251,7 +251,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn compact_physical(&self, revision: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::Compact { revision, physical: true }).await;
-        expect_answer!(outcome, Answer::Compact => ())
+        expect_response!(outcome, Answer::Compact => ())
     }
 
     /// Starts watching a key or a range of keys, and returns once the server has created the watch.
@@ -296,7 +296,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseGrant { id, ttl_s }).await;
-        expect_answer!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
+        expect_response!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
     }
 
     /// Revokes a lease and deletes all keys attached to it.
@@ -305,7 +305,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn lease_revoke(&self, id: i64) -> Result<Response<()>, Error> {
         let outcome = self.call(Request::LeaseRevoke { id }).await;
-        expect_answer!(outcome, Answer::LeaseRevoke => ())
+        expect_response!(outcome, Answer::LeaseRevoke => ())
     }
 
     /// Renews a lease once. If the lease does not exist, the response's `ttl_s` is 0.
@@ -314,7 +314,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseKeepAlive { id }).await;
-        expect_answer!(outcome, Answer::LeaseKeepAlive { id, ttl_s } => Granted { id, ttl_s })
+        expect_response!(outcome, Answer::LeaseKeepAlive { id, ttl_s } => Granted { id, ttl_s })
     }
 
     /// Renews a lease in a background task until the returned [`LeaseKeeper`] is dropped.
@@ -334,7 +334,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn lease_time_to_live(&self, id: i64) -> Result<Response<LeaseTimeToLive>, Error> {
         let outcome = self.call(Request::LeaseTimeToLive { id, keys: false }).await;
-        expect_answer!(outcome, Answer::LeaseTimeToLive(lease) => lease)
+        expect_response!(outcome, Answer::LeaseTimeToLive(lease) => lease)
     }
 
     /// Returns the remaining time of a lease and the keys attached to it.
@@ -343,7 +343,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn lease_keys(&self, id: i64) -> Result<Response<LeaseTimeToLive>, Error> {
         let outcome = self.call(Request::LeaseTimeToLive { id, keys: true }).await;
-        expect_answer!(outcome, Answer::LeaseTimeToLive(lease) => lease)
+        expect_response!(outcome, Answer::LeaseTimeToLive(lease) => lease)
     }
 
     /// Returns the IDs of all leases.
@@ -351,7 +351,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn leases(&self) -> Result<Response<Vec<i64>>, Error> {
-        expect_answer!(self.call(Request::Leases).await, Answer::Leases(ids) => ids)
+        expect_response!(self.call(Request::Leases).await, Answer::Leases(ids) => ids)
     }
 
     /// Returns the status of the member that the client is connected to.
@@ -359,7 +359,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn status(&self) -> Result<Response<MemberStatus>, Error> {
-        expect_answer!(self.call(Request::Status).await, Answer::Status(status) => status)
+        expect_response!(self.call(Request::Status).await, Answer::Status(status) => status)
     }
 
     /// Lists the members of the cluster, linearizably.
@@ -380,7 +380,7 @@ impl Client {
         is_linearizable: bool,
     ) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberList { is_linearizable }).await;
-        expect_answer!(outcome, Answer::MemberList(members) => members)
+        expect_response!(outcome, Answer::MemberList(members) => members)
     }
 
     /// Adds a member that the other members reach at `peer_urls`. A learner does not vote until it
@@ -395,7 +395,7 @@ impl Client {
     ) -> Result<Response<MemberAdded>, Error> {
         let peer_urls = peer_urls.to_vec();
         let outcome = self.call(ClusterRequest::MemberAdd { is_learner, peer_urls }).await;
-        expect_answer!(outcome, Answer::MemberAdd { id, members } => MemberAdded { id, members })
+        expect_response!(outcome, Answer::MemberAdd { id, members } => MemberAdded { id, members })
     }
 
     /// Removes a member and returns the remaining members.
@@ -404,7 +404,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn member_remove(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberRemove { id }).await;
-        expect_answer!(outcome, Answer::MemberRemove(members) => members)
+        expect_response!(outcome, Answer::MemberRemove(members) => members)
     }
 
     /// Replaces a member's peer URLs and returns all members.
@@ -418,7 +418,7 @@ impl Client {
     ) -> Result<Response<Vec<Member>>, Error> {
         let peer_urls = peer_urls.to_vec();
         let outcome = self.call(ClusterRequest::MemberUpdate { id, peer_urls }).await;
-        expect_answer!(outcome, Answer::MemberUpdate(members) => members)
+        expect_response!(outcome, Answer::MemberUpdate(members) => members)
     }
 
     /// Promotes a learner to a voter and returns all members.
@@ -427,7 +427,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn member_promote(&self, id: u64) -> Result<Response<Vec<Member>>, Error> {
         let outcome = self.call(ClusterRequest::MemberPromote { id }).await;
-        expect_answer!(outcome, Answer::MemberPromote(members) => members)
+        expect_response!(outcome, Answer::MemberPromote(members) => members)
     }
 
     /// Transfers leadership to the member `target_id`. The client must be connected to the current
@@ -437,7 +437,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn move_leader(&self, target_id: u64) -> Result<Response<()>, Error> {
         let outcome = self.call(ClusterRequest::MoveLeader { target_id }).await;
-        expect_answer!(outcome, Answer::MoveLeader => ())
+        expect_response!(outcome, Answer::MoveLeader => ())
     }
 
     /// Returns the cluster version and the release of the member that the client is connected to.

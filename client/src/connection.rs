@@ -39,9 +39,8 @@ impl Body {
             Opcode::VersionsReply | Opcode::ClusterUpgradeReply => {
                 Versions::decode(bytes).map(|(header, versions)| (header, Body::Versions(versions)))
             }
-            _ => {
-                Answer::decode(opcode, bytes).map(|(header, answer)| (header, Body::Common(answer)))
-            }
+            _ => Answer::decode(opcode, bytes)
+                .map(|(header, response)| (header, Body::Common(response))),
         }
     }
 }
@@ -197,7 +196,7 @@ impl Connection {
             Message::Response { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
             Message::Response { request_id, opcode, body } => {
                 let outcome = Body::decode(opcode, body)
-                    .map(|(header, answer)| (header_of(header), answer))
+                    .map(|(header, response)| (header_of(header), response))
                     .map_err(Failure::Malformed);
                 complete(waiters, request_id, outcome);
             }

@@ -60,14 +60,14 @@ pub(crate) async fn dial(
     endpoint: &Endpoint,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), Error> {
-    let late = |_elapsed| endpoint.unreachable("timed out");
+    let timed_out = |_elapsed| endpoint.unreachable("timed out");
     let opened = timeout(options.connect_timeout, open(endpoint, options));
-    let (mut stream, mut session) = opened.await.map_err(late)??;
+    let (mut stream, mut session) = opened.await.map_err(timed_out)??;
     if let Some(credentials) = &options.credentials {
         // Checking a password is slow and the server may have others queued, so this uses the
         // longer timeout.
-        let known = log_in(&mut stream, &mut session, endpoint, credentials);
-        timeout(options.request_timeout, known).await.map_err(late)??;
+        let login = log_in(&mut stream, &mut session, endpoint, credentials);
+        timeout(options.request_timeout, login).await.map_err(timed_out)??;
     }
     Ok((stream, session))
 }
@@ -77,8 +77,11 @@ async fn open(
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), Error> {
     let socket = connect(endpoint).await?;
-    let mut stream: Box<dyn Stream> =
-        if endpoint.uses_tls { seal(socket, endpoint, options).await? } else { Box::new(socket) };
+    let mut stream: Box<dyn Stream> = if endpoint.uses_tls {
+        start_tls(socket, endpoint, options).await?
+    } else {
+        Box::new(socket)
+    };
     let session = exchange_hellos(&mut stream, endpoint, &options.client_name).await?;
     Ok((stream, session))
 }
@@ -95,14 +98,14 @@ pub(crate) async fn dial_plain(
 }
 
 async fn connect(endpoint: &Endpoint) -> Result<TcpStream, Error> {
-    let broken = |error: std::io::Error| endpoint.unreachable(error);
-    let socket = TcpStream::connect(&endpoint.address).await.map_err(broken)?;
-    socket.set_nodelay(true).map_err(broken)?;
+    let io_error = |error: std::io::Error| endpoint.unreachable(error);
+    let socket = TcpStream::connect(&endpoint.address).await.map_err(io_error)?;
+    socket.set_nodelay(true).map_err(io_error)?;
     Ok(socket)
 }
 
 #[cfg(feature = "tls")]
-async fn seal(
+async fn start_tls(
     socket: TcpStream,
     endpoint: &Endpoint,
     options: &Options,
@@ -113,12 +116,12 @@ async fn seal(
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let name = ServerName::try_from(host).map_err(|error| endpoint.unreachable(error))?;
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::clone(config));
-    let sealed = connector.connect(name, socket).await;
-    Ok(Box::new(sealed.map_err(|error| endpoint.unreachable(error))?))
+    let stream = connector.connect(name, socket).await;
+    Ok(Box::new(stream.map_err(|error| endpoint.unreachable(error))?))
 }
 
 #[cfg(not(feature = "tls"))]
-async fn seal(_: TcpStream, _: &Endpoint, _: &Options) -> Result<Box<dyn Stream>, Error> {
+async fn start_tls(_: TcpStream, _: &Endpoint, _: &Options) -> Result<Box<dyn Stream>, Error> {
     unreachable!("no endpoint is sealed without the feature")
 }
 
@@ -129,8 +132,8 @@ async fn exchange_hellos(
 ) -> Result<ClientSession, Error> {
     let hello = ClientHello { client: client_name, ..ClientHello::default() };
     let mut session = ClientSession::new(&hello);
-    let answer_in = |message: &Message<'_>| matches!(message, Message::Hello(_)).then_some(());
-    exchange(stream, &mut session, endpoint, answer_in).await?;
+    let find_response = |message: &Message<'_>| matches!(message, Message::Hello(_)).then_some(());
+    exchange(stream, &mut session, endpoint, find_response).await?;
     Ok(session)
 }
 
@@ -145,7 +148,7 @@ async fn log_in(
     let Credentials { name, password } = credentials;
     let request = Request::Authenticate { name, password: Password(password) };
     let id = session.request(&request).expect("two texts fit a frame");
-    let answer_in = |message: &Message<'_>| match message {
+    let find_response = |message: &Message<'_>| match message {
         Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. }
             if *request_id == id =>
         {
@@ -166,7 +169,7 @@ async fn log_in(
         }
         _ => None,
     };
-    exchange(stream, session, endpoint, answer_in).await?
+    exchange(stream, session, endpoint, find_response).await?
 }
 
 /// Sends the session's output, then reads until `find_response` recognises a message.
@@ -174,30 +177,30 @@ async fn exchange<T>(
     stream: &mut impl Stream,
     session: &mut ClientSession,
     endpoint: &Endpoint,
-    answer_in: impl Fn(&Message<'_>) -> Option<T>,
+    find_response: impl Fn(&Message<'_>) -> Option<T>,
 ) -> Result<T, Error> {
-    let broken = |error: std::io::Error| endpoint.unreachable(error);
-    stream.write_all(&session.take_output(Vec::new())).await.map_err(broken)?;
-    stream.flush().await.map_err(broken)?;
+    let io_error = |error: std::io::Error| endpoint.unreachable(error);
+    stream.write_all(&session.take_output(Vec::new())).await.map_err(io_error)?;
+    stream.flush().await.map_err(io_error)?;
     let mut buffer = [0; 4096];
     loop {
-        let size = stream.read(&mut buffer).await.map_err(broken)?;
+        let size = stream.read(&mut buffer).await.map_err(io_error)?;
         if size == 0 {
             return Err(endpoint.unreachable("closed during hello"));
         }
-        let (mut answer, mut refusal) = (None, None);
+        let (mut response, mut refusal) = (None, None);
         session
             .feed(&buffer[..size], &mut |message| match message {
                 Message::Error { request_id: 0, message, .. } | Message::GoAway { message, .. } => {
                     refusal = Some(message.to_owned());
                 }
                 // Other messages, such as an early request to reconnect, are ignored.
-                message => answer = answer.take().or_else(|| answer_in(&message)),
+                message => response = response.take().or_else(|| find_response(&message)),
             })
             .map_err(|malformed| endpoint.unreachable(malformed))?;
-        match (answer, refusal) {
+        match (response, refusal) {
             (_, Some(refusal)) => return Err(endpoint.unreachable(refusal)),
-            (Some(answer), None) => return Ok(answer),
+            (Some(response), None) => return Ok(response),
             (None, None) => {}
         }
     }
@@ -211,7 +214,7 @@ mod tests {
     fn endpoints_are_hosts_with_or_without_port_and_scheme() {
         let check = |endpoint: &str| {
             let checked = Endpoint::parse(endpoint, &Options::default()).ok()?;
-            assert!(!checked.uses_tls, "nothing to seal with");
+            assert!(!checked.uses_tls, "nothing to start_tls with");
             Some(checked.address)
         };
         assert_eq!(check("a:1").as_deref(), Some("a:1"));

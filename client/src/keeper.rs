@@ -83,12 +83,12 @@ async fn renew_until_expired(
 ) {
     let mut expires_at = Instant::now() + seconds(ttl_s);
     loop {
-        let asked_at = Instant::now();
+        let sent_at = Instant::now();
         let next = tokio::select! {
-            answer = client.lease_keep_alive(id) => match answer {
+            response = client.lease_keep_alive(id) => match response {
                 Ok(granted) if 0 < granted.ttl_s => {
                     ttl_s = granted.ttl_s;
-                    expires_at = asked_at + seconds(ttl_s);
+                    expires_at = sent_at + seconds(ttl_s);
                     LeaseState::Alive { ttl_s }
                 }
                 Ok(_) | Err(Error::Closed) => LeaseState::Expired,
@@ -96,7 +96,7 @@ async fn renew_until_expired(
             },
             () = sleep_until(expires_at) => LeaseState::Expired,
         };
-        let pause = match &next {
+        let delay = match &next {
             LeaseState::Alive { .. } => seconds(ttl_s) / 3,
             LeaseState::Retrying(_) => RETRY_DELAY,
             LeaseState::Expired => {
@@ -105,7 +105,7 @@ async fn renew_until_expired(
             }
         };
         state.send_replace(next);
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }
 

@@ -70,10 +70,10 @@ impl Completion<'_> {
     pub fn answer(&self) -> Result<(ResponseHeader, Answer), Error> {
         match self.outcome {
             Ok((opcode, body)) => {
-                let (header, answer) = Answer::decode(opcode, body).map_err(Error::Protocol)?;
+                let (header, response) = Answer::decode(opcode, body).map_err(Error::Protocol)?;
                 let (cluster_id, member_id) = self.ids;
                 let (revision, raft_term) = (header.revision, header.raft_term);
-                Ok((ResponseHeader { cluster_id, member_id, revision, raft_term }, answer))
+                Ok((ResponseHeader { cluster_id, member_id, revision, raft_term }, response))
             }
             Err((code, message)) => Err(Error::Status { code, message: message.to_owned() }),
         }
@@ -159,7 +159,7 @@ impl Pipeline {
             }
             let interest =
                 if all_sent { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
-            self.socket.ready(interest).await.map_err(|_broken| Error::Disconnected)?;
+            self.socket.ready(interest).await.map_err(|_io_error| Error::Disconnected)?;
         }
     }
 
@@ -177,7 +177,7 @@ impl Pipeline {
             match self.socket.try_write(&self.writing[self.written_size_bytes..]) {
                 Ok(size) => self.written_size_bytes += size,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-                Err(_broken) => return Err(Error::Disconnected),
+                Err(_io_error) => return Err(Error::Disconnected),
             }
         }
     }
@@ -191,7 +191,7 @@ impl Pipeline {
             Ok(0) => return Err(Error::Disconnected),
             Ok(size) => size,
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
-            Err(_broken) => return Err(Error::Disconnected),
+            Err(_io_error) => return Err(Error::Disconnected),
         };
         let identity = &self.server().identity;
         let ids = (identity.cluster_id, identity.member_id);

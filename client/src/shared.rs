@@ -134,7 +134,7 @@ impl Shared {
             permit.forget();
             *sent = true;
             match receiver.await.unwrap_or(Err(Failure::LostSent)) {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(Failure::Status { message, .. })
                     if may_log_in && is_login_expired(&message) =>
                 {
@@ -175,21 +175,21 @@ impl Shared {
         if state.closed {
             return Submitted::Failed(Error::Closed);
         }
-        let Some(link) = &mut state.current else {
+        let Some(connection) = &mut state.current else {
             let refusal = state.refusal.clone().filter(|_| refusals < state.refusals);
             return refusal.map_or(Submitted::NotNow, Submitted::Failed);
         };
-        if self.options.output_bytes_max <= link.session.output().len() {
+        if self.options.output_bytes_max <= connection.session.output().len() {
             return Submitted::NotNow;
         }
-        let features = link.session.server().map_or(0, |server| server.features);
+        let features = connection.session.server().map_or(0, |server| server.features);
         if request.features() & !features != 0 {
             let message = "the server's release does not know this request".to_owned();
             return Submitted::Failed(Error::Status { code: Code::Unimplemented as u32, message });
         }
         let (waiter, receiver) = oneshot::channel();
-        match link.submit(request, waiter) {
-            Some(()) => Submitted::Waiting(receiver, link.generation),
+        match connection.submit(request, waiter) {
+            Some(()) => Submitted::Waiting(receiver, connection.generation),
             None => Submitted::Failed(request_too_large()),
         }
     }
@@ -282,16 +282,16 @@ impl Shared {
         }
         state.generation_last += 1;
         let has_login = self.options.credentials.is_some();
-        let mut link = Connection::new(state.generation_last, endpoint, session, has_login);
+        let mut connection = Connection::new(state.generation_last, endpoint, session, has_login);
         let before = state.current.take();
         for mut retired in before.into_iter().chain(std::mem::take(&mut state.retired)) {
             retired.retired = true;
             state.watches.detach_all(&mut retired);
             state.retired.push(retired);
         }
-        state.watches.attach_all(&mut link, self.watch_window_bytes());
-        let handles = (link.generation, Arc::clone(&link.outgoing));
-        state.current = Some(link);
+        state.watches.attach_all(&mut connection, self.watch_window_bytes());
+        let handles = (connection.generation, Arc::clone(&connection.outgoing));
+        state.current = Some(connection);
         state.error_last = None;
         self.changed.notify_waiters();
         Some(handles)
@@ -303,16 +303,16 @@ impl Shared {
         if state.closed {
             return Outgoing::End;
         }
-        let Some(link) = state.connection(generation) else {
+        let Some(connection) = state.connection(generation) else {
             return Outgoing::End;
         };
-        if link.is_done() {
+        if connection.is_done() {
             return Outgoing::End;
         }
-        if link.session.output().is_empty() {
+        if connection.session.output().is_empty() {
             return Outgoing::Nothing(empty);
         }
-        let bytes = link.take_output(empty);
+        let bytes = connection.take_output(empty);
         drop(state);
         self.changed.notify_waiters();
         Outgoing::Bytes(bytes)
@@ -326,17 +326,18 @@ impl Shared {
     ) -> Result<ConnectionState, Error> {
         let mut state = self.lock();
         let State { current, retired, watches, .. } = &mut *state;
-        let mut links = current.iter_mut().chain(retired);
-        let Some(link) = links.find(|link| link.generation == generation) else {
+        let mut connections = current.iter_mut().chain(retired);
+        let Some(connection) = connections.find(|connection| connection.generation == generation)
+        else {
             return Ok(ConnectionState::Done);
         };
         let mut notices = Vec::new();
-        let fed = link.on_received(bytes, watches, &self.permits, &mut notices);
+        let fed = connection.on_received(bytes, watches, &self.permits, &mut notices);
         for notice in notices {
             self.on_notice(&mut state, generation, notice)?;
         }
         fed.map_err(|malformed: Malformed| Error::Protocol(malformed))?;
-        let done = state.connection(generation).is_none_or(|link| link.is_done());
+        let done = state.connection(generation).is_none_or(|connection| connection.is_done());
         Ok(if done { ConnectionState::Done } else { ConnectionState::Open })
     }
 
@@ -344,10 +345,11 @@ impl Shared {
         match notice {
             Notice::Refused(error) => return Err(error),
             Notice::Redirect { address } => {
-                let current = state.current.as_ref().filter(|link| link.generation == generation);
-                if let Some(link) = current {
+                let current =
+                    state.current.as_ref().filter(|connection| connection.generation == generation);
+                if let Some(connection) = current {
                     state.redirect = match &address[..] {
-                        "" => Some(link.endpoint.clone()),
+                        "" => Some(connection.endpoint.clone()),
                         address => Endpoint::parse(address, &self.options).ok(),
                     };
                 }
@@ -360,9 +362,11 @@ impl Shared {
 
     /// Stops using a connection for new calls and requests a replacement.
     fn retire(&self, state: &mut State, generation: u64) {
-        if let Some(mut link) = state.current.take_if(|link| link.generation == generation) {
-            link.retired = true;
-            state.retired.push(link);
+        if let Some(mut connection) =
+            state.current.take_if(|connection| connection.generation == generation)
+        {
+            connection.retired = true;
+            state.retired.push(connection);
         }
         self.connect_needed.notify_one();
     }
@@ -372,14 +376,16 @@ impl Shared {
     pub(crate) fn on_tick(&self, generation: u64) -> Result<(), Error> {
         let mut state = self.lock();
         let now = Instant::now();
-        let Some(link) = state.connection(generation) else {
+        let Some(connection) = state.connection(generation) else {
             return Ok(());
         };
-        match link.pinged_at {
+        match connection.pinged_at {
             Some(pinged_at) if self.options.keep_alive_timeout <= now - pinged_at => {
                 return Err(Error::Unreachable { reason: "no answer to a ping".to_owned() });
             }
-            None if self.options.keep_alive_interval <= now - link.received_at => link.ping(now),
+            None if self.options.keep_alive_interval <= now - connection.received_at => {
+                connection.ping(now)
+            }
             _ => {}
         }
         self.attach_watches(&mut state);
@@ -391,16 +397,19 @@ impl Shared {
     pub(crate) fn on_connection_lost(&self, generation: u64, error: Error) {
         let mut state = self.lock();
         let state = &mut *state;
-        let lost = if state.current.as_ref().is_some_and(|link| link.generation == generation) {
-            state.error_last = Some(error);
-            state.current.take()
-        } else {
-            let slot = state.retired.iter().position(|link| link.generation == generation);
-            slot.map(|slot| state.retired.swap_remove(slot))
-        };
-        if let Some(mut link) = lost {
-            state.watches.detach_all(&mut link);
-            link.fail_waiters(&self.permits);
+        let lost =
+            if state.current.as_ref().is_some_and(|connection| connection.generation == generation)
+            {
+                state.error_last = Some(error);
+                state.current.take()
+            } else {
+                let slot =
+                    state.retired.iter().position(|connection| connection.generation == generation);
+                slot.map(|slot| state.retired.swap_remove(slot))
+            };
+        if let Some(mut connection) = lost {
+            state.watches.detach_all(&mut connection);
+            connection.fail_waiters(&self.permits);
             self.attach_watches(state);
         }
         self.changed.notify_waiters();
@@ -413,8 +422,8 @@ impl Shared {
         state.closed = true;
         self.permits.close();
         let State { current, retired, .. } = &mut *state;
-        for link in current.iter_mut().chain(retired) {
-            link.outgoing.notify_one();
+        for connection in current.iter_mut().chain(retired) {
+            connection.outgoing.notify_one();
         }
         drop(state);
         self.changed.notify_waiters();
@@ -432,37 +441,37 @@ impl Shared {
     pub(crate) fn close_watch(&self, key: u64) {
         let mut state = self.lock();
         if let Some((generation, id)) = state.watches.remove(key)
-            && let Some(link) = state.connection(generation)
+            && let Some(connection) = state.connection(generation)
         {
-            link.watch_keys.remove(&id);
-            link.session.watch_cancel(id);
-            link.outgoing.notify_one();
+            connection.watch_keys.remove(&id);
+            connection.session.watch_cancel(id);
+            connection.outgoing.notify_one();
         }
     }
 
     pub(crate) fn on_watch_read(&self, key: u64, cost_bytes: i64) {
         let mut state = self.lock();
         if let Some((generation, id)) = state.watches.on_read(key, cost_bytes)
-            && let Some(link) = state.connection(generation)
+            && let Some(connection) = state.connection(generation)
         {
-            link.session.watch_credit(id, cost_bytes);
-            link.outgoing.notify_one();
+            connection.session.watch_credit(id, cost_bytes);
+            connection.outgoing.notify_one();
         }
     }
 
     pub(crate) fn request_watch_progress(&self, key: u64) {
         let mut state = self.lock();
         if let Some((generation, id)) = state.watches.attachment(key)
-            && let Some(link) = state.connection(generation)
+            && let Some(connection) = state.connection(generation)
         {
-            link.session.watch_progress(id);
-            link.outgoing.notify_one();
+            connection.session.watch_progress(id);
+            connection.outgoing.notify_one();
         }
     }
 
     fn attach_watches(&self, state: &mut State) {
-        if let Some(link) = &mut state.current {
-            state.watches.attach_all(link, self.watch_window_bytes());
+        if let Some(connection) = &mut state.current {
+            state.watches.attach_all(connection, self.watch_window_bytes());
         }
     }
 
@@ -473,8 +482,8 @@ impl Shared {
 
 impl State {
     fn connection(&mut self, generation: u64) -> Option<&mut Connection> {
-        let mut links = self.current.iter_mut().chain(&mut self.retired);
-        links.find(|link| link.generation == generation)
+        let mut connections = self.current.iter_mut().chain(&mut self.retired);
+        connections.find(|connection| connection.generation == generation)
     }
 }
 

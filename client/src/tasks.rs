@@ -19,7 +19,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     let mut backoff = Backoff::new(options.backoff_min, options.backoff_max);
     let mut slot = 0;
     let mut installed_at: Option<Instant> = None;
-    while let Some(hint) = shared.wait_until_connect_needed().await {
+    while let Some(redirect) = shared.wait_until_connect_needed().await {
         match installed_at.take() {
             // Back off if the last connection was short-lived: a server may accept connections only
             // to drop or redirect them.
@@ -30,7 +30,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
             None => {}
         }
         let endpoint =
-            hint.unwrap_or_else(|| shared.endpoints[slot % shared.endpoints.len()].clone());
+            redirect.unwrap_or_else(|| shared.endpoints[slot % shared.endpoints.len()].clone());
         let error = match dial(&endpoint, options).await {
             Ok((stream, session)) => {
                 let Some((generation, outgoing)) = shared.install(endpoint, session) else {

@@ -189,7 +189,7 @@ impl WatchTable {
     }
 
     /// Creates every detached watch on `connection`.
-    pub(crate) fn attach_all(&mut self, link: &mut Connection, window_bytes: i64) {
+    pub(crate) fn attach_all(&mut self, connection: &mut Connection, window_bytes: i64) {
         let mut too_large = Vec::new();
         for (key, entry) in &mut self.entries {
             if entry.attachment.is_some() {
@@ -204,8 +204,8 @@ impl WatchTable {
                 prev_kv: entry.request.prev_kv,
                 filter: entry.request.filter,
             });
-            match link.open_watch(&request, *key) {
-                Some(id) => entry.attachment = Some((link.generation, id)),
+            match connection.open_watch(&request, *key) {
+                Some(id) => entry.attachment = Some((connection.generation, id)),
                 None => too_large.push(*key),
             }
         }
@@ -216,15 +216,15 @@ impl WatchTable {
 
     /// Cancels every watch on `connection` and marks it as detached, so that it is created again on
     /// another connection.
-    pub(crate) fn detach_all(&mut self, link: &mut Connection) {
-        for (id, key) in std::mem::take(&mut link.watch_keys) {
-            link.session.watch_cancel(id);
+    pub(crate) fn detach_all(&mut self, connection: &mut Connection) {
+        for (id, key) in std::mem::take(&mut connection.watch_keys) {
+            connection.session.watch_cancel(id);
             if let Some(entry) = self.entries.get_mut(&key) {
-                assert_eq!(entry.attachment, Some((link.generation, id)));
+                assert_eq!(entry.attachment, Some((connection.generation, id)));
                 entry.attachment = None;
             }
         }
-        link.outgoing.notify_one();
+        connection.outgoing.notify_one();
     }
 
     /// Marks a watch that the server has dropped as detached, so that it is created again.

@@ -69,23 +69,23 @@ async fn concurrent_calls_are_batched_and_match_out_of_order_responses() {
     let client = client(&server).await;
     for slot in 0..100 {
         let text = slot.to_string();
-        server.change(|world| world.put(text.as_bytes(), text.as_bytes()));
+        server.change(|state| state.put(text.as_bytes(), text.as_bytes()));
     }
-    server.change(|world| world.reverse = true);
+    server.change(|state| state.reverse = true);
     let calls: Vec<_> = (0..100)
         .map(|slot: i32| {
             let client = client.clone();
             tokio::spawn(async move {
                 let key = slot.to_string();
-                let answer = client.get(&key).await.unwrap();
-                assert_eq!(answer.kvs.first().unwrap().value, key.as_bytes());
+                let response = client.get(&key).await.unwrap();
+                assert_eq!(response.kvs.first().unwrap().value, key.as_bytes());
             })
         })
         .collect();
     for call in calls {
         call.await.unwrap();
     }
-    let (batch_max, requests) = server.inspect(|world| (world.batch_max, world.requests));
+    let (batch_max, requests) = server.inspect(|state| (state.batch_max, state.requests));
     assert_eq!(requests, 100);
     assert!(50 <= batch_max, "100 calls at once came in pieces of at most {batch_max}");
 }
@@ -95,29 +95,29 @@ async fn a_cut_connection_fails_writes_and_repeats_reads() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     client.put("k", "v").await.unwrap();
-    server.change(|world| world.hold = true);
+    server.change(|state| state.hold = true);
     let writer = client.clone();
     let write = tokio::spawn(async move { writer.put("k", "w").await });
     let reader = client.clone();
     let read = tokio::spawn(async move { reader.get("k").await });
-    server.until(|world| world.requests == 3).await;
-    server.change(|world| {
-        world.hold = false;
-        world.cuts += 1;
+    server.until(|state| state.requests == 3).await;
+    server.change(|state| {
+        state.hold = false;
+        state.cuts += 1;
     });
     let lost = write.await.unwrap().unwrap_err();
     assert_eq!(lost, Error::Disconnected);
     assert!(lost.is_outcome_unknown());
     // The write did take effect, although the client could not know that.
     assert_eq!(read.await.unwrap().unwrap().kvs.first().unwrap().value, b"w");
-    assert_eq!(server.inspect(|world| world.connections), 2);
+    assert_eq!(server.inspect(|state| state.connections), 2);
 }
 
 #[tokio::test]
 async fn a_watch_resumes_after_reconnects_without_gaps_or_duplicates() {
     let server = Arc::new(FakeServer::start(5).await);
     let client = client(&server).await;
-    server.change(|world| world.put(b"k/before", b""));
+    server.change(|state| state.put(b"k/before", b""));
     let mut watch = client.watch(WatchRequest::prefix("k/")).await.unwrap();
     let mut other = client.watch(WatchRequest::key("other")).await.unwrap();
     let first = watch.header().revision + 1;
@@ -125,18 +125,18 @@ async fn a_watch_resumes_after_reconnects_without_gaps_or_duplicates() {
     let writer = Arc::clone(&server);
     let writing = tokio::spawn(async move {
         for step in 0..300 {
-            writer.change(|world| {
+            writer.change(|state| {
                 let key = if step % 3 == 0 { format!("x/{step}") } else { format!("k/{step}") };
-                world.put(key.as_bytes(), step.to_string().as_bytes());
+                state.put(key.as_bytes(), step.to_string().as_bytes());
                 if step % 25 == 24 {
-                    world.cuts += 1;
+                    state.cuts += 1;
                 }
             });
             tokio::task::yield_now().await;
             if step % 50 == 49 {
                 // Wait for the client to reconnect before cutting again.
                 let cuts = (step + 1) / 50;
-                writer.until(|world| cuts < world.connections).await;
+                writer.until(|state| cuts < state.connections).await;
             }
         }
     });
@@ -152,26 +152,26 @@ async fn a_watch_resumes_after_reconnects_without_gaps_or_duplicates() {
     let expected: Vec<i64> =
         (0..300).filter(|step| step % 3 != 0).map(|step| first + step).collect();
     assert_eq!(revisions, expected);
-    assert!(7 <= server.inspect(|world| world.connections));
+    assert!(7 <= server.inspect(|state| state.connections));
 
-    server.change(|world| world.put(b"other", b"now"));
+    server.change(|state| state.put(b"other", b"now"));
     let message = other.next().await.unwrap().unwrap();
     assert_eq!(message.events.iter().next().unwrap().kv.value, b"now");
     watch.request_progress();
     let progress = watch.next().await.unwrap().unwrap();
     assert!(progress.is_progress());
-    assert_eq!(progress.revision, server.inspect(|world| world.revision()));
+    assert_eq!(progress.revision, server.inspect(|state| state.revision()));
 }
 
 #[tokio::test]
 async fn a_watch_ends_with_the_reason() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
-    server.change(|world| {
+    server.change(|state| {
         for _ in 0..10 {
-            world.put(b"k", b"v");
+            state.put(b"k", b"v");
         }
-        world.compact_revision = 5;
+        state.compact_revision = 5;
     });
     let refused = client.watch(WatchRequest::key("refused")).await.err().unwrap();
     assert_eq!(refused, Error::WatchCanceled { reason: "refused".to_owned() });
@@ -192,11 +192,11 @@ async fn a_slow_watcher_is_sent_no_more_than_its_window() {
     let client = Client::connect_with(options).await.unwrap();
     let mut watch = client.watch(WatchRequest::key("k")).await.unwrap();
     for _ in 0..200 {
-        server.change(|world| world.put(b"k", &[7; 100]));
+        server.change(|state| state.put(b"k", &[7; 100]));
     }
-    server.until(|world| 0 < world.no_credit).await;
+    server.until(|state| 0 < state.no_credit).await;
     // After a reconnect, the events already queued count against the new connection's window.
-    server.change(|world| world.cuts += 1);
+    server.change(|state| state.cuts += 1);
     client.get("k").await.unwrap();
     let mut revisions = Vec::new();
     while revisions.len() < 200 {
@@ -213,19 +213,19 @@ async fn a_dropped_watch_is_canceled_at_the_server() {
     let client = client(&server).await;
     let watch = client.watch(WatchRequest::key("k")).await.unwrap();
     drop(watch);
-    let seen = server.inspect(|world| world.requests);
+    let seen = server.inspect(|state| state.requests);
     assert_eq!(seen, 1);
-    server.until(|world| world.requests == 2).await;
+    server.until(|state| state.requests == 2).await;
 }
 
 #[tokio::test]
 async fn garbage_from_the_server_causes_a_reconnect() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
-    server.change(|world| world.garbage = Some(vec![0xab; 100]));
+    server.change(|state| state.garbage = Some(vec![0xab; 100]));
     // The client either sees the garbage before this read or retries the read.
     assert!(client.get("k").await.is_ok());
-    server.until(|world| world.connections == 2).await;
+    server.until(|state| state.connections == 2).await;
     assert!(client.get("k").await.is_ok());
 }
 
@@ -234,15 +234,15 @@ async fn after_go_away_new_calls_use_another_server_and_old_ones_finish() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
     let client = Client::connect_with(options(&[&first, &second])).await.unwrap();
     assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 1);
-    first.change(|world| world.hold = true);
+    first.change(|state| state.hold = true);
     let writer = client.clone();
     let write = tokio::spawn(async move { writer.put("k", "w").await });
-    first.until(|world| world.requests == 2).await;
-    first.change(|world| world.going_away = true);
-    second.until(|world| world.connections == 1).await;
+    first.until(|state| state.requests == 2).await;
+    first.change(|state| state.going_away = true);
+    second.until(|state| state.connections == 1).await;
     // The new connection serves calls while the old one still has a response outstanding.
     assert_eq!(client.put("k", "x").await.unwrap().header.member_id, 2);
-    first.change(|world| world.hold = false);
+    first.change(|state| state.hold = false);
     assert_eq!(write.await.unwrap().unwrap().header.member_id, 1);
 }
 
@@ -251,14 +251,14 @@ async fn a_hint_moves_calls_and_watches() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
     let client = client(&first).await;
     let mut watch = client.watch(WatchRequest::key("k")).await.unwrap();
-    second.change(|world| world.put(b"k", b"on the second"));
-    first.change(|world| world.hint = Some(second.address.clone()));
-    second.until(|world| world.requests == 1).await;
+    second.change(|state| state.put(b"k", b"on the second"));
+    first.change(|state| state.hint = Some(second.address.clone()));
+    second.until(|state| state.requests == 1).await;
     assert_eq!(client.put("l", "w").await.unwrap().header.member_id, 2);
     // The watch was waiting for revision 2 on the first server and resumes there on the second.
     let message = watch.next().await.unwrap().unwrap();
     assert_eq!(message.events.iter().next().unwrap().kv.value, b"on the second");
-    assert_eq!(first.inspect(|world| world.connections), 1);
+    assert_eq!(first.inspect(|state| state.connections), 1);
 }
 
 #[tokio::test]
@@ -327,7 +327,7 @@ async fn deadlines_hold_with_and_without_a_connection() {
     let short = Duration::from_millis(50);
     let options = Options { request_timeout: short, ..options(&[&server]) };
     let client = Client::connect_with(options).await.unwrap();
-    server.change(|world| world.hold = true);
+    server.change(|state| state.hold = true);
     assert_eq!(client.put("k", "v").await.unwrap_err(), Error::Timeout);
 
     let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -358,17 +358,17 @@ fn refusal(code: u32, message: &str) -> Error {
 #[tokio::test]
 async fn each_connection_authenticates_once() {
     let server = FakeServer::start(5).await;
-    server.change(|world| world.password = Some("pw".to_owned()));
-    let nobody = client(&server).await;
-    let error = nobody.put("k", "v").await.unwrap_err();
+    server.change(|state| state.password = Some("pw".to_owned()));
+    let anonymous = client(&server).await;
+    let error = anonymous.put("k", "v").await.unwrap_err();
     assert_eq!(error, refusal(3, "etcdserver: user name is empty"));
     let ann = Client::connect_with(options_of_ann(&server, "pw")).await.unwrap();
     let mut watch = ann.watch(WatchRequest::prefix("k")).await.unwrap();
     ann.put("k1", "v").await.unwrap();
-    assert_eq!(server.inspect(|world| world.logins), 1);
-    server.change(|world| world.cuts += 1);
+    assert_eq!(server.inspect(|state| state.logins), 1);
+    server.change(|state| state.cuts += 1);
     while ann.put("k2", "v").await.is_err() {}
-    assert_eq!(server.inspect(|world| world.logins), 2);
+    assert_eq!(server.inspect(|state| state.logins), 2);
     for key in [b"k1", b"k2"] {
         let message = watch.next().await.unwrap().unwrap();
         assert_eq!(message.events.iter().next().unwrap().kv.key, key);
@@ -378,17 +378,17 @@ async fn each_connection_authenticates_once() {
 #[tokio::test]
 async fn a_wrong_password_fails_calls_at_once_and_is_tried_once_for_each() {
     let server = FakeServer::start(5).await;
-    server.change(|world| world.password = Some("pw".to_owned()));
+    server.change(|state| state.password = Some("pw".to_owned()));
     let wrong = Error::LoginRefused { message: WRONG_PASSWORD.to_owned() };
     let failure = Client::connect_with(options_of_ann(&server, "guess")).await.err();
     assert_eq!(failure.as_ref(), Some(&wrong));
-    let logins = server.inspect(|world| world.logins);
+    let logins = server.inspect(|state| state.logins);
     let ann = Client::lazy(options_of_ann(&server, "guess")).unwrap();
     for _ in 0..3 {
         assert_eq!(ann.put("k", "v").await.unwrap_err(), wrong);
     }
     assert_eq!(ann.watch(WatchRequest::key("k")).await.err(), Some(wrong.clone()));
-    let tried = server.inspect(|world| world.logins) - logins;
+    let tried = server.inspect(|state| state.logins) - logins;
     assert!((4..=5).contains(&tried), "{tried}");
     // Concurrent callers must all fail promptly too.
     let callers: Vec<_> = (0..4)
@@ -404,7 +404,7 @@ async fn a_wrong_password_fails_calls_at_once_and_is_tried_once_for_each() {
     for caller in callers {
         caller.await.unwrap();
     }
-    server.change(|world| world.password = Some("guess".to_owned()));
+    server.change(|state| state.password = Some("guess".to_owned()));
     ann.put("k", "v").await.unwrap();
 }
 
@@ -413,13 +413,13 @@ async fn the_client_authenticates_again_when_authentication_is_enabled_later() {
     let server = FakeServer::start(5).await;
     let ann = Client::connect_with(options_of_ann(&server, "pw")).await.unwrap();
     ann.put("k", "v").await.unwrap();
-    server.change(|world| world.password = Some("pw".to_owned()));
+    server.change(|state| state.password = Some("pw".to_owned()));
     ann.put("k", "v").await.unwrap();
     let late = Client::connect_with(options_of_ann(&server, "new")).await;
     assert!(late.is_err());
-    server.change(|world| world.password = None);
+    server.change(|state| state.password = None);
     let late = Client::connect_with(options_of_ann(&server, "new")).await.unwrap();
-    server.change(|world| world.password = Some("new".to_owned()));
+    server.change(|state| state.password = Some("new".to_owned()));
     let mut watch = late.watch(WatchRequest::key("k")).await.unwrap();
     late.put("k", "2").await.unwrap();
     assert!(watch.next().await.unwrap().is_ok());
@@ -432,26 +432,26 @@ async fn requests_in_flight_are_bounded() {
     let server = FakeServer::start(5).await;
     let options = Options { requests_in_flight_max: 10, ..options(&[&server]) };
     let client = Client::connect_with(options).await.unwrap();
-    server.change(|world| world.hold = true);
+    server.change(|state| state.hold = true);
     let calls: Vec<_> = (0..50)
         .map(|_| {
             let client = client.clone();
             tokio::spawn(async move { client.put("k", "v").await })
         })
         .collect();
-    server.until(|world| world.requests == 10).await;
+    server.until(|state| state.requests == 10).await;
     for call in &calls[..5] {
         // An abandoned call keeps its permit until the server responds.
         call.abort();
     }
-    server.change(|world| {
-        assert_eq!(world.requests, 10);
-        world.hold = false;
+    server.change(|state| {
+        assert_eq!(state.requests, 10);
+        state.hold = false;
     });
     for call in calls.into_iter().skip(5) {
         call.await.unwrap().unwrap();
     }
-    assert_eq!(server.inspect(|world| world.requests), 50);
+    assert_eq!(server.inspect(|state| state.requests), 50);
 }
 
 #[tokio::test]
@@ -473,7 +473,7 @@ async fn a_kept_lease_is_renewed_until_it_is_gone() {
     for _ in 0..2 {
         assert_eq!(keeper.changed().await, Some(LeaseState::Alive { ttl_s: 1 }));
     }
-    server.change(|world| world.leases.clear());
+    server.change(|state| state.leases.clear());
     let mut states = Vec::new();
     while let Some(state) = keeper.changed().await {
         states.push(state);
@@ -484,7 +484,7 @@ async fn a_kept_lease_is_renewed_until_it_is_gone() {
 #[tokio::test]
 async fn a_pipeline_returns_every_token_once() {
     let server = FakeServer::start(5).await;
-    server.change(|world| world.reverse = true);
+    server.change(|state| state.reverse = true);
     let mut pipeline = Pipeline::connect(&server.address).await.unwrap();
     let count = 20_000;
     let mut seen = vec![false; count];
@@ -504,8 +504,8 @@ async fn a_pipeline_returns_every_token_once() {
             .drive(&mut |completion| {
                 assert!(completion.is_ok());
                 assert!(!std::mem::replace(&mut seen[completion.token as usize], true));
-                let (header, answer) = completion.answer().unwrap();
-                assert!(matches!(answer, Answer::Put(_)));
+                let (header, response) = completion.answer().unwrap();
+                assert!(matches!(response, Answer::Put(_)));
                 revision_max = header.revision.max(revision_max);
             })
             .await
@@ -517,16 +517,16 @@ async fn a_pipeline_returns_every_token_once() {
 
     pipeline.submit(&Request::LeaseRevoke { id: 1 }, 7).unwrap();
     let mut failed = None;
-    let told =
+    let driven =
         pipeline.drive(&mut |completion| failed = Some(completion.answer().unwrap_err())).await;
-    assert_eq!(told, Ok(1));
+    assert_eq!(driven, Ok(1));
     assert!(matches!(failed, Some(Error::Status { code: 5, .. })));
 
-    server.change(|world| world.hold = true);
+    server.change(|state| state.hold = true);
     pipeline.submit(&Request::Status, 8).unwrap();
     let cut = async {
-        server.until(|world| world.requests == count + 2).await;
-        server.change(|world| world.cuts += 1);
+        server.until(|state| state.requests == count + 2).await;
+        server.change(|state| state.cuts += 1);
     };
     let mut nothing = |_: Completion<'_>| panic!("nothing is answered");
     let (_, lost) = tokio::join!(cut, pipeline.drive(&mut nothing));

@@ -99,7 +99,7 @@ impl Config {
     /// # Errors
     /// [`StartError::Config`] names the violated constraint.
     pub fn check(&self) -> Result<(), StartError> {
-        let relations = [
+        let constraints = [
             (self.id != ReplicaId(0), "id is 0"),
             (0 < self.heartbeat_interval_ticks, "heartbeat_interval_ticks is 0"),
             (
@@ -137,8 +137,8 @@ impl Config {
             (self.hint_retry_ticks_max <= TICKS_MAX, "hint_retry_ticks_max too large"),
             (self.hint_delay_ticks_max <= TICKS_MAX, "hint_delay_ticks_max too large"),
         ];
-        match relations.iter().find(|(holds, _)| !holds) {
-            Some((_, broken)) => Err(StartError::Config(broken)),
+        match constraints.iter().find(|(holds, _)| !holds) {
+            Some((_, violation)) => Err(StartError::Config(violation)),
             None => Ok(()),
         }
     }
@@ -192,25 +192,25 @@ mod tests {
     fn defaults_are_valid_and_each_violated_constraint_is_reported() {
         let good = Config::new(ReplicaId(1));
         assert_eq!(good.check(), Ok(()));
-        let broken = |change: fn(&mut Config)| {
+        let check_with = |change: fn(&mut Config)| {
             let mut config = good.clone();
             change(&mut config);
             config.check()
         };
-        assert_eq!(broken(|c| c.id = ReplicaId(0)), Err(StartError::Config("id is 0")));
-        assert!(broken(|c| c.heartbeat_interval_ticks = 0).is_err());
-        assert!(broken(|c| c.heartbeat_interval_ticks = 100).is_err());
-        assert!(broken(|c| c.inflight_size_bytes_max = 1).is_err());
-        assert!(broken(|c| c.hint_retry_ticks_max = 1).is_err());
+        assert_eq!(check_with(|c| c.id = ReplicaId(0)), Err(StartError::Config("id is 0")));
+        assert!(check_with(|c| c.heartbeat_interval_ticks = 0).is_err());
+        assert!(check_with(|c| c.heartbeat_interval_ticks = 100).is_err());
+        assert!(check_with(|c| c.inflight_size_bytes_max = 1).is_err());
+        assert!(check_with(|c| c.hint_retry_ticks_max = 1).is_err());
         assert!(
-            broken(|c| {
+            check_with(|c| {
                 c.is_lease_reads = true;
                 c.is_check_quorum = false;
             })
             .is_err()
         );
         assert!(
-            broken(|c| {
+            check_with(|c| {
                 c.is_lease_reads = true;
                 c.lease_margin_ticks = 90;
             })

@@ -239,10 +239,10 @@ impl RaftNode {
     /// Whether this replica withholds its vote because a leader is, or may be, alive (thesis,
     /// section 4.2.3).
     fn is_withholding_votes(&self) -> bool {
-        let is_leader_heard = self.config.is_check_quorum
+        let has_live_leader = self.config.is_check_quorum
             && self.leader.is_some()
             && self.election_elapsed_ticks < self.config.election_timeout_ticks;
-        is_leader_heard || self.is_bound_by_lease()
+        has_live_leader || self.is_bound_by_lease()
     }
 
     /// Whether a leader may still be serving lease reads on the assumption that this replica
@@ -459,8 +459,8 @@ impl RaftNode {
     /// timeout. A wrong hint is harmless.
     pub fn peer_unreachable_hint(&mut self, peer: ReplicaId) {
         self.report_unreachable(peer);
-        let is_promised = self.lease_term == Some(self.ballot.term);
-        if self.role != Role::Follower || self.leader != Some(peer) || is_promised {
+        let has_lease = self.lease_term == Some(self.ballot.term);
+        if self.role != Role::Follower || self.leader != Some(peer) || has_lease {
             return;
         }
         self.set_leader(None);

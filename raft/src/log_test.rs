@@ -21,7 +21,7 @@ fn log(base: EntryId, terms: &[u64], commit: u64) -> RaftLog {
 
 #[test]
 fn last_at_most_skips_later_terms_and_stops_where_memory_ends() {
-    let whole = log(id(0, 0), &[1, 1, 3, 3, 3, 5], 0);
+    let complete = log(id(0, 0), &[1, 1, 3, 3, 3, 5], 0);
     let cases = [
         ((6, 4), id(5, 3)),
         ((6, 5), id(6, 5)),
@@ -32,7 +32,7 @@ fn last_at_most_skips_later_terms_and_stops_where_memory_ends() {
         ((0, 7), id(0, 0)),
     ];
     for ((index, term), expected) in cases {
-        assert_eq!(whole.last_at_most(Index(index), Term(term)), expected, "({index}, {term})");
+        assert_eq!(complete.last_at_most(Index(index), Term(term)), expected, "({index}, {term})");
     }
     let cut = log(id(3, 3), &[3, 5], 3);
     assert_eq!(cut.last_at_most(Index(5), Term(4)), id(4, 3));

@@ -315,15 +315,15 @@ impl RaftNode {
     /// Reports that the Ready `number` and all earlier ones are durable. Repeating a number has no
     /// effect.
     pub fn persisted(&mut self, number: ReadyNumber) {
-        while let Some(hand_over) = self.log.unstable.confirm(number) {
-            if let Some(ballot) = hand_over.ballot {
+        while let Some(write) = self.log.unstable.confirm(number) {
+            if let Some(ballot) = write.ballot {
                 assert!(self.ballot_durable.term <= ballot.term);
                 self.ballot_durable = ballot;
             }
-            if let Some(snapshot) = hand_over.snapshot {
+            if let Some(snapshot) = write.snapshot {
                 self.log.unstable.persist_to(snapshot);
             }
-            if let Some(last) = hand_over.last {
+            if let Some(last) = write.last {
                 assert!(self.log.matches(last), "a replaced entry was confirmed");
                 self.log.unstable.persist_to(last.index);
             }
@@ -430,11 +430,11 @@ impl RaftNode {
             return Err(StepError::Malformed);
         }
         // Term 0 is valid only in a response from a replica that has not seen any term yet.
-        let is_answer = matches!(message.body, Body::PreVoteResponse { .. } | Body::StaleTerm);
-        if message.term == Term(0) && !is_answer {
+        let is_response = matches!(message.body, Body::PreVoteResponse { .. } | Body::StaleTerm);
+        if message.term == Term(0) && !is_response {
             return Err(StepError::Malformed);
         }
-        let is_sound = match &message.body {
+        let is_valid = match &message.body {
             Body::Append { previous, entries, .. } => {
                 is_contiguous(*previous, entries, message.term)
             }
@@ -451,7 +451,7 @@ impl RaftNode {
             }
             _ => true,
         };
-        if is_sound { Ok(()) } else { Err(StepError::Malformed) }
+        if is_valid { Ok(()) } else { Err(StepError::Malformed) }
     }
 
     pub(crate) fn send_now(&mut self, to: ReplicaId, body: Body) {
@@ -503,10 +503,10 @@ fn restore_log(
     applied: EntryId,
     entries: Vec<Entry>,
 ) -> Result<RaftLog, StartError> {
-    let is_whole = log_base.index < applied.index
+    let keeps_applied = log_base.index < applied.index
         && entries.first().is_some_and(|first| first.index == log_base.index.next())
         && entries.iter().any(|entry| entry.id() == applied);
-    let base = if is_whole { log_base } else { applied };
+    let base = if keeps_applied { log_base } else { applied };
     let mut before = base;
     if hard_state.term < applied.term || INDEX_MAX < applied.index {
         return Err(StartError::TermOrder { index: applied.index });

@@ -192,13 +192,13 @@ impl Progress {
     /// Records that the follower has everything up to `matched`. Returns whether the match index
     /// advanced.
     pub(crate) fn maybe_advance(&mut self, matched: Index) -> bool {
-        let is_news = self.matched < matched;
-        if is_news {
+        let has_advanced = self.matched < matched;
+        if has_advanced {
             self.matched = matched;
             self.is_probe_sent = false;
         }
         self.next = self.next.max(self.matched.next());
-        is_news
+        has_advanced
     }
 
     /// Moves `next` back after the follower rejected an append that followed index `rejected`.

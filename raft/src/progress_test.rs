@@ -20,7 +20,7 @@ fn the_window_fills_by_count_or_bytes_and_frees_acknowledged_appends() {
     assert!(window.is_full());
     window.free_to(Index(0));
     window.free_to(Index(0));
-    assert_eq!(window.count(), 3, "a stale answer frees nothing");
+    assert_eq!(window.count(), 3, "a stale response frees nothing");
     window.free_to(Index(4));
     assert_eq!(window.count(), 1);
     window.add(Index(9), 500);

@@ -82,9 +82,9 @@ impl RaftNode {
     /// Sends one append or commit notice, if the follower needs one and is not paused. Returns
     /// whether an append was sent.
     fn maybe_send_append(&mut self, to: ReplicaId, progress: &mut Progress) -> bool {
-        let has_news =
+        let is_behind =
             progress.next <= self.log.last().index || progress.commit_sent < self.log.commit();
-        if !has_news || progress.is_paused() {
+        if !is_behind || progress.is_paused() {
             return false;
         }
         let is_commit_alone = self.log.last().index < progress.next;
@@ -197,7 +197,7 @@ impl RaftNode {
             return;
         };
         (progress.is_recently_active, progress.disk) = (true, disk);
-        let is_news = progress.maybe_advance(matched);
+        let has_advanced = progress.maybe_advance(matched);
         match progress.state {
             ProgressState::Probe if progress.matched == matched => progress.become_replicate(),
             ProgressState::Probe => {}
@@ -210,7 +210,7 @@ impl RaftNode {
             ProgressState::Snapshot { .. } => {}
         }
         self.is_flush_due = true;
-        if is_news {
+        if has_advanced {
             self.maybe_commit();
         }
         self.maybe_send_timeout_now(from);

@@ -70,7 +70,7 @@ impl Unstable {
 
     /// Whether a submitted snapshot is not durable yet.
     pub(crate) fn has_snapshot(&self) -> bool {
-        self.outstanding.iter().any(|hand_over| hand_over.snapshot.is_some())
+        self.outstanding.iter().any(|write| write.snapshot.is_some())
     }
 
     /// Records a new pending write and returns its number.
@@ -108,8 +108,8 @@ impl Unstable {
         let kept = from.previous();
         self.submitted = self.submitted.min(kept);
         self.persisted = self.persisted.min(kept);
-        for hand_over in &mut self.outstanding {
-            hand_over.last = hand_over.last.filter(|last| last.index <= kept);
+        for write in &mut self.outstanding {
+            write.last = write.last.filter(|last| last.index <= kept);
         }
     }
 
@@ -119,9 +119,9 @@ impl Unstable {
         assert!(commit < index);
         self.submitted = index;
         self.persisted = self.persisted.min(commit);
-        for hand_over in &mut self.outstanding {
-            hand_over.last = None;
-            hand_over.snapshot = None;
+        for write in &mut self.outstanding {
+            write.last = None;
+            write.snapshot = None;
         }
     }
 }
@@ -135,8 +135,8 @@ mod tests {
     }
 
     fn confirm(unstable: &mut Unstable, number: ReadyNumber) {
-        while let Some(hand_over) = unstable.confirm(number) {
-            if let Some(last) = hand_over.last {
+        while let Some(write) = unstable.confirm(number) {
+            if let Some(last) = write.last {
                 unstable.persist_to(last.index);
             }
         }

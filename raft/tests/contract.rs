@@ -21,25 +21,25 @@ fn take(node: &mut RaftNode) -> Ready {
     ready
 }
 
-fn shapes(messages: &[Message]) -> Vec<&'static str> {
-    let shape = |message: &Message| match message.body {
+fn kinds(messages: &[Message]) -> Vec<&'static str> {
+    let kind = |message: &Message| match message.body {
         Body::PreVoteRequest { .. } => "pre-vote request",
-        Body::PreVoteResponse { .. } => "pre-vote answer",
+        Body::PreVoteResponse { .. } => "pre-vote response",
         Body::VoteRequest { .. } => "vote request",
-        Body::VoteResponse { .. } => "vote answer",
+        Body::VoteResponse { .. } => "vote response",
         Body::Append { .. } => "append",
-        Body::AppendResponse { .. } => "append answer",
+        Body::AppendResponse { .. } => "append response",
         Body::Heartbeat { .. } => "heartbeat",
-        Body::HeartbeatResponse { .. } => "heartbeat answer",
+        Body::HeartbeatResponse { .. } => "heartbeat response",
         Body::Snapshot { .. } => "snapshot",
         Body::TimeoutNow => "timeout now",
         Body::TransferRequest { .. } => "transfer request",
         Body::ReadIndexRequest { .. } => "read request",
-        Body::ReadIndexResponse { .. } => "read answer",
+        Body::ReadIndexResponse { .. } => "read response",
         Body::StaleTerm => "stale term",
         Body::Commit { .. } => "commit",
     };
-    messages.iter().map(shape).collect()
+    messages.iter().map(kind).collect()
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn messages_that_claim_durable_state_wait_for_the_sync() {
         let mut node = solo(1, 3, &[], 1);
         node.step(message(2, 1, append(EntryId::default(), &[1], 0))).unwrap();
         let first = take(&mut node);
-        assert_eq!(shapes(&first.messages_after_persist), ["append answer"]);
+        assert_eq!(kinds(&first.messages_after_persist), ["append response"]);
         assert!(first.messages_now.is_empty());
         (node, first.number)
     };
@@ -57,22 +57,22 @@ fn messages_that_claim_durable_state_wait_for_the_sync() {
     let committed = EntryId::default();
     let cause = raft::CampaignCause::Transfer;
     let waits = [
-        (2, append(entry_id(1, 1), &[], 0), "append answer"),
-        (2, Body::VoteRequest { last, committed, cause }, "vote answer"),
-        (2, Body::PreVoteRequest { last, committed }, "pre-vote answer"),
+        (2, append(entry_id(1, 1), &[], 0), "append response"),
+        (2, Body::VoteRequest { last, committed, cause }, "vote response"),
+        (2, Body::PreVoteRequest { last, committed }, "pre-vote response"),
     ];
-    for (term, body, shape) in waits {
+    for (term, body, kind) in waits {
         let (mut node, first) = busy();
         node.step(message(2, term, body)).unwrap();
         let second = take(&mut node);
         assert!(second.messages_now.is_empty());
-        assert_eq!(shapes(&second.messages_after_persist), [shape]);
+        assert_eq!(kinds(&second.messages_after_persist), [kind]);
         assert!(first <= second.number);
     }
     let (mut node, _) = busy();
     node.step(message(2, 1, heartbeat(0, 1))).unwrap();
     let second = take(&mut node);
-    assert_eq!(shapes(&second.messages_now), ["heartbeat answer"]);
+    assert_eq!(kinds(&second.messages_now), ["heartbeat response"]);
     assert!(second.messages_after_persist.is_empty());
 }
 
@@ -85,7 +85,7 @@ fn a_leader_sends_in_parallel_with_its_own_write() {
     node.propose(EntryKind::Command, "x".into()).unwrap();
     let sent = take(&mut node);
     assert_eq!(sent.entries.len(), 1);
-    assert_eq!(shapes(&sent.messages_now), ["append", "append"]);
+    assert_eq!(kinds(&sent.messages_now), ["append", "append"]);
     assert!(sent.messages_after_persist.is_empty());
     // Two followers form a quorum, so the leader's slow disk does not delay the commit.
     step_unsynced(&mut node, message(2, 1, accepted(2)));
@@ -187,8 +187,8 @@ fn delayed_ticks_start_one_election_not_many() {
     for _ in 0..12 {
         node.tick();
     }
-    let asked = shapes(&drain(&mut node)).len();
-    assert_eq!(asked, 2, "one round of pre-votes");
+    let requests = kinds(&drain(&mut node)).len();
+    assert_eq!(requests, 2, "one round of pre-votes");
 }
 
 #[test]
@@ -230,22 +230,22 @@ fn a_failover_hint_starts_at_most_five_pre_votes() {
     for seed in 0..50 {
         let mut node = hinted(seed);
         assert_eq!(node.soft_state().leader, None, "votes are free at once");
-        let mut asked_at = Vec::new();
+        let mut requested_at = Vec::new();
         for tick in 1..200 {
             node.tick();
-            let asked = drain(&mut node);
-            if !asked.is_empty() {
-                assert_eq!(shapes(&asked), ["pre-vote request"; 2]);
-                asked_at.push(tick);
+            let requests = drain(&mut node);
+            if !requests.is_empty() {
+                assert_eq!(kinds(&requests), ["pre-vote request"; 2]);
+                requested_at.push(tick);
                 for from in [2, 3] {
                     step(&mut node, from, 1, pre_vote(Verdict::Refused));
                 }
             }
         }
-        assert_eq!(asked_at.len(), 5, "{asked_at:?}");
-        assert!(asked_at[0] <= 6);
-        for pair in asked_at.windows(2) {
-            assert!((3..=11).contains(&(pair[1] - pair[0])), "{asked_at:?}");
+        assert_eq!(requested_at.len(), 5, "{requested_at:?}");
+        assert!(requested_at[0] <= 6);
+        for pair in requested_at.windows(2) {
+            assert!((3..=11).contains(&(pair[1] - pair[0])), "{requested_at:?}");
         }
         assert_eq!(node.soft_state().term, Term(1));
     }
@@ -257,7 +257,7 @@ fn a_failover_hint_is_postponed_by_granting_a_pre_vote() {
     for _ in 0..40 {
         let body = Body::PreVoteRequest { last: entry_id(9, 1), committed: EntryId::default() };
         let sent = step(&mut node, 3, 2, body);
-        assert_eq!(shapes(&sent), ["pre-vote answer"]);
+        assert_eq!(kinds(&sent), ["pre-vote response"]);
         node.tick();
         node.tick();
         assert!(drain(&mut node).is_empty());
@@ -321,16 +321,16 @@ fn a_failover_hint_does_not_interrupt_an_election_without_refusals() {
     }
     drain(&mut node);
     step(&mut node, 3, 2, pre_vote(Verdict::Granted));
-    let asks_within = |node: &mut RaftNode, ticks: u32| {
+    let campaigns_within = |node: &mut RaftNode, ticks: u32| {
         (0..ticks).any(|_| {
             node.tick();
             !drain(node).is_empty()
         })
     };
-    assert!(!asks_within(&mut node, 80));
+    assert!(!campaigns_within(&mut node, 80));
     assert_eq!(node.soft_state().role, Role::Candidate);
     step(&mut node, 3, 2, vote(Verdict::Refused));
-    assert!(asks_within(&mut node, 11));
+    assert!(campaigns_within(&mut node, 11));
     assert_eq!(node.soft_state().role, Role::PreCandidate);
 }
 
@@ -342,20 +342,20 @@ fn a_replica_with_incomplete_state_does_not_campaign() {
     let incomplete = raft::LocalHealth { is_state_incomplete: true, ..Default::default() };
     node.set_health(incomplete);
     assert!(node.campaign().is_err());
-    let asks = |node: &mut RaftNode| {
+    let campaigns = |node: &mut RaftNode| {
         (0..40).any(|_| {
             node.tick();
             !drain(node).is_empty()
         })
     };
-    assert!(!asks(&mut node));
+    assert!(!campaigns(&mut node));
     // The replica does not campaign on `TimeoutNow` either.
     step(&mut node, 2, 1, heartbeat(0, 1));
     let sent = step(&mut node, 2, 1, Body::TimeoutNow);
     assert!(matches!(sent[..], [Message { body: Body::TransferRequest { .. }, .. }]), "{sent:?}");
     assert_eq!(node.soft_state().role, Role::Follower);
     node.set_health(raft::LocalHealth::default());
-    assert!(asks(&mut node));
+    assert!(campaigns(&mut node));
 }
 
 // Members that join.
@@ -375,8 +375,8 @@ fn an_unknown_replica_gets_votes_but_counts_in_no_quorum() {
     assert!(sent.iter().any(granted));
     let mut leader = solo(1, 3, &[], 0);
     make_leader(&mut leader);
-    for stranger in 7..=9 {
-        step(&mut leader, stranger, 1, accepted(1));
+    for non_member in 7..=9 {
+        step(&mut leader, non_member, 1, accepted(1));
     }
     assert_eq!(leader.commit(), Index(0));
 }
@@ -464,7 +464,7 @@ fn a_ready_with_nothing_to_persist_holds_no_message_back() {
     node.step(message(2, 1, append(entry_id(1, 1), &[], 0))).unwrap();
     let ready = take(&mut node);
     assert!(!ready.must_persist());
-    assert_eq!(shapes(&ready.messages_now), ["append answer"]);
+    assert_eq!(kinds(&ready.messages_now), ["append response"]);
     let Body::AppendResponse { outcome, .. } = ready.messages_now[0].body else { panic!() };
     assert_eq!(outcome, AppendOutcome::Accepted { matched: Index(1) });
     assert_eq!(node.soft_state().role, Role::Follower);

@@ -86,13 +86,13 @@ fn a_lower_term_changes_nothing_and_only_a_stale_leader_or_pre_candidate_is_noti
     let mut node = solo(1, 3, &[1], 5);
     let before = node.status();
     for body in [heartbeat(1, 1), append(entry_id(1, 1), &[2], 2)] {
-        let answers = step(&mut node, 2, 4, body);
-        assert_eq!(answers.len(), 1);
-        assert_eq!((&answers[0].body, answers[0].term), (&Body::StaleTerm, Term(5)));
+        let responses = step(&mut node, 2, 4, body);
+        assert_eq!(responses.len(), 1);
+        assert_eq!((&responses[0].body, responses[0].term), (&Body::StaleTerm, Term(5)));
     }
-    let answers = step(&mut node, 2, 4, pre_vote_request(entry_id(9, 3)));
-    assert_eq!(verdicts(&answers), [Verdict::Refused]);
-    assert_eq!(answers[0].term, Term(5));
+    let responses = step(&mut node, 2, 4, pre_vote_request(entry_id(9, 3)));
+    assert_eq!(verdicts(&responses), [Verdict::Refused]);
+    assert_eq!(responses[0].term, Term(5));
     assert!(step(&mut node, 2, 4, vote_request(entry_id(9, 3))).is_empty());
     assert!(step(&mut node, 2, 4, accepted(1)).is_empty());
     assert_eq!(node.status(), before);
@@ -142,9 +142,9 @@ fn a_candidate_that_times_out_starts_again_in_a_higher_term() {
     }
     assert_eq!(node.soft_state().role, Role::Candidate);
     assert_eq!(node.soft_state().term, Term(2));
-    let asked = drain(&mut node);
-    let asked = asked.iter().filter(|m| matches!(m.body, Body::VoteRequest { .. })).count();
-    assert_eq!(asked, 2);
+    let requests = drain(&mut node);
+    let requests = requests.iter().filter(|m| matches!(m.body, Body::VoteRequest { .. })).count();
+    assert_eq!(requests, 2);
 }
 
 #[test]
@@ -226,10 +226,10 @@ fn no_vote_for_a_log_that_is_less_up_to_date() {
     ];
     for (own, (index, term), expected) in cases {
         let mut node = solo(1, 3, own, 3);
-        let answers = step(&mut node, 2, 4, pre_vote_request(entry_id(index, term)));
-        assert_eq!(verdicts(&answers), [expected], "pre-vote, {own:?} {index} {term}");
-        let answers = step(&mut node, 2, 4, vote_request(entry_id(index, term)));
-        assert_eq!(verdicts(&answers), [expected], "{own:?} {index} {term}");
+        let responses = step(&mut node, 2, 4, pre_vote_request(entry_id(index, term)));
+        assert_eq!(verdicts(&responses), [expected], "pre-vote, {own:?} {index} {term}");
+        let responses = step(&mut node, 2, 4, vote_request(entry_id(index, term)));
+        assert_eq!(verdicts(&responses), [expected], "{own:?} {index} {term}");
     }
 }
 
@@ -241,8 +241,8 @@ fn a_vote_is_granted_in_any_role() {
     pre_candidate.campaign().unwrap();
     for mut node in [solo(1, 3, &[], 0), pre_candidate, candidate(3), leader] {
         let last = entry_id(9, 1);
-        let answers = step(&mut node, 2, 5, transfer_request(last));
-        assert!(verdicts(&answers).contains(&Verdict::Granted));
+        let responses = step(&mut node, 2, 5, transfer_request(last));
+        assert!(verdicts(&responses).contains(&Verdict::Granted));
         assert_eq!(node.soft_state().role, Role::Follower);
         assert_eq!(node.status().vote, Some(id(2)));
     }
@@ -355,15 +355,15 @@ fn a_candidates_own_vote_counts_only_during_its_election() {
     node.campaign().unwrap();
     let mut ready = Ready::default();
     node.ready(&mut ready);
-    let answer =
+    let response =
         |from, verdict| Message { from: id(from), to: id(1), term: Term(1), body: vote(verdict) };
     for from in [2, 3, 4] {
-        node.step(answer(from, Verdict::Refused)).unwrap();
+        node.step(response(from, Verdict::Refused)).unwrap();
     }
     assert_eq!(node.soft_state().role, Role::Follower);
     node.persisted(ready.number);
     for from in [2, 3, 4, 5] {
-        node.step(answer(from, Verdict::Granted)).unwrap();
+        node.step(response(from, Verdict::Granted)).unwrap();
     }
     assert_eq!(node.soft_state().role, Role::Follower);
 }
@@ -437,8 +437,8 @@ fn a_replica_with_a_live_leader_votes_only_for_a_transfer() {
     for _ in 0..10 {
         silent.tick();
     }
-    let answers = step(&mut silent, 3, 9, vote_request(EntryId::default()));
-    assert_eq!(verdicts(&answers), [Verdict::Granted]);
+    let responses = step(&mut silent, 3, 9, vote_request(EntryId::default()));
+    assert_eq!(verdicts(&responses), [Verdict::Granted]);
     cluster.node(2).step(request(transfer_request(last))).unwrap();
     assert_eq!(cluster.status(2).vote, Some(id(3)));
 }
@@ -501,8 +501,8 @@ fn a_forgotten_leader_is_found_again_by_its_heartbeat() {
     node.forget_leader();
     assert_eq!(node.soft_state().leader, None);
     assert_eq!(node.soft_state().term, Term(1));
-    let answers = step(&mut node, 3, 2, pre_vote_request(EntryId::default()));
-    assert_eq!(verdicts(&answers), [Verdict::Granted]);
+    let responses = step(&mut node, 3, 2, pre_vote_request(EntryId::default()));
+    assert_eq!(verdicts(&responses), [Verdict::Granted]);
     step(&mut node, 1, 1, heartbeat(0, 2));
     assert_eq!(node.soft_state().leader, Some(id(1)));
     // Forgetting the leader does not reset the election timer.
@@ -546,11 +546,11 @@ fn a_partitioned_member_cannot_raise_the_term() {
 fn granting_a_pre_vote_changes_no_state() {
     let mut node = solo(1, 3, &[], 2);
     let before = node.status();
-    let answers = step(&mut node, 2, 9, pre_vote_request(EntryId::default()));
-    assert_eq!(verdicts(&answers), [Verdict::Granted]);
-    assert_eq!(answers[0].term, Term(9));
-    let answers = step(&mut node, 3, 9, pre_vote_request(EntryId::default()));
-    assert_eq!(verdicts(&answers), [Verdict::Granted], "it is no vote");
+    let responses = step(&mut node, 2, 9, pre_vote_request(EntryId::default()));
+    assert_eq!(verdicts(&responses), [Verdict::Granted]);
+    assert_eq!(responses[0].term, Term(9));
+    let responses = step(&mut node, 3, 9, pre_vote_request(EntryId::default()));
+    assert_eq!(verdicts(&responses), [Verdict::Granted], "it is no vote");
     assert_eq!(node.status(), before);
 }
 

@@ -153,7 +153,7 @@ fn a_recovered_disk_cancels_only_an_automatic_transfer() {
         disk: DiskHealth { sync_age_us, is_stuck },
         ..Default::default()
     };
-    for is_asked in [false, true] {
+    for is_requested in [false, true] {
         let mut cluster = Cluster::with_leader(3);
         cluster.tick(3);
         // The followers have the committed entries, but not the whole log.
@@ -162,14 +162,14 @@ fn a_recovered_disk_cancels_only_an_automatic_transfer() {
         }
         cluster.propose(1, "a");
         cluster.node(1).set_health(health(80_000, true));
-        if is_asked {
+        if is_requested {
             cluster.node(1).transfer_leader(id(2)).unwrap();
         }
         cluster.tick(2);
         assert_eq!(cluster.status(1).transfer_target, Some(id(2)));
         cluster.node(1).set_health(health(100, false));
         cluster.tick(1);
-        assert_eq!(cluster.status(1).transfer_target, is_asked.then_some(id(2)));
+        assert_eq!(cluster.status(1).transfer_target, is_requested.then_some(id(2)));
     }
 }
 

@@ -92,15 +92,15 @@ fn entries_after_a_change_commit_by_the_new_quorum() {
     let mut ready = raft::Ready::default();
     node.ready(&mut ready);
     node.persisted(ready.number);
-    let answer =
+    let response =
         |from| raft::Message { from: id(from), to: id(1), term: Term(1), body: accepted(3) };
-    node.step(answer(2)).unwrap();
+    node.step(response(2)).unwrap();
     assert_eq!(node.commit(), Index(2), "two of the three hold both, the change commits alone");
     node.apply_configuration(&add).unwrap();
     node.ready(&mut ready);
     node.applied(Index(2));
     assert_eq!(node.commit(), Index(2), "two of the five");
-    node.step(answer(5)).unwrap();
+    node.step(response(5)).unwrap();
     assert_eq!(node.commit(), Index(3));
 }
 
@@ -236,8 +236,8 @@ fn a_joint_configuration_elects_by_both_majorities() {
     let steps = [AddVoter(id(4)), AddVoter(id(5)), Remove(id(2)), Remove(id(3))];
     node.apply_configuration(&joint(steps, Transition::JointExplicit)).unwrap();
     node.campaign().unwrap();
-    let asked: Vec<u64> = drain(&mut node).iter().map(|message| message.to.0).collect();
-    assert_eq!(asked, [2, 3, 4, 5]);
+    let requests: Vec<u64> = drain(&mut node).iter().map(|message| message.to.0).collect();
+    assert_eq!(requests, [2, 3, 4, 5]);
     step(&mut node, 4, 1, pre_vote(raft::Verdict::Granted));
     step(&mut node, 5, 1, pre_vote(raft::Verdict::Granted));
     assert_eq!(node.soft_state().role, Role::PreCandidate);

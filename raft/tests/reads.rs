@@ -73,9 +73,10 @@ fn a_follower_forwards_its_reads_to_the_leader() {
         cluster.node(2).read_index(context).unwrap();
     }
     cluster.pump(2);
-    let asked = cluster.network.iter();
-    let asked = asked.filter(|e| matches!(e.message.body, Body::ReadIndexRequest { .. })).count();
-    assert_eq!(asked, 1, "all reads of a step share a question");
+    let requests = cluster.network.iter();
+    let requests =
+        requests.filter(|e| matches!(e.message.body, Body::ReadIndexRequest { .. })).count();
+    assert_eq!(requests, 1, "all reads of a step share a request");
     cluster.settle();
     let states = take_read_states(&mut cluster, 2);
     assert_eq!(states.iter().map(|state| state.context).collect::<Vec<_>>(), [1, 2, 3]);
@@ -184,9 +185,9 @@ fn a_duplicated_request_completes_the_read_once() {
     let mut cluster = Cluster::with_leader(3);
     cluster.node(2).read_index(9).unwrap();
     cluster.pump(2);
-    let question = cluster.network.pop_front().unwrap();
-    cluster.deliver(question.clone());
-    cluster.deliver(question);
+    let request = cluster.network.pop_front().unwrap();
+    cluster.deliver(request.clone());
+    cluster.deliver(request);
     cluster.settle();
     assert_eq!(take_read_states(&mut cluster, 2).len(), 1);
 }
@@ -331,11 +332,11 @@ fn a_restarted_member_still_honours_the_leaders_lease() {
     for _ in 0..10 {
         node.tick();
     }
-    let answers = step(&mut node, 3, 2, request(CampaignCause::Timeout));
+    let responses = step(&mut node, 3, 2, request(CampaignCause::Timeout));
     let granted = |message: &Message| {
         matches!(message.body, Body::VoteResponse { verdict: Verdict::Granted, .. })
     };
-    assert!(answers.iter().any(granted));
+    assert!(responses.iter().any(granted));
 }
 
 #[test]
@@ -359,12 +360,12 @@ fn after_timeout_now_no_lease_read_in_this_term() {
     node.read_index(2).unwrap();
     let sent = ready(&mut node);
     assert!(sent.read_states.is_empty());
-    let told = |message: &Message| match message.body {
+    let lease_of = |message: &Message| match message.body {
         Body::Heartbeat { lease, .. } => Some(lease),
         _ => None,
     };
-    let told: Vec<_> = sent.messages_now.iter().filter_map(told).collect();
-    assert_eq!(told, [LeaseReads::NotServed; 2]);
+    let leases: Vec<_> = sent.messages_now.iter().filter_map(lease_of).collect();
+    assert_eq!(leases, [LeaseReads::NotServed; 2]);
 }
 
 #[test]
@@ -377,18 +378,18 @@ fn a_response_to_an_earlier_incarnation_completes_no_read() {
     let mut node = RaftNode::new(config(2), restored).unwrap();
     step(&mut node, 1, 1, heartbeat(0, 1));
     node.read_index(5).unwrap();
-    let asked = drain(&mut node);
-    let Body::ReadIndexRequest { round } = asked[0].body else { panic!("{asked:?}") };
+    let requests = drain(&mut node);
+    let Body::ReadIndexRequest { round } = requests[0].body else { panic!("{requests:?}") };
     // The leader responds on the new connection to a request from before the restart.
-    let answer = |round| Message {
+    let response = |round| Message {
         from: id(1),
         to: id(2),
         term: Term(1),
         body: Body::ReadIndexResponse { round, index: Index(3) },
     };
-    node.step(answer((1 << 32) + 9)).unwrap();
+    node.step(response((1 << 32) + 9)).unwrap();
     assert!(ready(&mut node).read_states.is_empty());
-    node.step(answer(round)).unwrap();
+    node.step(response(round)).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 5, index: Index(3) }]);
 }
 
@@ -399,19 +400,19 @@ fn requests_from_a_closed_connection_are_dropped() {
     let mut leader = solo(1, 3, &[], 0);
     make_leader(&mut leader);
     step(&mut leader, 2, 1, accepted(1));
-    let question = Body::ReadIndexRequest { round: (5 << 32) + 1 };
-    let asked = step(&mut leader, 2, 1, question.clone());
-    assert_eq!(rounds(&asked).len(), 2, "a round for it is on its way");
+    let request = Body::ReadIndexRequest { round: (5 << 32) + 1 };
+    let requests = step(&mut leader, 2, 1, request.clone());
+    assert_eq!(rounds(&requests).len(), 2, "a round for it is on its way");
     leader.report_closed(id(2));
     // The restarted follower's acknowledgement commits a write. It then repeats the request number
     // and acknowledges both rounds.
     let written = leader.propose(raft::EntryKind::Command, "w".into()).unwrap().index;
     drain(&mut leader);
     step(&mut leader, 2, 1, accepted(written.0));
-    let asked = step(&mut leader, 2, 1, question);
-    let round = *rounds(&asked).last().unwrap();
-    let answered = step(&mut leader, 2, 1, heartbeat_response(round));
-    let indexes: Vec<_> = answered
+    let requests = step(&mut leader, 2, 1, request);
+    let round = *rounds(&requests).last().unwrap();
+    let completed = step(&mut leader, 2, 1, heartbeat_response(round));
+    let indexes: Vec<_> = completed
         .iter()
         .filter_map(|message| match message.body {
             Body::ReadIndexResponse { index, .. } => Some(index),

@@ -29,13 +29,13 @@ fn propose(node: &mut RaftNode, size_bytes: usize) {
 
 /// The previous index and the number of entries of each append to `to`.
 fn appends(messages: &[Message], to: u64) -> Vec<(u64, usize)> {
-    let shape = |message: &Message| match &message.body {
+    let kind = |message: &Message| match &message.body {
         Body::Append { previous, entries, .. } if message.to == id(to) => {
             Some((previous.index.0, entries.len()))
         }
         _ => None,
     };
-    messages.iter().filter_map(shape).collect()
+    messages.iter().filter_map(kind).collect()
 }
 
 fn state(node: &RaftNode, peer: u64) -> ProgressState {
@@ -86,12 +86,12 @@ fn an_append_is_accepted_only_after_a_matching_entry() {
     ];
     for (previous, rejected) in cases {
         let mut node = solo(1, 3, &[1, 2], 3);
-        let answers = step(&mut node, 2, 3, append(previous, &[], 0));
+        let responses = step(&mut node, 2, 3, append(previous, &[], 0));
         let expected = match rejected {
             None => AppendOutcome::Accepted { matched: previous.index },
             Some(hint) => AppendOutcome::Rejected { previous: previous.index, hint },
         };
-        assert_eq!(outcome(&answers), expected);
+        assert_eq!(outcome(&responses), expected);
     }
 }
 
@@ -109,9 +109,9 @@ fn a_conflicting_suffix_is_replaced_and_matching_entries_are_kept() {
     for (previous, sent, expected) in cases {
         let mut node = solo(1, 3, &[1, 2], 4);
         for _ in 0..2 {
-            let answers = step(&mut node, 2, 4, append(previous, sent, 0));
+            let responses = step(&mut node, 2, 4, append(previous, sent, 0));
             let matched = Index(previous.index.0 + sent.len() as u64);
-            assert_eq!(outcome(&answers), AppendOutcome::Accepted { matched });
+            assert_eq!(outcome(&responses), AppendOutcome::Accepted { matched });
             assert_eq!(terms(&node), expected, "{previous:?} {sent:?}");
         }
     }
@@ -148,10 +148,10 @@ fn replacing_a_committed_entry_is_an_error() {
     // Matching committed entries may be sent again from any index, with new entries after them.
     let mut node = solo(1, 3, &[1, 1, 2, 2], 3);
     step(&mut node, 2, 3, append(entry_id(4, 2), &[], 3));
-    let answers = step(&mut node, 2, 3, append(entry_id(0, 0), &[1, 1], 0));
-    assert_eq!(outcome(&answers), AppendOutcome::Accepted { matched: Index(3) });
-    let answers = step(&mut node, 2, 3, append(entry_id(1, 1), &[1, 2, 3], 0));
-    assert_eq!(outcome(&answers), AppendOutcome::Accepted { matched: Index(4) });
+    let responses = step(&mut node, 2, 3, append(entry_id(0, 0), &[1, 1], 0));
+    assert_eq!(outcome(&responses), AppendOutcome::Accepted { matched: Index(3) });
+    let responses = step(&mut node, 2, 3, append(entry_id(1, 1), &[1, 2, 3], 0));
+    assert_eq!(outcome(&responses), AppendOutcome::Accepted { matched: Index(4) });
     assert_eq!(terms(&node), [1, 1, 2, 3]);
 }
 
@@ -193,9 +193,9 @@ fn malformed_input_is_an_error_and_changes_nothing() {
     assert_eq!(node.step(sound(0, 1, 2)), Err(StepError::Malformed));
     assert_eq!(node.step(sound(2, 1, 0)), Err(StepError::Malformed));
     assert_eq!(node.step(sound(2, 1, u64::MAX)), Err(StepError::Malformed));
-    let nobody =
+    let without_voters =
         Body::Snapshot { snapshot: Snapshot { last: entry_id(5, 2), ..Snapshot::default() } };
-    let message = Message { from: id(2), to: id(1), term: Term(2), body: nobody };
+    let message = Message { from: id(2), to: id(1), term: Term(2), body: without_voters };
     assert_eq!(node.step(message), Err(StepError::Malformed));
     assert_eq!(node.status(), before);
     node.step(sound(2, 1, 2)).unwrap();
@@ -208,9 +208,9 @@ fn malformed_input_is_an_error_and_changes_nothing() {
 #[test]
 fn a_followers_commit_index_is_capped_by_its_log_and_never_decreases() {
     let cases = [(1, 1), (2, 2), (3, 2), (99, 2)];
-    for (told, expected) in cases {
+    for (commit, expected) in cases {
         let mut node = solo(1, 3, &[1], 1);
-        step(&mut node, 2, 1, append(entry_id(1, 1), &[1], told));
+        step(&mut node, 2, 1, append(entry_id(1, 1), &[1], commit));
         assert_eq!(node.commit(), Index(expected));
         step(&mut node, 2, 1, append(entry_id(2, 1), &[], 0));
         step(&mut node, 2, 1, heartbeat(0, 1));
@@ -249,18 +249,18 @@ fn committing_an_entry_commits_all_before_it() {
 fn the_commit_index_in_a_heartbeat_is_capped_by_the_match_index() {
     let mut node = leader(3, &[], 0);
     let sent = step(&mut node, 2, 1, accepted(1));
-    let told = |message: &Message| match message.body {
+    let commit_of = |message: &Message| match message.body {
         Body::Commit { commit, .. } => Some(commit.0),
         _ => None,
     };
-    assert_eq!(sent.iter().filter_map(told).collect::<Vec<_>>(), [1], "to 2; 3 is probed");
+    assert_eq!(sent.iter().filter_map(commit_of).collect::<Vec<_>>(), [1], "to 2; 3 is probed");
     node.tick();
-    let beats = drain(&mut node);
-    let told = |message: &Message| match message.body {
+    let heartbeats = drain(&mut node);
+    let commit_of = |message: &Message| match message.body {
         Body::Heartbeat { commit, .. } => Some((message.to.0, commit.0)),
         _ => None,
     };
-    assert_eq!(beats.iter().filter_map(told).collect::<Vec<_>>(), [(2, 1), (3, 0)]);
+    assert_eq!(heartbeats.iter().filter_map(commit_of).collect::<Vec<_>>(), [(2, 1), (3, 0)]);
 }
 
 #[test]
@@ -275,10 +275,10 @@ fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
     assert_eq!(node.commit(), Index(2));
     assert_eq!(step(&mut node, 2, 2, commit(entry_id(2, 1), 1)), []);
     assert_eq!(node.commit(), Index(2), "never back");
-    let answers = step(&mut node, 2, 2, commit(entry_id(5, 2), 5));
+    let responses = step(&mut node, 2, 2, commit(entry_id(5, 2), 5));
     let hint = entry_id(3, 2);
-    assert_eq!(outcome(&answers), AppendOutcome::Rejected { previous: Index(5), hint });
-    let answers = step(&mut node, 3, 1, commit(entry_id(2, 1), 2));
+    assert_eq!(outcome(&responses), AppendOutcome::Rejected { previous: Index(5), hint });
+    let responses = step(&mut node, 3, 1, commit(entry_id(2, 1), 2));
     let Err(error) = node.step(Message {
         from: id(2),
         to: id(1),
@@ -287,8 +287,8 @@ fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
     }) else {
         panic!("an index that nobody can reach");
     };
-    let is_told = matches!(answers[..], [Message { body: Body::StaleTerm, .. }]);
-    assert!(is_told, "an earlier leader hears that it is one: {answers:?}");
+    let is_notified = matches!(responses[..], [Message { body: Body::StaleTerm, .. }]);
+    assert!(is_notified, "an earlier leader hears that it is one: {responses:?}");
     assert_eq!(error, StepError::Malformed);
     assert_eq!(node.commit(), Index(2));
 }
@@ -382,9 +382,9 @@ fn reordered_repeated_and_delayed_messages_are_harmless() {
         cluster.pump(2);
         cluster.sync(2);
     }
-    let mut answers: Vec<_> = cluster.network.drain(..).collect();
-    answers.reverse();
-    for envelope in answers {
+    let mut responses: Vec<_> = cluster.network.drain(..).collect();
+    responses.reverse();
+    for envelope in responses {
         cluster.deliver(envelope);
     }
     cluster.settle();
@@ -536,8 +536,8 @@ fn a_probe_waits_for_an_append_or_heartbeat_response() {
         assert!(appends(&drain(&mut node), 2).is_empty(), "one append is on its way");
     }
     node.tick();
-    let beats = drain(&mut node);
-    assert!(appends(&beats, 2).is_empty());
+    let heartbeats = drain(&mut node);
+    assert!(appends(&heartbeats, 2).is_empty());
     let sent = step(&mut node, 2, 1, heartbeat_response(1));
     assert_eq!(appends(&sent, 2), [(0, 4)], "one more try an interval");
     let again = step(&mut node, 2, 1, heartbeat_response(1));
@@ -618,11 +618,11 @@ fn an_append_is_bounded_and_carries_at_least_one_entry() {
 
 /// The receiver and the commit index of each commit notice.
 fn commits(messages: &[Message]) -> Vec<(u64, u64)> {
-    let told = |message: &Message| match message.body {
+    let commit_of = |message: &Message| match message.body {
         Body::Commit { commit, .. } => Some((message.to.0, commit.0)),
         _ => None,
     };
-    messages.iter().filter_map(told).collect()
+    messages.iter().filter_map(commit_of).collect()
 }
 
 /// Replica 1 as the leader of three. Follower 2 has the whole log and accepts piggybacked commits.
@@ -644,8 +644,9 @@ fn a_piggybacked_commit_index_travels_with_the_next_entry() {
     assert!(node.commit() == Index(2) && node.has_unsent_commit());
     propose(&mut node, 1);
     let sent = drain(&mut node);
-    let is_told = |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
-    assert!(sent.iter().any(is_told), "{sent:?}");
+    let is_notified =
+        |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
+    assert!(sent.iter().any(is_notified), "{sent:?}");
     assert!(!node.has_unsent_commit());
 }
 
@@ -665,14 +666,14 @@ fn a_commit_that_a_follower_waits_for_is_sent_immediately() {
 
 #[test]
 fn a_deferred_commit_is_sent_on_broadcast_or_a_change_of_mode() {
-    for tell in [RaftNode::broadcast_commit as fn(&mut RaftNode), |node| {
+    for trigger in [RaftNode::broadcast_commit as fn(&mut RaftNode), |node| {
         node.set_commit_notice_mode(id(2), CommitNoticeMode::Immediate)
     }] {
         let mut node = leader_with_piggybacked_notices();
         propose(&mut node, 1);
         drain(&mut node);
         step(&mut node, 2, 1, accepted(2));
-        tell(&mut node);
+        trigger(&mut node);
         assert_eq!(commits(&drain(&mut node)), [(2, 2)]);
         assert!(!node.has_unsent_commit());
     }

@@ -343,17 +343,17 @@ fn run_one(seed: u64) -> (u64, u64) {
 #[test]
 fn properties_hold_for_many_seeds() {
     let mut committed_count = 0;
-    let mut answered_count = 0;
+    let mut read_count = 0;
     for seed in 0..SEEDS_COUNT {
         let outcome = std::panic::catch_unwind(|| run_one(seed));
-        let (committed, answered) = outcome.unwrap_or_else(|_| panic!("seed {seed}"));
+        let (committed, completed) = outcome.unwrap_or_else(|_| panic!("seed {seed}"));
         committed_count += committed;
-        answered_count += answered;
+        read_count += completed;
     }
-    println!("{SEEDS_COUNT} seeds: {committed_count} commands, {answered_count} reads");
+    println!("{SEEDS_COUNT} seeds: {committed_count} commands, {read_count} reads");
     // Guard against runs in which nothing happens.
     assert!(SEEDS_COUNT * 20 < committed_count, "{committed_count} commands");
-    assert!(SEEDS_COUNT * 5 < answered_count, "{answered_count} reads");
+    assert!(SEEDS_COUNT * 5 < read_count, "{read_count} reads");
 }
 
 const SEEDS_COUNT: u64 = 300;

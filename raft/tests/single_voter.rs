@@ -139,8 +139,8 @@ fn a_read_completes_immediately_once_the_term_has_a_committed_entry() {
     assert!(empty.read_states.is_empty());
     assert!(!node.has_ready());
     node.persisted(empty.number);
-    let answered = ready(&mut node);
-    assert_eq!(answered.read_states, [ReadState { context: 2, index: Index(1) }]);
+    let completed = ready(&mut node);
+    assert_eq!(completed.read_states, [ReadState { context: 2, index: Index(1) }]);
     node.read_index(3).unwrap();
     assert!(node.has_ready());
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 3, index: Index(1) }]);
@@ -280,14 +280,15 @@ fn a_restart_keeps_entries_below_the_checkpoint_for_followers_that_lag() {
     let id = |index| EntryId { index: Index(index), term: Term(1) };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(6) };
     let base = Restored { hard_state, applied: id(5), ..restored() };
-    let whole = Restored { log_base: id(2), entries: (3..=7).map(entry).collect(), ..base.clone() };
-    let status = node(whole.clone()).status();
+    let complete =
+        Restored { log_base: id(2), entries: (3..=7).map(entry).collect(), ..base.clone() };
+    let status = node(complete.clone()).status();
     assert_eq!((status.first, status.applied, status.last), (Index(3), Index(5), id(7)));
-    let gap = Restored { entries: (4..=7).map(entry).collect(), ..whole.clone() };
+    let gap = Restored { entries: (4..=7).map(entry).collect(), ..complete.clone() };
     assert_eq!(node(gap).status().first, Index(6), "not known to follow the base");
-    let short = Restored { entries: (3..=4).map(entry).collect(), ..whole.clone() };
+    let short = Restored { entries: (3..=4).map(entry).collect(), ..complete.clone() };
     assert_eq!(node(short).status().last, id(5), "the checkpoint is ahead of the log");
-    let mut restarted = node(whole);
+    let mut restarted = node(complete);
     let mut handed = Ready::default();
     restarted.ready(&mut handed);
     let handed: Vec<_> = handed.committed.iter().map(|entry| entry.index.0).collect();

@@ -16,13 +16,13 @@ fn propose(node: &mut RaftNode, size_bytes: usize) {
 
 /// The previous index and the number of entries of each append to `to`.
 fn appends(messages: &[Message], to: u64) -> Vec<(u64, usize)> {
-    let shape = |message: &Message| match &message.body {
+    let kind = |message: &Message| match &message.body {
         Body::Append { previous, entries, .. } if message.to == id(to) => {
             Some((previous.index.0, entries.len()))
         }
         _ => None,
     };
-    messages.iter().filter_map(shape).collect()
+    messages.iter().filter_map(kind).collect()
 }
 
 fn state(node: &RaftNode, peer: u64) -> ProgressState {
@@ -209,7 +209,7 @@ fn a_snapshot_replaces_the_log_and_the_configuration() {
     node.ready(&mut ready);
     assert_eq!(ready.snapshot, Some(snapshot));
     assert!(ready.committed.is_empty());
-    assert!(ready.messages_now.is_empty(), "the answer waits for the installation");
+    assert!(ready.messages_now.is_empty(), "the response waits for the installation");
     assert_eq!(ready.messages_after_persist.len(), 1);
     assert_eq!(node.check_may_campaign(), Err(raft::CampaignError::StateIncomplete));
     node.persisted(ready.number);
@@ -222,13 +222,13 @@ fn a_snapshot_replaces_the_log_and_the_configuration() {
 
 #[test]
 fn a_non_member_installs_a_snapshot_and_never_campaigns() {
-    let mut stranger = solo(4, 0, &[], 0);
-    step(&mut stranger, 2, 1, Body::Snapshot { snapshot: snapshot(5, 1) });
-    assert_eq!(stranger.status().applied, Index(5));
+    let mut non_member = solo(4, 0, &[], 0);
+    step(&mut non_member, 2, 1, Body::Snapshot { snapshot: snapshot(5, 1) });
+    assert_eq!(non_member.status().applied, Index(5));
     for _ in 0..50 {
-        stranger.tick();
+        non_member.tick();
     }
-    assert_eq!(stranger.soft_state().role, Role::Follower);
+    assert_eq!(non_member.soft_state().role, Role::Follower);
     let mut learner = solo(4, 0, &[], 0);
     let mut with_learner = snapshot(5, 1);
     with_learner.configuration.learners = vec![id(4)];

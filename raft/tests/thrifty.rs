@@ -54,8 +54,9 @@ fn entries_go_to_a_quorum_first_and_to_the_rest_with_the_commit() {
     node.broadcast_commit();
     let sent = drain(&mut node);
     assert_eq!(receivers(&sent), [(3, 3)], "both at once");
-    let tells = |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
-    assert!(sent.iter().any(tells), "{sent:?}");
+    let carries_commit =
+        |message: &Message| matches!(message.body, Body::Append { commit: Index(2), .. });
+    assert!(sent.iter().any(carries_commit), "{sent:?}");
     assert!(!node.has_unsent_commit());
     // The same follower stays deferred.
     assert_eq!(propose(&mut node), [(2, 4)]);
@@ -146,11 +147,11 @@ fn a_follower_is_not_deferred_while_it_waits_for_a_commit() {
     let sent = step(&mut node, 3, 1, accepted(3));
     assert_eq!(node.commit(), Index(3));
     for follower in [2, 3] {
-        let tells = |message: &Message| {
+        let carries_commit = |message: &Message| {
             message.to == id(follower)
                 && matches!(message.body, Body::Commit { commit: Index(3), .. })
         };
-        assert!(sent.iter().any(tells), "{follower}: {sent:?}");
+        assert!(sent.iter().any(carries_commit), "{follower}: {sent:?}");
     }
 }
 

@@ -87,24 +87,24 @@ fn sample_responses(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, WireResponseHe
         ),
         (WireResponse::MoveLeader, 0, Answer::MoveLeader),
     ];
-    let encode = |(reply, revision, answer): (WireResponse<'_>, i64, Answer)| {
+    let encode = |(response, revision, decoded): (WireResponse<'_>, i64, Answer)| {
         let mut body = Vec::new();
-        reply.encode(9, &mut body);
-        (reply.opcode(), body, WireResponseHeader { revision, raft_term: 9 }, answer)
+        response.encode(9, &mut body);
+        (response.opcode(), body, WireResponseHeader { revision, raft_term: 9 }, decoded)
     };
     pairs.into_iter().map(encode).collect()
 }
 
 proptest! {
     #[test]
-    fn requests_come_back_as_they_were_sent(seed: u64) {
+    fn requests_round_trip(seed: u64) {
         let request = Sample(seed).request();
         let body = encoded(&request);
         prop_assert_eq!(Request::decode(request.opcode(), &body), Ok(request));
     }
 
     #[test]
-    fn requests_about_the_cluster_come_back_as_they_were_sent(seed: u64, cut: u16) {
+    fn cluster_requests_round_trip(seed: u64, cut: u16) {
         let request = Sample(seed).cluster_request();
         let mut body = encoded(&request);
         let opcode = request.opcode();
@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn a_request_cut_short_or_grown_is_refused(seed: u64, cut: u16) {
+    fn a_truncated_or_extended_request_is_refused(seed: u64, cut: u16) {
         let request = Sample(seed).request();
         let mut body = encoded(&request);
         let opcode = request.opcode();
@@ -130,14 +130,14 @@ proptest! {
     }
 
     #[test]
-    fn answers_come_back_as_they_were_sent(seed: u64) {
-        for (opcode, body, header, answer) in sample_responses(&mut Sample(seed)) {
-            prop_assert_eq!(Answer::decode(opcode, &body), Ok((header, answer)));
+    fn responses_round_trip(seed: u64) {
+        for (opcode, body, header, decoded) in sample_responses(&mut Sample(seed)) {
+            prop_assert_eq!(Answer::decode(opcode, &body), Ok((header, decoded)));
         }
     }
 
     #[test]
-    fn events_come_back_as_they_were_sent(seed: u64) {
+    fn events_round_trip(seed: u64) {
         let events = Sample(seed).events();
         let header = WireResponseHeader { revision: 5, raft_term: 2 };
         let mut body = Vec::new();
@@ -239,7 +239,7 @@ fn a_header_is_validated_before_its_body_arrives() {
 
 #[test]
 fn invalid_header_fields_are_refused() {
-    let sealed = |change: fn(&mut [u8])| {
+    let checked_after = |change: fn(&mut [u8])| {
         let mut frame = Vec::new();
         let start = begin_frame(&mut frame);
         end_frame(&mut frame, start, Opcode::Status, 1);
@@ -248,13 +248,13 @@ fn invalid_header_fields_are_refused() {
         frame[..8].copy_from_slice(&checksum.to_le_bytes());
         check_frame(&frame, 1000).map(|frame| frame.is_some())
     };
-    assert_eq!(sealed(|_| {}), Ok(true));
-    assert_eq!(sealed(|frame| frame[16] = 31), Err(Malformed::FrameSize));
-    assert_eq!(sealed(|frame| frame[20] = 0x7f), Err(Malformed::Opcode));
-    assert_eq!(sealed(|frame| frame[21] = FLAG_MORE | 2), Err(Malformed::Flags));
-    assert_eq!(sealed(|frame| frame[22] = 1), Err(Malformed::Reserved));
-    assert_eq!(sealed(|frame| frame[23] = 1), Err(Malformed::Reserved));
-    assert_eq!(sealed(|frame| frame[8] ^= 1), Err(Malformed::BodyChecksum));
+    assert_eq!(checked_after(|_| {}), Ok(true));
+    assert_eq!(checked_after(|frame| frame[16] = 31), Err(Malformed::FrameSize));
+    assert_eq!(checked_after(|frame| frame[20] = 0x7f), Err(Malformed::Opcode));
+    assert_eq!(checked_after(|frame| frame[21] = FLAG_MORE | 2), Err(Malformed::Flags));
+    assert_eq!(checked_after(|frame| frame[22] = 1), Err(Malformed::Reserved));
+    assert_eq!(checked_after(|frame| frame[23] = 1), Err(Malformed::Reserved));
+    assert_eq!(checked_after(|frame| frame[8] ^= 1), Err(Malformed::BodyChecksum));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn hellos_round_trip_and_negotiate_a_version() {
     assert_eq!(speaks(2, 7), None);
     assert_eq!(speaks(0, 0), None);
 
-    let answer = ServerHello {
+    let server_hello = ServerHello {
         version: 1,
         features: 1,
         frame_size_bytes_max: 70_000,
@@ -311,6 +311,6 @@ fn hellos_round_trip_and_negotiate_a_version() {
         limits: ServerLimits::default(),
     };
     let mut body = Vec::new();
-    answer.encode(&mut body);
-    assert_eq!(ServerHello::decode(&body), Ok(answer));
+    server_hello.encode(&mut body);
+    assert_eq!(ServerHello::decode(&body), Ok(server_hello));
 }

@@ -336,9 +336,9 @@ fn version_1_matches_the_golden_bytes() {
     let mut server = WireSession::new(identity(), ServerLimits::default());
     assert_eq!(server.feed(&sent, &mut NoopApplication), FeedOutcome::Drained);
     respond_to_all(server.outbox());
-    let answered = server.outbox().take_output(Vec::new());
+    let responses = server.outbox().take_output(Vec::new());
 
-    let actual = lines(&sent) + &lines(&answered);
+    let actual = lines(&sent) + &lines(&responses);
     let (cluster, versions) = (cluster_lines(), versions_lines());
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");

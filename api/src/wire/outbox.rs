@@ -78,10 +78,12 @@ impl Outbox {
     }
 
     /// Sends the response to a request.
-    pub fn respond(&mut self, request_id: u64, raft_term: u64, reply: WireResponse<'_>) {
+    pub fn respond(&mut self, request_id: u64, raft_term: u64, wire_response: WireResponse<'_>) {
         self.finish_request(request_id);
-        assert!(reply.opcode().is_reply());
-        self.send(reply.opcode(), request_id, |output| reply.encode(raft_term, output));
+        assert!(wire_response.opcode().is_reply());
+        self.send(wire_response.opcode(), request_id, |output| {
+            wire_response.encode(raft_term, output)
+        });
     }
 
     /// A fast path of [`Outbox::respond`] for the most common response: a put without a previous
@@ -99,9 +101,9 @@ impl Outbox {
         match response {
             Response::Rejected { reject, .. } => self.error(request_id, &from_reject(*reject)),
             _ => {
-                let reply = WireResponse::from_applied(response)
+                let wire_response = WireResponse::from_applied(response)
                     .expect("only a client's commands are answered");
-                self.respond(request_id, raft_term, reply);
+                self.respond(request_id, raft_term, wire_response);
             }
         }
     }

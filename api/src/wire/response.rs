@@ -245,7 +245,7 @@ impl Answer {
         let mut reader = Reader::new(body);
         let header = WireResponseHeader::decode(&mut reader)?;
         let revision = header.revision;
-        let answer = match opcode {
+        let response = match opcode {
             Opcode::PingReply => Answer::Ping,
             Opcode::AuthenticateReply => Answer::Authenticate,
             Opcode::RangeReply => Answer::Range(decode_range(&mut reader, revision)?),
@@ -287,7 +287,7 @@ impl Answer {
             _ => return Err(Malformed::Opcode),
         };
         reader.finish()?;
-        Ok((header, answer))
+        Ok((header, response))
     }
 }
 

@@ -161,22 +161,22 @@ impl WireSession {
         if limits::INPUT_PENDING_BYTES_MAX + self.frame_max() < self.pending() + bytes.len() {
             return self.close(&TOO_MUCH_INPUT);
         }
-        let walked = if self.pending() == 0 {
-            let (consumed, walked) = self.process_frames(bytes, app);
+        let result = if self.pending() == 0 {
+            let (consumed, result) = self.process_frames(bytes, app);
             self.inbound.clear();
             self.inbound_start = 0;
             self.inbound.extend_from_slice(&bytes[consumed..]);
-            walked
+            result
         } else {
             let mut inbound = std::mem::take(&mut self.inbound);
             inbound.extend_from_slice(bytes);
-            let (consumed, walked) = self.process_frames(&inbound[self.inbound_start..], app);
+            let (consumed, result) = self.process_frames(&inbound[self.inbound_start..], app);
             self.inbound = inbound;
             self.inbound_start += consumed;
             self.maybe_compact_inbound();
-            walked
+            result
         };
-        match walked {
+        match result {
             Ok(outcome) => outcome,
             Err(fault) => self.close(&fault),
         }
@@ -246,7 +246,7 @@ impl WireSession {
             return Err(Status::new(Code::FailedPrecondition, message));
         };
         self.state = State::Open;
-        let answer = ServerHello {
+        let server_hello = ServerHello {
             version,
             features: hello.features & FEATURES,
             frame_size_bytes_max: u32::try_from(self.limits.frame_size_bytes_max())
@@ -255,7 +255,8 @@ impl WireSession {
             limits: self.limits,
         };
         let frame_max = (hello.frame_size_bytes_max as usize).min(limits::FRAME_SIZE_BYTES_MAX);
-        self.outbox.push_hello(answer.features, frame_max, |output| answer.encode(output));
+        self.outbox
+            .push_hello(server_hello.features, frame_max, |output| server_hello.encode(output));
         Ok(Flow::Continue)
     }
 

@@ -72,9 +72,9 @@ fn pair_with(limits: ServerLimits) -> (ClientSession, WireSession) {
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
     assert!(server.is_open());
     let mut hellos = 0;
-    let answer = server.outbox().take_output(Vec::new());
+    let response = server.outbox().take_output(Vec::new());
     client
-        .feed(&answer, &mut |message| {
+        .feed(&response, &mut |message| {
             assert!(matches!(message, Message::Hello(hello) if hello.identity == identity()));
             hellos += 1;
         })
@@ -196,8 +196,8 @@ fn pings_get_a_response_and_responses_may_be_out_of_order() {
     assert_eq!(app.ids, ids);
     assert_eq!(server.outbox().in_flight(), 3);
 
-    let answer = PutResponse { revision: 9, ..PutResponse::default() };
-    server.outbox().respond_with_applied(ids[2], 3, &Response::Put(answer));
+    let response = PutResponse { revision: 9, ..PutResponse::default() };
+    server.outbox().respond_with_applied(ids[2], 3, &Response::Put(response));
     server.outbox().error(ids[0], &STOPPED);
     let reject = Response::Rejected { revision: 9, reject: Reject::NoSpace };
     server.outbox().respond_with_applied(ids[1], 3, &reject);
@@ -207,8 +207,8 @@ fn pings_get_a_response_and_responses_may_be_out_of_order() {
     client
         .feed(&bytes, &mut |message| match message {
             Message::Response { request_id, opcode, body } => {
-                let (header, answer) = Answer::decode(opcode, body).unwrap();
-                order.push((request_id, format!("{answer:?} at {}", header.revision)));
+                let (header, response) = Answer::decode(opcode, body).unwrap();
+                order.push((request_id, format!("{response:?} at {}", header.revision)));
             }
             Message::Error { request_id, code, message } => {
                 order.push((request_id, format!("{code} {message}")));
@@ -216,10 +216,10 @@ fn pings_get_a_response_and_responses_may_be_out_of_order() {
             other => panic!("{other:?}"),
         })
         .unwrap();
-    let answer = Answer::Put(PutResponse { revision: 9, ..PutResponse::default() });
+    let response = Answer::Put(PutResponse { revision: 9, ..PutResponse::default() });
     let expected = [
         (ping, "Ping at 0".to_owned()),
-        (ids[2], format!("{answer:?} at 9")),
+        (ids[2], format!("{response:?} at 9")),
         (ids[0], "14 etcdserver: server stopped".to_owned()),
         (ids[1], "8 etcdserver: mvcc: database space exceeded".to_owned()),
     ];
@@ -233,16 +233,16 @@ fn a_large_response_is_chunked_and_reassembled() {
     let small = client.request(&put(b"k")).unwrap();
     let app = &mut Recorder::default();
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
-    let mut answer = RangeResponse { revision: 7, count: 40, ..RangeResponse::default() };
+    let mut response = RangeResponse { revision: 7, count: 40, ..RangeResponse::default() };
     for _ in 0..40 {
         let value = [9; 50_000];
-        answer.kvs.push(KeyValue { key: b"k", value: &value, ..KeyValue::default() });
+        response.kvs.push(KeyValue { key: b"k", value: &value, ..KeyValue::default() });
     }
-    server.outbox().respond(range, 2, WireResponse::Range(&answer));
+    server.outbox().respond(range, 2, WireResponse::Range(&response));
     server.outbox().respond(small, 2, WireResponse::Put(&PutResponse::default()));
     let bytes = server.outbox().take_output(Vec::new());
-    let chunks = answer.kvs.size_bytes() / limits::CHUNK_SIZE_BYTES + 1;
-    assert!(bytes.len() < answer.kvs.size_bytes() + 200 + chunks * 32);
+    let chunks = response.kvs.size_bytes() / limits::CHUNK_SIZE_BYTES + 1;
+    assert!(bytes.len() < response.kvs.size_bytes() + 200 + chunks * 32);
 
     let mut got = Vec::new();
     for segment in bytes.chunks(100_000) {
@@ -256,7 +256,7 @@ fn a_large_response_is_chunked_and_reassembled() {
             .unwrap();
     }
     assert_eq!(got.len(), 2);
-    assert_eq!(got[0], (range, Answer::Range(answer)));
+    assert_eq!(got[0], (range, Answer::Range(response)));
 }
 
 #[test]
@@ -271,9 +271,9 @@ fn a_watch_sends_only_on_credit() {
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 });
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 - cost });
     assert_eq!(send(&mut server), Delivery::NoCredit);
-    let words = received(&mut client, &mut server);
-    assert_eq!(words.len(), 3, "{words:?}");
-    assert!(words[0].starts_with("WatchCreated") && words[1].starts_with("WatchEvents"));
+    let messages = received(&mut client, &mut server);
+    assert_eq!(messages.len(), 3, "{messages:?}");
+    assert!(messages[0].starts_with("WatchCreated") && messages[1].starts_with("WatchEvents"));
 
     client.watch_credit(id, 2 * cost);
     client.watch_credit(id, i64::MAX);
@@ -292,11 +292,11 @@ fn a_watch_sends_only_on_credit() {
     assert_eq!(send(&mut server), Delivery::NoCredit);
     assert_eq!(received(&mut client, &mut server).len(), 3);
 
-    let told = app.trace.len();
+    let request_count = app.trace.len();
     client.watch_cancel(id);
     client.watch_credit(id, 1);
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
-    assert_eq!(app.trace.len(), told, "messages for a watch that is over are dropped");
+    assert_eq!(app.trace.len(), request_count, "messages for a watch that is over are dropped");
 }
 
 #[test]
@@ -311,9 +311,9 @@ fn a_refused_watch_is_no_longer_in_flight() {
     server.outbox().watch_canceled(ids[0], NOW, WatchCanceled { compact_revision: 0, reason });
     server.outbox().error(ids[1], &COMPACTED);
     assert!(server.outbox().is_idle());
-    let words = received(&mut client, &mut server);
-    assert!(words[0].contains("wire: too many watches"), "{words:?}");
-    assert!(words[1].contains(reason) && words[2].contains("compacted"), "{words:?}");
+    let messages = received(&mut client, &mut server);
+    assert!(messages[0].contains("wire: too many watches"), "{messages:?}");
+    assert!(messages[1].contains(reason) && messages[2].contains("compacted"), "{messages:?}");
 }
 
 #[test]
@@ -404,10 +404,10 @@ fn go_away_names_the_last_accepted_request() {
     assert_eq!(app.ids, [id]);
     server.outbox().respond(id, 1, WireResponse::Put(&PutResponse::default()));
     assert!(server.outbox().is_idle());
-    let words = received(&mut client, &mut server);
-    assert_eq!(words.len(), 3);
-    assert!(words[0].contains("10.0.0.1:2378"));
-    assert!(words[1].contains(&format!("request_id_last: {id}")), "{words:?}");
+    let messages = received(&mut client, &mut server);
+    assert_eq!(messages.len(), 3);
+    assert!(messages[0].contains("10.0.0.1:2378"));
+    assert!(messages[1].contains(&format!("request_id_last: {id}")), "{messages:?}");
 }
 
 #[test]
@@ -468,17 +468,17 @@ fn errors_carry_code_and_text() {
     let status = raw_frame(Opcode::Error, 9, b"");
     assert_eq!(server.feed(&status, &mut Recorder::default()), FeedOutcome::Closed);
     let bytes = server.outbox().take_output(Vec::new());
-    let mut heard = Vec::new();
+    let mut messages = Vec::new();
     client
         .feed(&bytes, &mut |message| {
             let Message::Error { request_id, code, message } = message else {
                 panic!("{message:?}");
             };
-            heard.push((request_id, code, message.to_owned()));
+            messages.push((request_id, code, message.to_owned()));
         })
         .unwrap();
     let code = Code::InvalidArgument as u32;
-    assert_eq!(heard, [(0, code, Malformed::Opcode.message().to_owned())]);
+    assert_eq!(messages, [(0, code, Malformed::Opcode.message().to_owned())]);
 }
 
 /// A client's output: a hello, then random requests mixed with watch credit, progress requests and
@@ -525,20 +525,20 @@ fn run(bytes: &[u8], sample: &mut Sample, pause_every: usize) -> (Vec<String>, V
 
 proptest! {
     #[test]
-    fn how_bytes_are_cut_and_budgets_spent_changes_nothing(seed: u64, pause_every in 0..4usize) {
+    fn splitting_and_pausing_do_not_change_the_outcome(seed: u64, pause_every in 0..4usize) {
         let bytes = conversation(seed, 30);
-        let whole = {
+        let unsplit = {
             let mut session = server_with(ServerLimits::default());
             let mut app = Recorder { responds: true, ..Recorder::default() };
             prop_assert_eq!(session.feed(&bytes, &mut app), FeedOutcome::Drained);
             (app.trace, session.outbox().take_output(Vec::new()), false)
         };
-        prop_assert!(30 <= whole.0.len());
-        prop_assert_eq!(run(&bytes, &mut Sample(seed ^ 1), pause_every), whole);
+        prop_assert!(30 <= unsplit.0.len());
+        prop_assert_eq!(run(&bytes, &mut Sample(seed ^ 1), pause_every), unsplit);
     }
 
     #[test]
-    fn damaged_streams_end_the_connection_alike_and_never_panic(
+    fn corrupt_streams_close_the_connection_and_never_panic(
         seed: u64,
         at: u32,
         change in 1..=255u8,
@@ -553,9 +553,9 @@ proptest! {
     }
 
     #[test]
-    fn a_client_fed_damaged_answers_never_panics(seed: u64, at: u32, change in 1..=255u8) {
+    fn a_client_fed_corrupt_responses_never_panics(seed: u64, at: u32, change in 1..=255u8) {
         let requests = conversation(seed, 10);
-        let (_, mut answers, _) = run(&requests, &mut Sample(seed), 0);
+        let (_, mut responses, _) = run(&requests, &mut Sample(seed), 0);
         let mut client = ClientSession::new(&ClientHello::default());
         for _ in 0..10 {
             client.request(&put(b"k")).unwrap();
@@ -564,11 +564,11 @@ proptest! {
         for _ in 0..10 {
             clean.request(&put(b"k")).unwrap();
         }
-        prop_assert_eq!(clean.feed(&answers, &mut |_| {}), Ok(()));
-        let at = at as usize % answers.len();
-        answers[at] ^= change;
+        prop_assert_eq!(clean.feed(&responses, &mut |_| {}), Ok(()));
+        let at = at as usize % responses.len();
+        responses[at] ^= change;
         let mut fed = Ok(());
-        let mut rest = &answers[..];
+        let mut rest = &responses[..];
         let mut sample = Sample(seed);
         while !rest.is_empty() && fed.is_ok() {
             let size = (1 + sample.below(200)).min(rest.len());
@@ -583,14 +583,14 @@ proptest! {
 fn a_server_without_a_cluster_refuses_cluster_requests_and_stays_open() {
     let (mut client, mut server) = pair();
     let mut app = Recorder { responds: true, ..Recorder::default() };
-    let asked = client.request(&ClusterRequest::MemberRemove { id: 7 }).unwrap();
+    let request_id = client.request(&ClusterRequest::MemberRemove { id: 7 }).unwrap();
     client.request(&put(b"a")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), &mut app), FeedOutcome::Drained);
-    assert_eq!(app.ids, [asked + 1], "the application sees the put alone");
+    assert_eq!(app.ids, [request_id + 1], "the application sees the put alone");
     assert!(server.outbox().is_idle(), "both are answered");
-    let heard = received(&mut client, &mut server);
-    assert!(heard[0].starts_with("Error { request_id: 1, code: 12,"), "{heard:?}");
-    assert!(heard[1].starts_with("Reply { request_id: 2, opcode: CompactReply"), "{heard:?}");
+    let messages = received(&mut client, &mut server);
+    assert!(messages[0].starts_with("Error { request_id: 1, code: 12,"), "{messages:?}");
+    assert!(messages[1].starts_with("Reply { request_id: 2, opcode: CompactReply"), "{messages:?}");
 }
 
 #[test]

@@ -68,16 +68,16 @@ impl FakeServer {
     pub async fn start(member_id: u64) -> FakeServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let world = Arc::new(Mutex::new(ServerState::default()));
+        let state = Arc::new(Mutex::new(ServerState::default()));
         let (changed, _) = watch::channel(0);
-        let server = FakeServer { address, state: world, changed, activity: Arc::default() };
-        let (world, changed) = (Arc::clone(&server.state), server.changed.clone());
-        let moved = Arc::clone(&server.activity);
+        let server = FakeServer { address, state: state, changed, activity: Arc::default() };
+        let (state, changed) = (Arc::clone(&server.state), server.changed.clone());
+        let activity = Arc::clone(&server.activity);
         tokio::spawn(async move {
             loop {
                 let (socket, _) = listener.accept().await.unwrap();
-                let (world, moved) = (Arc::clone(&world), Arc::clone(&moved));
-                tokio::spawn(serve(socket, member_id, world, changed.subscribe(), moved));
+                let (state, activity) = (Arc::clone(&state), Arc::clone(&activity));
+                tokio::spawn(serve(socket, member_id, state, changed.subscribe(), activity));
             }
         });
         server
@@ -90,19 +90,19 @@ impl FakeServer {
         result
     }
 
-    pub fn inspect<T>(&self, see: impl FnOnce(&ServerState) -> T) -> T {
-        see(&self.state.lock().unwrap())
+    pub fn inspect<T>(&self, inspect: impl FnOnce(&ServerState) -> T) -> T {
+        inspect(&self.state.lock().unwrap())
     }
 
     /// Waits until the state satisfies a condition.
-    pub async fn until(&self, mut so: impl FnMut(&ServerState) -> bool) {
+    pub async fn until(&self, mut condition: impl FnMut(&ServerState) -> bool) {
         loop {
-            let mut moved = std::pin::pin!(self.activity.notified());
-            moved.as_mut().enable();
-            if self.inspect(&mut so) {
+            let mut activity = std::pin::pin!(self.activity.notified());
+            activity.as_mut().enable();
+            if self.inspect(&mut condition) {
                 return;
             }
-            moved.await;
+            activity.await;
         }
     }
 }
@@ -157,17 +157,17 @@ struct App {
 
 impl WireApplication for App {
     fn on_request(&mut self, outbox: &mut Outbox, request_id: u64, request: Request<'_>) -> Flow {
-        let world = Arc::clone(&self.state);
-        let mut world = world.lock().unwrap();
+        let state = Arc::clone(&self.state);
+        let mut state = state.lock().unwrap();
         self.batch += 1;
-        world.requests += 1;
-        world.batch_max = world.batch_max.max(self.batch);
-        let header = WireResponseHeader { revision: world.revision(), raft_term: 7 };
-        let is_known = world.password.is_none() || world.password == self.password;
+        state.requests += 1;
+        state.batch_max = state.batch_max.max(self.batch);
+        let header = WireResponseHeader { revision: state.revision(), raft_term: 7 };
+        let is_known = state.password.is_none() || state.password == self.password;
         match request {
             Request::Authenticate { password, .. } => {
-                world.logins += 1;
-                let answer = match &world.password {
+                state.logins += 1;
+                let response = match &state.password {
                     None => PendingResponse::Failed(AUTH_NOT_ENABLED),
                     Some(wanted) if wanted == password.0 => {
                         self.password = Some(wanted.clone());
@@ -175,7 +175,7 @@ impl WireApplication for App {
                     }
                     Some(_) => PendingResponse::Failed(AUTH_FAILED),
                 };
-                self.responses.push((request_id, answer));
+                self.responses.push((request_id, response));
             }
             Request::WatchCreate(_) if !is_known => {
                 let reason = &USER_EMPTY.to_string();
@@ -186,8 +186,8 @@ impl WireApplication for App {
                 );
             }
             Request::WatchCreate(create) => {
-                if create.start_revision != 0 && create.start_revision < world.compact_revision {
-                    let compact_revision = world.compact_revision;
+                if create.start_revision != 0 && create.start_revision < state.compact_revision {
+                    let compact_revision = state.compact_revision;
                     outbox.watch_created(request_id, header);
                     let canceled = WatchCanceled { compact_revision, reason: "" };
                     outbox.watch_canceled(request_id, header, canceled);
@@ -197,7 +197,7 @@ impl WireApplication for App {
                 } else {
                     outbox.watch_created(request_id, header);
                     let next_revision = match create.start_revision {
-                        0 => world.revision() + 1,
+                        0 => state.revision() + 1,
                         start => start,
                     };
                     let watched = Watched {
@@ -218,7 +218,7 @@ impl WireApplication for App {
                 let refusal = if self.password.is_none() { USER_EMPTY } else { INVALID_AUTH_TOKEN };
                 self.responses.push((request_id, PendingResponse::Failed(refusal)));
             }
-            request => self.responses.push((request_id, execute(&mut world, request))),
+            request => self.responses.push((request_id, execute(&mut state, request))),
         }
         Flow::Continue
     }
@@ -229,10 +229,10 @@ impl WireApplication for App {
         request_id: u64,
         request: ClusterRequest<'_>,
     ) -> Flow {
-        let mut world = self.state.lock().unwrap();
-        world.requests += 1;
-        let answer = execute_cluster_request(&mut world.members, request);
-        self.responses.push((request_id, answer));
+        let mut state = self.state.lock().unwrap();
+        state.requests += 1;
+        let response = execute_cluster_request(&mut state.members, request);
+        self.responses.push((request_id, response));
         Flow::Continue
     }
 
@@ -249,7 +249,7 @@ fn execute_cluster_request(
         is_found.then(|| members.clone())
     };
     let owned = |urls: Vec<&str>| urls.into_iter().map(str::to_owned).collect::<Vec<String>>();
-    let answer = match request {
+    let response = match request {
         ClusterRequest::MemberList { .. } => Some(PendingResponse::MemberList(members.clone())),
         ClusterRequest::MemberAdd { is_learner, peer_urls } => {
             let id = 0x100 + members.len() as u64;
@@ -274,20 +274,20 @@ fn execute_cluster_request(
             change(target_id, &|_target| {}).map(|_members| PendingResponse::MoveLeader)
         }
     };
-    answer.unwrap_or(PendingResponse::Failed(MEMBER_NOT_FOUND))
+    response.unwrap_or(PendingResponse::Failed(MEMBER_NOT_FOUND))
 }
 
-fn execute(world: &mut ServerState, request: Request<'_>) -> PendingResponse {
+fn execute(state: &mut ServerState, request: Request<'_>) -> PendingResponse {
     match request {
         Request::Put(put) if put.key == b"fail" => PendingResponse::Failed(STOPPED),
         Request::Put(put) => {
-            let revision = world.put(put.key, put.value);
+            let revision = state.put(put.key, put.value);
             PendingResponse::Put(PutResponse { revision, ..PutResponse::default() })
         }
         Request::Range(range) => {
             let mut response =
-                RangeResponse { revision: world.revision(), ..RangeResponse::default() };
-            let newest: BTreeMap<_, _> = world.history.iter().cloned().collect();
+                RangeResponse { revision: state.revision(), ..RangeResponse::default() };
+            let newest: BTreeMap<_, _> = state.history.iter().cloned().collect();
             for (key, value) in &newest {
                 if range_contains(range.key, range.range_end, key) {
                     response.kvs.push(KeyValue { key, value, ..KeyValue::default() });
@@ -297,38 +297,38 @@ fn execute(world: &mut ServerState, request: Request<'_>) -> PendingResponse {
             PendingResponse::Range(response)
         }
         Request::DeleteRange(_) => PendingResponse::DeleteRange(DeleteRangeResponse {
-            revision: world.revision(),
+            revision: state.revision(),
             deleted: 3,
             ..DeleteRangeResponse::default()
         }),
         Request::Txn(txn) => PendingResponse::Txn(TxnResponse {
-            revision: world.revision(),
+            revision: state.revision(),
             succeeded: txn.compare.is_empty(),
             responses: Vec::new(),
         }),
         Request::Compact { revision, .. } => {
-            world.compact_revision = revision;
-            PendingResponse::Compact(world.revision())
+            state.compact_revision = revision;
+            PendingResponse::Compact(state.revision())
         }
         Request::LeaseGrant { id, ttl_s } => {
-            let id = if id == 0 { 1000 + world.leases.len() as i64 } else { id };
-            world.leases.insert(id, ttl_s);
+            let id = if id == 0 { 1000 + state.leases.len() as i64 } else { id };
+            state.leases.insert(id, ttl_s);
             PendingResponse::Grant(id, ttl_s)
         }
-        Request::LeaseRevoke { id } => match world.leases.remove(&id) {
-            Some(_) => PendingResponse::Revoke(world.revision()),
+        Request::LeaseRevoke { id } => match state.leases.remove(&id) {
+            Some(_) => PendingResponse::Revoke(state.revision()),
             None => PendingResponse::Failed(LEASE_NOT_FOUND),
         },
         Request::LeaseKeepAlive { id } => {
-            PendingResponse::KeepAlive(id, world.leases.get(&id).copied().unwrap_or(0))
+            PendingResponse::KeepAlive(id, state.leases.get(&id).copied().unwrap_or(0))
         }
         Request::LeaseTimeToLive { id, keys } => PendingResponse::TimeToLive(LeaseTimeToLive {
             id,
-            ttl_s: world.leases.get(&id).copied().unwrap_or(-1),
-            granted_ttl_s: world.leases.get(&id).copied().unwrap_or(0),
+            ttl_s: state.leases.get(&id).copied().unwrap_or(-1),
+            granted_ttl_s: state.leases.get(&id).copied().unwrap_or(0),
             keys: if keys { vec![b"attached".to_vec()] } else { Vec::new() },
         }),
-        Request::Leases => PendingResponse::Leases(world.leases.keys().copied().collect()),
+        Request::Leases => PendingResponse::Leases(state.leases.keys().copied().collect()),
         Request::Status => PendingResponse::Status(Box::new(MemberStatus {
             version: "9.9.9".to_owned(),
             leader: 5,
@@ -345,18 +345,18 @@ fn execute(world: &mut ServerState, request: Request<'_>) -> PendingResponse {
 
 impl App {
     fn send_responses(&mut self, outbox: &mut Outbox) {
-        let world = self.state.lock().unwrap();
+        let state = self.state.lock().unwrap();
         self.batch = 0;
-        if world.hold {
+        if state.hold {
             return;
         }
-        let revision = world.revision();
-        let mut answers = std::mem::take(&mut self.responses);
-        if world.reverse {
-            answers.reverse();
+        let revision = state.revision();
+        let mut responses = std::mem::take(&mut self.responses);
+        if state.reverse {
+            responses.reverse();
         }
-        for (id, answered) in &answers {
-            let reply = match answered {
+        for (id, response) in &responses {
+            let reply = match response {
                 PendingResponse::LoggedIn => WireResponse::Authenticate { revision },
                 PendingResponse::Range(range) => WireResponse::Range(range),
                 PendingResponse::Put(put) => WireResponse::Put(put),
@@ -396,14 +396,14 @@ impl App {
 
     /// Sends each watch its pending events, one revision per message, while it has credit.
     fn send_events(&mut self, outbox: &mut Outbox) {
-        let mut world = self.state.lock().unwrap();
-        let revision = world.revision();
+        let mut state = self.state.lock().unwrap();
+        let revision = state.revision();
         let header = WireResponseHeader { revision, raft_term: 7 };
         let mut no_credit = 0;
         for (id, watched) in &mut self.watches {
             while watched.next_revision <= revision {
                 let mod_revision = watched.next_revision;
-                let (key, value) = &world.history[mod_revision as usize - 2];
+                let (key, value) = &state.history[mod_revision as usize - 2];
                 if range_contains(&watched.key, &watched.range_end, key) {
                     let mut events = EventList::default();
                     let kv = KeyValue { key, value, mod_revision, ..KeyValue::default() };
@@ -417,36 +417,36 @@ impl App {
                 watched.next_revision += 1;
             }
         }
-        world.no_credit += no_credit;
+        state.no_credit += no_credit;
     }
 }
 
 async fn serve(
     mut socket: TcpStream,
     member_id: u64,
-    world: Arc<Mutex<ServerState>>,
+    state: Arc<Mutex<ServerState>>,
     mut changed: watch::Receiver<u64>,
-    moved: Arc<Notify>,
+    activity: Arc<Notify>,
 ) {
     let identity = ServerIdentity { cluster_id: 44, member_id, server_version: "fake".to_owned() };
     let mut session = WireSession::new(identity, ServerLimits::default());
-    let app_world = Arc::clone(&world);
+    let app_state = Arc::clone(&state);
     let mut app = App {
-        state: app_world,
+        state: app_state,
         password: None,
         watches: BTreeMap::new(),
         responses: Vec::new(),
         batch: 0,
     };
     let cuts = {
-        let mut world = world.lock().unwrap();
-        world.connections += 1;
-        world.cuts
+        let mut state = state.lock().unwrap();
+        state.connections += 1;
+        state.cuts
     };
     let mut hinted = false;
     let mut buffer = vec![0; 64 * 1024];
     loop {
-        moved.notify_waiters();
+        activity.notify_waiters();
         tokio::select! {
             read = socket.read(&mut buffer) => {
                 let Ok(size @ 1..) = read else { return };
@@ -457,17 +457,17 @@ async fn serve(
             }
             changed = changed.changed() => if changed.is_err() { return },
         }
-        if world.lock().unwrap().cuts != cuts {
+        if state.lock().unwrap().cuts != cuts {
             return;
         }
-        let garbage = world.lock().unwrap().garbage.take();
+        let garbage = state.lock().unwrap().garbage.take();
         if let Some(garbage) = garbage {
             let _ = socket.write_all(&garbage).await;
             continue;
         }
         let (hint, going_away) = {
-            let world = world.lock().unwrap();
-            (world.hint.clone(), world.going_away)
+            let state = state.lock().unwrap();
+            (state.hint.clone(), state.going_away)
         };
         if session.is_open()
             && !hinted

@@ -447,8 +447,8 @@ impl Cluster {
             assert!(message.from.0 == number && message.to.0 != number);
             let to_incarnation = to.incarnation;
             let envelope = Envelope { from_incarnation, to_incarnation, message };
-            let is_transfer = matches!(envelope.message.body, Body::Snapshot { .. });
-            if is_transfer && self.are_snapshots_held {
+            let is_snapshot = matches!(envelope.message.body, Body::Snapshot { .. });
+            if is_snapshot && self.are_snapshots_held {
                 self.held_snapshots.push(envelope);
             } else {
                 self.network.push_back(envelope);
@@ -521,7 +521,7 @@ impl Cluster {
     pub fn deliver(&mut self, envelope: Envelope) {
         let Envelope { from_incarnation, to_incarnation, message } = envelope;
         let (from, to) = (message.from.0, message.to.0);
-        let is_transfer = matches!(message.body, Body::Snapshot { .. });
+        let is_snapshot = matches!(message.body, Body::Snapshot { .. });
         let is_lost = self.cuts.contains(&(from, to)) || (self.is_lost)(&message);
         let is_sent = self.replicas[&from].incarnation == from_incarnation;
         let receiver = self.replicas.get_mut(&to).unwrap();
@@ -530,7 +530,7 @@ impl Cluster {
         if is_delivered && let Err(error) = receiver.node().step(message) {
             receiver.error = Some(error);
         }
-        if is_transfer && is_sent {
+        if is_snapshot && is_sent {
             let outcome =
                 if is_delivered { SnapshotOutcome::Succeeded } else { SnapshotOutcome::Failed };
             self.report_snapshot(from, to, outcome);

@@ -68,14 +68,14 @@ pub fn step(node: &mut RaftNode, from: u64, term: u64, body: Body) -> Vec<Messag
 
 /// Sends the leader of term 1 a read-index request from `reader` and has `voter` acknowledge its
 /// heartbeat round. Returns what the leader sends next.
-pub fn read_at(node: &mut RaftNode, asker: u64, voter: u64) -> Vec<Message> {
-    let asked = step(node, asker, 1, Body::ReadIndexRequest { round: 1 });
-    let round = asked.iter().find_map(|message| match message.body {
+pub fn read_at(node: &mut RaftNode, reader: u64, voter: u64) -> Vec<Message> {
+    let requests = step(node, reader, 1, Body::ReadIndexRequest { round: 1 });
+    let round = requests.iter().find_map(|message| match message.body {
         Body::Heartbeat { round, .. } => Some(round),
         _ => None,
     });
-    let answer = Body::HeartbeatResponse { round: round.unwrap(), disk: Default::default() };
-    step(node, voter, 1, answer)
+    let response = Body::HeartbeatResponse { round: round.unwrap(), disk: Default::default() };
+    step(node, voter, 1, response)
 }
 
 pub fn heartbeat(commit: u64, round: u64) -> Body {
