@@ -110,7 +110,7 @@ impl Connection {
         session: ClientSession,
         has_login: bool,
     ) -> Connection {
-        let server = session.server().expect("a dialled session is open");
+        let server = session.server().expect("dialing completes the handshake");
         Connection {
             generation,
             endpoint,

@@ -111,7 +111,7 @@ async fn start_tls(
     options: &Options,
 ) -> Result<Box<dyn Stream>, Error> {
     use tokio_rustls::rustls::pki_types::ServerName;
-    let config = options.tls.as_ref().expect("a sealed endpoint was checked against it");
+    let config = options.tls.as_ref().expect("a TLS endpoint needs a TLS configuration");
     let (host, _port) = endpoint.address.rsplit_once(':').expect("an address has a port");
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let name = ServerName::try_from(host).map_err(|error| endpoint.unreachable(error))?;
@@ -122,7 +122,7 @@ async fn start_tls(
 
 #[cfg(not(feature = "tls"))]
 async fn start_tls(_: TcpStream, _: &Endpoint, _: &Options) -> Result<Box<dyn Stream>, Error> {
-    unreachable!("no endpoint is sealed without the feature")
+    unreachable!("no endpoint uses TLS without the tls feature")
 }
 
 async fn exchange_hellos(
@@ -147,7 +147,7 @@ async fn log_in(
 ) -> Result<(), Error> {
     let Credentials { name, password } = credentials;
     let request = Request::Authenticate { name, password: Password(password) };
-    let id = session.request(&request).expect("two texts fit a frame");
+    let id = session.request(&request).expect("two truncated strings fit in a frame");
     let find_response = |message: &Message<'_>| match message {
         Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. }
             if *request_id == id =>
@@ -186,7 +186,7 @@ async fn exchange<T>(
     loop {
         let size = stream.read(&mut buffer).await.map_err(io_error)?;
         if size == 0 {
-            return Err(endpoint.unreachable("closed during hello"));
+            return Err(endpoint.unreachable("connection closed during the handshake"));
         }
         let (mut response, mut refusal) = (None, None);
         session
@@ -214,7 +214,7 @@ mod tests {
     fn endpoints_are_hosts_with_or_without_port_and_scheme() {
         let check = |endpoint: &str| {
             let checked = Endpoint::parse(endpoint, &Options::default()).ok()?;
-            assert!(!checked.uses_tls, "nothing to start_tls with");
+            assert!(!checked.uses_tls, "TLS is not configured");
             Some(checked.address)
         };
         assert_eq!(check("a:1").as_deref(), Some("a:1"));

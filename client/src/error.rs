@@ -81,7 +81,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Status { message, .. } | Error::LoginRefused { message } => f.write_str(message),
-            Error::Disconnected => f.write_str("the connection broke, the outcome is unknown"),
+            Error::Disconnected => {
+                f.write_str("connection lost; the request may or may not have taken effect")
+            }
             Error::Timeout => f.write_str("context deadline exceeded"),
             Error::Unreachable { reason } => write!(f, "no endpoint can be reached: {reason}"),
             Error::Compacted { compact_revision } => write!(

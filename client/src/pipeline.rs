@@ -91,7 +91,7 @@ impl Pipeline {
     pub async fn connect(endpoint: &str) -> Result<Pipeline, Error> {
         let endpoint = Endpoint::parse(endpoint, &Options::default())?;
         let (socket, session) = dial_plain(&endpoint, CLIENT_NAME).await?;
-        let server = session.server().expect("a dialled session is open");
+        let server = session.server().expect("dialing completes the handshake");
         let in_flight_max = server.limits.requests_in_flight_max as usize;
         Ok(Pipeline {
             socket,
@@ -108,7 +108,7 @@ impl Pipeline {
 
     /// The server's identity and limits, from the handshake.
     pub fn server(&self) -> &ServerHello {
-        self.session.server().expect("a dialled session is open")
+        self.session.server().expect("dialing completes the handshake")
     }
 
     /// Queues a request for the next [`Pipeline::drive`]. Its [`Completion`] will carry `token`.

@@ -184,7 +184,7 @@ impl Shared {
         }
         let features = connection.session.server().map_or(0, |server| server.features);
         if request.features() & !features != 0 {
-            let message = "the server's release does not know this request".to_owned();
+            let message = "the server's release does not support this request".to_owned();
             return Submitted::Failed(Error::Status { code: Code::Unimplemented as u32, message });
         }
         let (waiter, receiver) = oneshot::channel();
@@ -197,7 +197,9 @@ impl Shared {
     fn unreachable(&self) -> Error {
         let state = self.lock();
         if state.current.is_some() {
-            return Error::Unreachable { reason: "too many calls wait".to_owned() };
+            return Error::Unreachable {
+                reason: "timed out behind other requests in flight".to_owned(),
+            };
         }
         let error = state.error_last.clone();
         error.unwrap_or_else(|| Error::Unreachable { reason: "context deadline exceeded".into() })
@@ -381,7 +383,9 @@ impl Shared {
         };
         match connection.pinged_at {
             Some(pinged_at) if self.options.keep_alive_timeout <= now - pinged_at => {
-                return Err(Error::Unreachable { reason: "no answer to a ping".to_owned() });
+                return Err(Error::Unreachable {
+                    reason: "no response to a keep-alive ping".to_owned(),
+                });
             }
             None if self.options.keep_alive_interval <= now - connection.received_at => {
                 connection.ping(now)

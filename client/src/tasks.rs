@@ -76,7 +76,7 @@ async fn read_all(
     let mut buffer = vec![0; READ_SIZE_BYTES];
     loop {
         match stream.read(&mut buffer).await {
-            Ok(0) => return lost("closed by the server"),
+            Ok(0) => return lost("connection closed by the server"),
             Ok(size) => match shared.on_received(generation, &buffer[..size]) {
                 Ok(ConnectionState::Open) => {}
                 Ok(ConnectionState::Done) => return lost("retired"),

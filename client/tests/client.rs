@@ -528,7 +528,7 @@ async fn a_pipeline_returns_every_token_once() {
         server.until(|state| state.requests == count + 2).await;
         server.change(|state| state.cuts += 1);
     };
-    let mut nothing = |_: Completion<'_>| panic!("nothing is answered");
+    let mut nothing = |_: Completion<'_>| panic!("no response is expected");
     let (_, lost) = tokio::join!(cut, pipeline.drive(&mut nothing));
     assert_eq!(lost, Err(Error::Disconnected));
 }

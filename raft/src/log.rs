@@ -226,7 +226,7 @@ impl RaftLog {
     pub(crate) fn apply_to(&mut self, index: Index) {
         // A smaller index is ignored: a snapshot may have overtaken the entries that were being
         // applied.
-        assert!(index <= self.applying, "applied beyond what was handed out");
+        assert!(index <= self.applying, "applied an entry that no Ready contained");
         while self.applied < index {
             self.applied = self.applied.next();
             let size_bytes = self.entry(self.applied).map_or(0, Entry::size_bytes);
@@ -239,7 +239,10 @@ impl RaftLog {
     /// Records that the caller replaced its state with one that contains everything up to `index`.
     /// Entries up to there are no longer returned for applying.
     pub(crate) fn adopt(&mut self, index: Index) {
-        assert!(self.applied < index && index <= self.commit, "what is committed and not applied");
+        assert!(
+            self.applied < index && index <= self.commit,
+            "the index must be committed and not applied"
+        );
         self.apply_to(index.min(self.applying));
         if self.applying < index {
             assert!(self.applied == self.applying && self.applying_size_bytes == 0);

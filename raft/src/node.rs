@@ -235,7 +235,7 @@ impl RaftNode {
         kind: EntryKind,
         data: &mut Bytes,
     ) -> Result<EntryId, ProposeError> {
-        assert!(kind != EntryKind::ConfigChange, "propose_configuration does that");
+        assert!(kind != EntryKind::ConfigChange, "use propose_configuration");
         self.check_may_propose()?;
         let size_bytes = data.len() + crate::types::ENTRY_OVERHEAD_BYTES;
         let total = self.uncommitted_size_bytes + size_bytes;

@@ -185,7 +185,7 @@ impl Progress {
                 self.inflights.add(last, size_bytes);
             }
             ProgressState::Probe => self.is_probe_sent = true,
-            ProgressState::Snapshot { .. } => panic!("an append during a state transfer"),
+            ProgressState::Snapshot { .. } => panic!("append sent during a snapshot"),
         }
     }
 

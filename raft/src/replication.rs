@@ -125,7 +125,7 @@ impl RaftNode {
                 .log
                 .read(progress.next, self.config.append_size_bytes_max, &mut entries)
                 .expect("next - 1 is in the log and next <= last");
-            let last = entries.last().expect("read answers one entry at least").index;
+            let last = entries.last().expect("read returns at least one entry").index;
             progress.on_sent(last, size_bytes);
         } else if progress.state == ProgressState::Probe {
             progress.is_probe_sent = true;

@@ -92,7 +92,7 @@ impl Unstable {
 
     /// Removes and returns the oldest pending write if its number is at most `number`.
     pub(crate) fn confirm(&mut self, number: ReadyNumber) -> Option<PendingWrite> {
-        assert!(number <= self.number, "a Ready is confirmed that was never made");
+        assert!(number <= self.number, "confirmed a Ready that does not exist");
         if self.outstanding.front()?.number <= number { self.outstanding.pop_front() } else { None }
     }
 

@@ -308,7 +308,7 @@ fn a_failover_hint_retries_a_split_vote_long_before_the_timeout() {
         cluster.tick(1);
         assert_eq!([2, 3].map(|number| cluster.role(number)), [Role::Candidate; 2]);
         cluster.tick(45);
-        assert!(cluster.leader().is_some(), "seed {seed}: nobody asked again");
+        assert!(cluster.leader().is_some(), "seed {seed}: the split vote was not retried");
     }
 }
 

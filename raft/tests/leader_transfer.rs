@@ -316,7 +316,11 @@ fn a_stuck_member_does_not_campaign_and_ignores_timeout_now() {
         assert_eq!(node.soft_state().role, Role::Follower);
         node.set_health(raft::LocalHealth::default());
         node.tick();
-        assert_eq!(node.soft_state().role, Role::PreCandidate, "its patience was over long ago");
+        assert_eq!(
+            node.soft_state().role,
+            Role::PreCandidate,
+            "its election timeout has long expired"
+        );
     }
 }
 

@@ -122,7 +122,7 @@ fn within_its_lease_a_leader_serves_reads_immediately() {
     let sent = drain(&mut node);
     assert_eq!(rounds(&sent), [1, 1]);
     node.read_index(1).unwrap();
-    assert!(ready(&mut node).read_states.is_empty(), "nobody has promised anything yet");
+    assert!(ready(&mut node).read_states.is_empty(), "no round is acknowledged yet");
     let round = 2;
     step(&mut node, 2, 1, heartbeat_response(round));
     node.read_index(2).unwrap();
@@ -216,7 +216,7 @@ fn reads_and_rounds_are_bounded() {
     for context in 1..=4 {
         node.read_index(context).unwrap();
         let sent = rounds(&ready(&mut node).messages_now).len();
-        assert_eq!(sent, if context <= 2 { 2 } else { 0 }, "two rounds on their way");
+        assert_eq!(sent, if context <= 2 { 2 } else { 0 }, "two rounds in flight");
     }
     assert_eq!(node.read_index(5), Err(ReadError::TooManyReads));
     let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(1) };
@@ -402,7 +402,7 @@ fn requests_from_a_closed_connection_are_dropped() {
     step(&mut leader, 2, 1, accepted(1));
     let request = Body::ReadIndexRequest { round: (5 << 32) + 1 };
     let requests = step(&mut leader, 2, 1, request.clone());
-    assert_eq!(rounds(&requests).len(), 2, "a round for it is on its way");
+    assert_eq!(rounds(&requests).len(), 2, "its round is in flight");
     leader.report_closed(id(2));
     // The restarted follower's acknowledgement commits a write. It then repeats the request number
     // and acknowledges both rounds.

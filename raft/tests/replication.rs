@@ -285,10 +285,10 @@ fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
         term: Term(2),
         body: commit(entry_id(u64::MAX, 1), 1),
     }) else {
-        panic!("an index that nobody can reach");
+        panic!("an impossible index was accepted");
     };
     let is_notified = matches!(responses[..], [Message { body: Body::StaleTerm, .. }]);
-    assert!(is_notified, "an earlier leader hears that it is one: {responses:?}");
+    assert!(is_notified, "a stale leader is notified: {responses:?}");
     assert_eq!(error, StepError::Malformed);
     assert_eq!(node.commit(), Index(2));
 }
@@ -533,13 +533,13 @@ fn a_probe_waits_for_an_append_or_heartbeat_response() {
     let mut node = leader(3, &[], 0);
     for _ in 0..3 {
         propose(&mut node, 1);
-        assert!(appends(&drain(&mut node), 2).is_empty(), "one append is on its way");
+        assert!(appends(&drain(&mut node), 2).is_empty(), "one append is in flight");
     }
     node.tick();
     let heartbeats = drain(&mut node);
     assert!(appends(&heartbeats, 2).is_empty());
     let sent = step(&mut node, 2, 1, heartbeat_response(1));
-    assert_eq!(appends(&sent, 2), [(0, 4)], "one more try an interval");
+    assert_eq!(appends(&sent, 2), [(0, 4)], "one retry per heartbeat");
     let again = step(&mut node, 2, 1, heartbeat_response(1));
     assert!(appends(&again, 2).is_empty());
     step(&mut node, 2, 1, accepted(4));
@@ -579,7 +579,7 @@ fn the_window_is_bounded_in_appends_and_in_bytes() {
         assert_eq!(peer_status(&node, 2).inflight_count, 3);
         assert!(appends(&step(&mut node, 2, 1, accepted(1)), 2).is_empty(), "stale: frees nothing");
         let more = appends(&step(&mut node, 2, 1, accepted(3)), 2);
-        assert!(!more.is_empty(), "two are answered, the window moves");
+        assert!(!more.is_empty(), "two are acknowledged, so the window moves");
         assert!(peer_status(&node, 2).inflight_count <= 3);
         step(&mut node, 2, 1, accepted(11));
         assert_eq!(peer_status(&node, 2).inflight_count, 0);

@@ -187,7 +187,7 @@ impl Run {
     fn check_reads(&mut self) {
         for (number, replica) in &mut self.cluster.replicas {
             for state in replica.read_states.drain(..) {
-                let newest = self.reads.remove(&state.context).expect("answered once");
+                let newest = self.reads.remove(&state.context).expect("completed once");
                 assert!(newest <= state.index, "a stale read at replica {number}");
                 self.completed_read_count += 1;
             }

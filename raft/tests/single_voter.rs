@@ -97,7 +97,7 @@ fn commits_only_durable_entries_with_several_writes_in_flight() {
     assert!(first.number < second.number);
     assert!(first.committed.is_empty() && second.committed.is_empty());
     assert_eq!(node.commit(), commit);
-    assert!(!node.has_ready(), "nothing is owed before the first write is durable");
+    assert!(!node.has_ready(), "nothing is ready before the first write is durable");
 
     node.persisted(first.number);
     assert_eq!(node.commit(), a.index);
@@ -268,7 +268,7 @@ fn compaction_drops_what_is_applied_and_nothing_else() {
     assert_eq!(node.entries(Index(6), 100, &mut out), Err(raft::LogError::Compacted));
     assert_eq!(node.entries(Index(11), 100, &mut out), Err(raft::LogError::Unavailable));
     node.entries(Index(7), 0, &mut out).unwrap();
-    assert_eq!(out.len(), 1, "one entry is always answered");
+    assert_eq!(out.len(), 1, "one entry is always returned");
     out.clear();
     node.entries(Index(7), usize::MAX, &mut out).unwrap();
     assert_eq!(out.len(), 4);

@@ -126,7 +126,7 @@ fn probing_resumes_when_the_snapshot_is_reported() {
     node.report_snapshot(id(3), SnapshotOutcome::Failed);
     assert_eq!(state(&node, 3), ProgressState::Probe);
     assert_eq!(peer_status(&node, 3).next, Index(1));
-    assert!(appends(&drain(&mut node), 3).is_empty(), "not before it is heard again");
+    assert!(appends(&drain(&mut node), 3).is_empty(), "not before the follower responds");
     let mut node = sending_snapshot();
     node.report_snapshot(id(3), SnapshotOutcome::Succeeded);
     assert_eq!(state(&node, 3), ProgressState::Probe);

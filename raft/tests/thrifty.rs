@@ -48,8 +48,8 @@ fn entries_go_to_a_quorum_first_and_to_the_rest_with_the_commit() {
     assert!(node.has_held_entries());
     assert_eq!(receivers(&step(&mut node, 2, 1, accepted(2))), []);
     assert_eq!(node.commit(), Index(2));
-    assert!(!node.has_held_entries(), "nobody waits for it any more");
-    assert!(node.has_unsent_commit(), "but it is owed");
+    assert!(!node.has_held_entries(), "the entry is committed");
+    assert!(node.has_unsent_commit(), "follower 3 still lacks the commit");
     assert_eq!(propose(&mut node), [(2, 3)]);
     node.broadcast_commit();
     let sent = drain(&mut node);
@@ -95,10 +95,10 @@ fn a_late_follower_is_replaced_in_the_quorum() {
     assert_eq!(receivers(&drain(&mut node)), [(3, 2)]);
     step(&mut node, 3, 1, accepted(2));
     assert_eq!(node.commit(), Index(2));
-    assert_eq!(propose(&mut node), [(3, 3)], "who was late is not counted on");
+    assert_eq!(propose(&mut node), [(3, 3)], "the late follower is deferred");
     step(&mut node, 2, 1, accepted(2));
     step(&mut node, 3, 1, accepted(3));
-    assert_eq!(propose(&mut node), [(3, 4)], "nor is it at once when it is back");
+    assert_eq!(propose(&mut node), [(3, 4)], "catching up does not restore its place");
     // Follower 2 rejoins the quorum when follower 3 is the slower one.
     node.broadcast_commit();
     assert_eq!(receivers(&drain(&mut node)), [(2, 4)]);
@@ -196,7 +196,7 @@ fn a_deferred_follower_cannot_lead_without_the_committed_entries() {
     cluster.settle();
     cluster.propose(1, "a");
     let lasts: Vec<u64> = (1..=3).map(|number| cluster.status(number).last.index.0).collect();
-    assert_eq!(lasts, [2, 2, 1], "one was spared");
+    assert_eq!(lasts, [2, 2, 1], "one follower was deferred");
     assert_eq!(cluster.commands(), ["a"], "and the entry is committed");
     cluster.crash(1);
     // The follower that lacks the entry campaigns first.

@@ -124,7 +124,7 @@ fn read_bool(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     match reader.fixed::<I64>()?.get() {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Malformed::Field("switch")),
+        _ => Err(Malformed::Field("boolean")),
     }
 }
 

@@ -56,7 +56,7 @@ impl Malformed {
             Malformed::Hello => "wire: hello must come first, and once",
             Malformed::Magic => "wire: not a corestone client",
             Malformed::TxnDepth => "wire: transactions nest too deeply",
-            Malformed::ReplySize => "wire: answer exceeds the client's limit",
+            Malformed::ReplySize => "wire: response exceeds the client's limit",
         }
     }
 }

@@ -102,7 +102,7 @@ impl Outbox {
             Response::Rejected { reject, .. } => self.error(request_id, &from_reject(*reject)),
             _ => {
                 let wire_response = WireResponse::from_applied(response)
-                    .expect("only a client's commands are answered");
+                    .expect("only a client's commands get a response");
                 self.respond(request_id, raft_term, wire_response);
             }
         }
@@ -120,7 +120,7 @@ impl Outbox {
     /// Confirms that a watch was created. `header.revision` is the store's current revision.
     pub fn watch_created(&mut self, watch_id: u64, header: WireResponseHeader) {
         self.finish_request(watch_id);
-        let watch = self.watches.get_mut(&watch_id).expect("an unanswered watch is in the table");
+        let watch = self.watches.get_mut(&watch_id).expect("a requested watch is registered");
         assert_eq!(watch.state, WatchState::Requested);
         watch.state = WatchState::Created;
         self.send(Opcode::WatchCreated, watch_id, |output| header.encode(output));

@@ -215,7 +215,7 @@ fn read_bool(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     match read_i64(reader)? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Malformed::Field("switch")),
+        _ => Err(Malformed::Field("boolean")),
     }
 }
 

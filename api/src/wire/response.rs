@@ -345,7 +345,7 @@ pub(super) fn decode_put(reader: &mut Reader<'_>, revision: i64) -> Result<PutRe
     let size = *reader.fixed::<U64>()?;
     let prev_kv = decode_kvs(reader, size)?;
     if 1 < prev_kv.len() {
-        return Err(Malformed::Field("previous states of a put"));
+        return Err(Malformed::Field("previous key-values of a put"));
     }
     Ok(PutResponse { revision, prev_kv })
 }

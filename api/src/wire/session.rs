@@ -383,10 +383,10 @@ impl WireSession {
 }
 
 const NO_CLUSTER: Status =
-    Status::fixed(Code::Unimplemented, "wire: this server does not know requests about a cluster");
+    Status::fixed(Code::Unimplemented, "wire: this server does not support cluster requests");
 
 const TOO_MANY_WATCHES: Status =
     Status::fixed(Code::ResourceExhausted, "wire: too many watches on one connection");
 
 const TOO_MUCH_INPUT: Status =
-    Status::fixed(Code::ResourceExhausted, "wire: too much input pends on the connection");
+    Status::fixed(Code::ResourceExhausted, "wire: too much unprocessed input on the connection");

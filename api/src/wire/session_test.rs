@@ -296,7 +296,7 @@ fn a_watch_sends_only_on_credit() {
     client.watch_cancel(id);
     client.watch_credit(id, 1);
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
-    assert_eq!(app.trace.len(), request_count, "messages for a watch that is over are dropped");
+    assert_eq!(app.trace.len(), request_count, "messages for an ended watch are dropped");
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn input_beyond_its_bound_ends_the_connection() {
     assert!(server.congested() || server.is_closed());
     assert_eq!(app.ids, [1]);
     let error = closing_error(server.outbox().output());
-    assert_eq!(error, "wire: too much input pends on the connection");
+    assert_eq!(error, "wire: too much unprocessed input on the connection");
 }
 
 #[test]
@@ -587,10 +587,13 @@ fn a_server_without_a_cluster_refuses_cluster_requests_and_stays_open() {
     client.request(&put(b"a")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), &mut app), FeedOutcome::Drained);
     assert_eq!(app.ids, [request_id + 1], "the application sees the put alone");
-    assert!(server.outbox().is_idle(), "both are answered");
+    assert!(server.outbox().is_idle(), "both got a response");
     let messages = received(&mut client, &mut server);
     assert!(messages[0].starts_with("Error { request_id: 1, code: 12,"), "{messages:?}");
-    assert!(messages[1].starts_with("Reply { request_id: 2, opcode: CompactReply"), "{messages:?}");
+    assert!(
+        messages[1].starts_with("Response { request_id: 2, opcode: CompactReply"),
+        "{messages:?}"
+    );
 }
 
 #[test]

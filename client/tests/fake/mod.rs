@@ -338,7 +338,7 @@ fn execute(state: &mut ServerState, request: Request<'_>) -> PendingResponse {
         | Request::WatchCreate(_)
         | Request::WatchCancel
         | Request::WatchProgress => {
-            unreachable!("callers and watches are handled by the connection")
+            unreachable!("authentication and watches are handled by the connection")
         }
     }
 }

@@ -381,7 +381,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the group does not come to rest");
+        panic!("the group does not settle");
     }
 
     fn has_work(&self, number: u64) -> bool {
