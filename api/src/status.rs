@@ -8,7 +8,6 @@
 //! Source: docs/design/compatibility.md.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use crate::Reject;
 
@@ -105,23 +104,16 @@ impl Code {
     }
 }
 
-/// The error with which a call failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The error with which a call failed. It is displayed in the format that Go clients print and that
+/// etcd puts into a watch's cancel reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("rpc error: code = {} desc = {message}", .code.name())]
 pub struct Status {
     /// The gRPC code.
     pub code: Code,
     /// The message, not yet percent-encoded.
     pub message: Cow<'static, str>,
 }
-
-impl fmt::Display for Status {
-    /// Uses the format that Go clients print and that etcd puts into a watch's cancel reason.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "rpc error: code = {} desc = {}", self.code.name(), self.message)
-    }
-}
-
-impl std::error::Error for Status {}
 
 impl Status {
     /// A status with a message known at compile time.

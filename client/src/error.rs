@@ -1,14 +1,13 @@
 //! The client's error type, and what each error implies about whether a write took effect.
 
-use std::fmt;
-
 use api::wire::Malformed;
 
 /// Why a request, a watch or a lease renewal failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The server returned an error. The client also uses this variant for a request that it knows
     /// the server would refuse, such as an oversized one.
+    #[error("{message}")]
     Status {
         /// The gRPC status code.
         code: u32,
@@ -17,41 +16,54 @@ pub enum Error {
     },
     /// The connection failed after the request may have been sent. A write may or may not have
     /// taken effect.
+    #[error("connection lost; the request may or may not have taken effect")]
     Disconnected,
     /// The request timed out after it may have been sent. A write may or may not have taken effect.
+    #[error("context deadline exceeded")]
     Timeout,
     /// The request could not be sent before its timeout, or no endpoint accepted a connection.
     /// Nothing was executed.
+    #[error("no endpoint can be reached: {reason}")]
     Unreachable {
         /// The cause, such as the error of the last connection attempt.
         reason: String,
     },
     /// The server rejected the credentials. The request was not sent.
+    #[error("{message}")]
     LoginRefused {
         /// The server's error message.
         message: String,
     },
     /// A watch needs a revision that has been compacted.
+    #[error(
+        "etcdserver: mvcc: required revision has been compacted \
+         (oldest available: {compact_revision})"
+    )]
     Compacted {
         /// The oldest revision that can still be watched.
         compact_revision: i64,
     },
     /// The server refused or ended a watch.
+    #[error("watch canceled: {reason}")]
     WatchCanceled {
         /// The server's reason.
         reason: String,
     },
     /// The lease no longer exists.
+    #[error("etcdserver: requested lease not found")]
     LeaseExpired,
     /// An endpoint could not be parsed, needs TLS that is not configured, or the list of endpoints
     /// is empty.
+    #[error("invalid endpoint {endpoint:?}")]
     InvalidEndpoint {
         /// The endpoint as it was given.
         endpoint: String,
     },
     /// The server sent data that violates the protocol.
+    #[error("protocol error: {0}")]
     Protocol(Malformed),
     /// The client was closed.
+    #[error("the client is closed")]
     Closed,
 }
 
@@ -76,31 +88,6 @@ impl Error {
         }
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Status { message, .. } | Error::LoginRefused { message } => f.write_str(message),
-            Error::Disconnected => {
-                f.write_str("connection lost; the request may or may not have taken effect")
-            }
-            Error::Timeout => f.write_str("context deadline exceeded"),
-            Error::Unreachable { reason } => write!(f, "no endpoint can be reached: {reason}"),
-            Error::Compacted { compact_revision } => write!(
-                f,
-                "etcdserver: mvcc: required revision has been compacted \
-                 (smallest left: {compact_revision})"
-            ),
-            Error::WatchCanceled { reason } => write!(f, "watch canceled: {reason}"),
-            Error::LeaseExpired => f.write_str("etcdserver: requested lease not found"),
-            Error::InvalidEndpoint { endpoint } => write!(f, "invalid endpoint {endpoint:?}"),
-            Error::Protocol(malformed) => write!(f, "protocol error: {malformed}"),
-            Error::Closed => f.write_str("the client is closed"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// gRPC status codes.
 const CANCELED: u32 = 1;

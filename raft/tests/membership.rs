@@ -4,6 +4,7 @@
 mod harness;
 
 use ChangeStep::{AddLearner, AddVoter, Remove};
+use api::random::Random;
 use harness::solo::*;
 use harness::{Cluster, change, config, decode, encode, id};
 use raft::{
@@ -341,17 +342,13 @@ fn invalid_changes_are_refused() {
 #[test]
 fn every_reachable_configuration_can_be_restored() {
     let mut configuration = Configuration::of_voters([id(1)]);
-    let mut state = 12345u64;
+    let mut random = Random::new(12345);
     let mut seen_joint = 0;
     for _ in 0..2000 {
-        let mut roll = |count: u64| {
-            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (state >> 33) % count
-        };
-        let steps: Vec<ChangeStep> = (0..=roll(3))
+        let steps: Vec<ChangeStep> = (0..=random.below(3))
             .map(|_| {
-                let member = id(1 + roll(6));
-                match roll(3) {
+                let member = id(1 + random.below(6));
+                match random.below(3) {
                     0 => AddVoter(member),
                     1 => AddLearner(member),
                     _ => Remove(member),
@@ -359,10 +356,10 @@ fn every_reachable_configuration_can_be_restored() {
             })
             .collect();
         let transition = [Transition::Auto, Transition::JointAutoLeave, Transition::JointExplicit];
-        let next = if configuration.is_joint() && roll(2) == 0 {
+        let next = if configuration.is_joint() && random.below(2) == 0 {
             ConfigurationChange::LeaveJoint
         } else {
-            joint(steps, transition[roll(3) as usize])
+            joint(steps, transition[random.below(3) as usize])
         };
         assert_eq!(decode(&encode(&next)), next);
         let Ok(changed) = configuration.changed(&next) else { continue };

@@ -12,31 +12,19 @@ mod harness;
 
 use std::collections::BTreeMap;
 
+use api::random::Random;
 use bytes::Bytes;
 use harness::{Cluster, change, config, encode, id};
 use raft::{
     ChangeStep, Config, Configuration, ConfigurationChange, EntryKind, Index, Role, Transition,
 };
 
-/// splitmix64, as in the crate under test, but never the same stream.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, count: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % count
-    }
-
-    fn pick(&mut self, numbers: &[u64]) -> u64 {
-        numbers[self.roll(numbers.len() as u64) as usize]
-    }
+fn pick(random: &mut Random, numbers: &[u64]) -> u64 {
+    numbers[random.below(numbers.len() as u64) as usize]
 }
 
 struct Run {
-    dice: Dice,
+    random: Random,
     cluster: Cluster,
     /// Whether lease reads are on. All clocks then run at the same rate.
     is_lease: bool,
@@ -52,12 +40,12 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Run {
-        let mut dice = Dice(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-        let count = 3 + dice.roll(3);
-        let is_lease = dice.roll(3) == 0;
-        let is_pre_vote = dice.roll(4) != 0;
-        let is_check_quorum = is_lease || dice.roll(4) != 0;
-        let small = dice.roll(2) == 0;
+        let mut random = Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
+        let count = 3 + random.below(3);
+        let is_lease = random.below(3) == 0;
+        let is_pre_vote = random.below(4) != 0;
+        let is_check_quorum = is_lease || random.below(4) != 0;
+        let small = random.below(2) == 0;
         let configs = (1..=count).map(|number| {
             let mut config = config(number);
             config.seed = seed * 31 + number;
@@ -74,18 +62,18 @@ impl Run {
             }
             config
         });
-        let voter_count = count.min(3 + dice.roll(count - 2));
+        let voter_count = count.min(3 + random.below(count - 2));
         let mut configuration = Configuration::of_voters((1..=voter_count).map(id));
         configuration.learners = (voter_count + 1..=count).map(id).collect();
         let mut cluster = Cluster::with_configuration(configs.collect(), configuration);
-        let is_changing = dice.roll(3) == 0;
+        let is_changing = random.below(3) == 0;
         if is_changing {
             // A spare replica that a membership change can add.
             cluster.add_replica(Config { seed, ..config(count + 1) });
         }
         Run {
             is_changing,
-            dice,
+            random,
             cluster,
             is_lease,
             proposed_count: 0,
@@ -97,8 +85,8 @@ impl Run {
 
     fn step(&mut self) {
         let numbers = self.cluster.numbers();
-        let number = self.dice.pick(&numbers);
-        match self.dice.roll(100) {
+        let number = pick(&mut self.random, &numbers);
+        match self.random.below(100) {
             0..30 => self.deliver_some(),
             30..44 => self.cluster.sync(number),
             44..50 if 0 < self.cluster.write_count(number) => self.cluster.sync_one(number),
@@ -132,15 +120,15 @@ impl Run {
     }
 
     fn deliver_some(&mut self) {
-        for _ in 0..=self.dice.roll(6) {
+        for _ in 0..=self.random.below(6) {
             let waiting = self.cluster.network.len() as u64;
             if waiting == 0 {
                 return;
             }
             // Deliver mostly in order, but sometimes reorder, drop or duplicate a message.
-            let slot = if self.dice.roll(4) == 0 { self.dice.roll(waiting) } else { 0 };
+            let slot = if self.random.below(4) == 0 { self.random.below(waiting) } else { 0 };
             let envelope = self.cluster.network.remove(slot as usize).unwrap();
-            match self.dice.roll(20) {
+            match self.random.below(20) {
                 0 => self.cluster.lose(envelope),
                 1 => {
                     self.cluster.network.push_back(envelope.clone());
@@ -157,7 +145,7 @@ impl Run {
                 self.cluster.tick_one(number, 1);
             }
         } else {
-            let count = self.dice.roll(4) as u32;
+            let count = self.random.below(4) as u32;
             self.cluster.tick_one(number, count);
         }
     }
@@ -199,8 +187,8 @@ impl Run {
 
     fn change_network(&mut self) {
         let numbers = self.cluster.numbers();
-        let (one, other) = (self.dice.pick(&numbers), self.dice.pick(&numbers));
-        match self.dice.roll(4) {
+        let (one, other) = (pick(&mut self.random, &numbers), pick(&mut self.random, &numbers));
+        match self.random.below(4) {
             0 => self.cluster.isolate(one),
             1 => {
                 self.cluster.cuts.insert((one, other));
@@ -211,7 +199,7 @@ impl Run {
 
     fn crash_or_start(&mut self, number: u64) {
         if self.is_running(number) {
-            if self.dice.roll(2) == 0 {
+            if self.random.below(2) == 0 {
                 self.cluster.crash(number);
             }
         } else {
@@ -230,8 +218,8 @@ impl Run {
             return;
         }
         let numbers = self.cluster.numbers();
-        let other = self.dice.pick(&numbers);
-        match self.dice.roll(4) {
+        let other = pick(&mut self.random, &numbers);
+        match self.random.below(4) {
             0 => {
                 let _ = self.cluster.node(number).transfer_leader(id(other));
             }
@@ -248,15 +236,15 @@ impl Run {
         }
         let numbers = self.cluster.numbers();
         let mut steps = Vec::new();
-        for _ in 0..=self.dice.roll(3) {
-            let member = id(self.dice.pick(&numbers));
-            steps.push(match self.dice.roll(4) {
+        for _ in 0..=self.random.below(3) {
+            let member = id(pick(&mut self.random, &numbers));
+            steps.push(match self.random.below(4) {
                 0 => ChangeStep::Remove(member),
                 1 => ChangeStep::AddLearner(member),
                 _ => ChangeStep::AddVoter(member),
             });
         }
-        let change = match self.dice.roll(5) {
+        let change = match self.random.below(5) {
             0 => ConfigurationChange::LeaveJoint,
             1 => ConfigurationChange::Change { steps, transition: Transition::JointExplicit },
             2 => ConfigurationChange::Change { steps, transition: Transition::JointAutoLeave },
@@ -343,17 +331,17 @@ fn run_one(seed: u64) -> (u64, u64) {
 #[test]
 fn properties_hold_for_many_seeds() {
     let mut committed_count = 0;
-    let mut read_count = 0;
+    let mut completed_count = 0;
     for seed in 0..SEEDS_COUNT {
         let outcome = std::panic::catch_unwind(|| run_one(seed));
         let (committed, completed) = outcome.unwrap_or_else(|_| panic!("seed {seed}"));
         committed_count += committed;
-        read_count += completed;
+        completed_count += completed;
     }
-    println!("{SEEDS_COUNT} seeds: {committed_count} commands, {read_count} reads");
+    println!("{SEEDS_COUNT} seeds: {committed_count} commands, {completed_count} reads");
     // Guard against runs in which nothing happens.
     assert!(SEEDS_COUNT * 20 < committed_count, "{committed_count} commands");
-    assert!(SEEDS_COUNT * 5 < read_count, "{read_count} reads");
+    assert!(SEEDS_COUNT * 5 < completed_count, "{completed_count} reads");
 }
 
 const SEEDS_COUNT: u64 = 300;

@@ -98,14 +98,14 @@ fn sample_responses(sample: &mut Sample) -> Vec<(Opcode, Vec<u8>, WireResponseHe
 proptest! {
     #[test]
     fn requests_round_trip(seed: u64) {
-        let request = Sample(seed).request();
+        let request = Sample::new(seed).request();
         let body = encoded(&request);
         prop_assert_eq!(Request::decode(request.opcode(), &body), Ok(request));
     }
 
     #[test]
     fn cluster_requests_round_trip(seed: u64, cut: u16) {
-        let request = Sample(seed).cluster_request();
+        let request = Sample::new(seed).cluster_request();
         let mut body = encoded(&request);
         let opcode = request.opcode();
         prop_assert_eq!(ClusterRequest::decode(opcode, &body), Some(Ok(request)));
@@ -118,7 +118,7 @@ proptest! {
 
     #[test]
     fn a_truncated_or_extended_request_is_refused(seed: u64, cut: u16) {
-        let request = Sample(seed).request();
+        let request = Sample::new(seed).request();
         let mut body = encoded(&request);
         let opcode = request.opcode();
         if !body.is_empty() {
@@ -131,14 +131,14 @@ proptest! {
 
     #[test]
     fn responses_round_trip(seed: u64) {
-        for (opcode, body, header, decoded) in sample_responses(&mut Sample(seed)) {
+        for (opcode, body, header, decoded) in sample_responses(&mut Sample::new(seed)) {
             prop_assert_eq!(Answer::decode(opcode, &body), Ok((header, decoded)));
         }
     }
 
     #[test]
     fn events_round_trip(seed: u64) {
-        let events = Sample(seed).events();
+        let events = Sample::new(seed).events();
         let header = WireResponseHeader { revision: 5, raft_term: 2 };
         let mut body = Vec::new();
         encode_events(header, &events, &mut body);
@@ -148,7 +148,7 @@ proptest! {
     /// Frame checksums would catch these mutations, so the test calls the decoders directly.
     #[test]
     fn mutated_bodies_never_panic(seed: u64, changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..6)) {
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         let mutate = |mut body: Vec<u8>| {
             for (at, value) in &changes {
                 if !body.is_empty() {
@@ -186,7 +186,7 @@ proptest! {
     fn a_frame_with_a_changed_bit_is_refused(seed: u64, at: u16, bit in 0..8u8) {
         let mut frame = Vec::new();
         let start = begin_frame(&mut frame);
-        let request = Sample(seed).request();
+        let request = Sample::new(seed).request();
         request.encode(&mut frame);
         end_frame(&mut frame, start, request.opcode(), 3);
         let at = at as usize % frame.len();

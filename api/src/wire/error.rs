@@ -1,10 +1,9 @@
 //! The ways in which received bytes can violate the binary protocol.
 
-use std::fmt;
-
 /// A violation of the binary protocol. It ends the connection, because the rest of the stream can
 /// no longer be trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum Malformed {
     /// The header checksum is wrong: the peer uses a different protocol, or the stream is corrupt.
     HeaderChecksum,
@@ -25,6 +24,7 @@ pub enum Malformed {
     /// The body has extra bytes at its end.
     Trailing,
     /// The named field has an invalid value.
+    #[error("{message}: {0}", message = self.message())]
     Field(&'static str),
     /// A string is not valid UTF-8.
     Text,
@@ -60,14 +60,3 @@ impl Malformed {
         }
     }
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Malformed::Field(name) => write!(f, "{}: {name}", self.message()),
-            other => f.write_str(other.message()),
-        }
-    }
-}
-
-impl std::error::Error for Malformed {}

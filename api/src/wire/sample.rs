@@ -5,6 +5,7 @@ use super::cluster::ClusterRequest;
 use super::request::{Password, Request};
 use super::response::{LeaseTimeToLive, MemberStatus};
 use super::watch::{WatchCreateRequest, WatchFilter};
+use crate::random::Random;
 use crate::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event,
     EventList, EventType, KeyValue, KvList, Member, Operand, PutRequest, PutResponse, RangeRequest,
@@ -23,19 +24,19 @@ static BYTES: [u8; 4096] = {
 };
 
 /// A generator whose output depends only on its seed.
-pub(super) struct Sample(pub(super) u64);
+pub(super) struct Sample(Random);
 
 impl Sample {
+    pub(super) fn new(seed: u64) -> Sample {
+        Sample(Random::new(seed))
+    }
+
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.bits()
     }
 
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
+        self.0.below(bound as u64) as usize
     }
 
     fn boolean(&mut self) -> bool {

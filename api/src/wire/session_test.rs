@@ -484,7 +484,7 @@ fn errors_carry_code_and_text() {
 /// A client's output: a hello, then random requests mixed with watch credit, progress requests and
 /// cancellations.
 fn conversation(seed: u64, count: usize) -> Vec<u8> {
-    let mut sample = Sample(seed);
+    let mut sample = Sample::new(seed);
     let mut client = ClientSession::new(&ClientHello::default());
     let mut watches = Vec::new();
     for _ in 0..count {
@@ -534,7 +534,7 @@ proptest! {
             (app.trace, session.outbox().take_output(Vec::new()), false)
         };
         prop_assert!(30 <= unsplit.0.len());
-        prop_assert_eq!(run(&bytes, &mut Sample(seed ^ 1), pause_every), unsplit);
+        prop_assert_eq!(run(&bytes, &mut Sample::new(seed ^ 1), pause_every), unsplit);
     }
 
     #[test]
@@ -546,8 +546,8 @@ proptest! {
         let mut bytes = conversation(seed, 10);
         let at = at as usize % bytes.len();
         bytes[at] ^= change;
-        let first = run(&bytes, &mut Sample(seed ^ 1), 0);
-        let second = run(&bytes, &mut Sample(seed ^ 2), 3);
+        let first = run(&bytes, &mut Sample::new(seed ^ 1), 0);
+        let second = run(&bytes, &mut Sample::new(seed ^ 2), 3);
         prop_assert!(first.2, "a changed byte must be noticed");
         prop_assert_eq!(first, second);
     }
@@ -555,7 +555,7 @@ proptest! {
     #[test]
     fn a_client_fed_corrupt_responses_never_panics(seed: u64, at: u32, change in 1..=255u8) {
         let requests = conversation(seed, 10);
-        let (_, mut responses, _) = run(&requests, &mut Sample(seed), 0);
+        let (_, mut responses, _) = run(&requests, &mut Sample::new(seed), 0);
         let mut client = ClientSession::new(&ClientHello::default());
         for _ in 0..10 {
             client.request(&put(b"k")).unwrap();
@@ -569,7 +569,7 @@ proptest! {
         responses[at] ^= change;
         let mut fed = Ok(());
         let mut rest = &responses[..];
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         while !rest.is_empty() && fed.is_ok() {
             let size = (1 + sample.below(200)).min(rest.len());
             fed = client.feed(&rest[..size], &mut |_| {});
