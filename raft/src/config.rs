@@ -149,38 +149,6 @@ impl Config {
     }
 }
 
-/// Randomness from a seed: the state of a splitmix64 generator (Steele, Lea, Flood 2014).
-#[derive(Clone, Debug)]
-pub(crate) struct Random {
-    state: u64,
-}
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Random {
-        Random { state: seed }
-    }
-
-    fn next(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number of [0, count). The bias of the remainder is below 2^-32 for any u32.
-    pub(crate) fn below(&mut self, count: u32) -> u32 {
-        assert!(0 < count);
-        (self.next() % u64::from(count)) as u32
-    }
-
-    /// A number of [low, high].
-    pub(crate) fn within(&mut self, low: u32, high: u32) -> u32 {
-        assert!(low <= high);
-        low + self.below(high - low + 1)
-    }
-}
-
 /// The longest duration that any setting may have.
 const TICKS_MAX: u32 = 1 << 20;
 
@@ -216,20 +184,5 @@ mod tests {
             })
             .is_err()
         );
-    }
-
-    #[test]
-    fn one_seed_is_one_sequence_and_stays_in_range() {
-        let mut one = Random::new(7);
-        let mut two = Random::new(7);
-        let mut other = Random::new(8);
-        let mut differs = false;
-        for _ in 0..1000 {
-            let drawn = one.within(3, 9);
-            assert!((3..=9).contains(&drawn));
-            assert_eq!(drawn, two.within(3, 9));
-            differs |= drawn != other.within(3, 9);
-        }
-        assert!(differs);
     }
 }

@@ -43,28 +43,29 @@
 //! README.md in this crate's folder describes the modules and tests.
 #![forbid(unsafe_code)]
 
-mod commit_news;
+mod ballot;
 mod config;
-mod election;
+mod disk_monitor;
 mod error;
 mod leader_transfer;
+mod lease;
 mod log;
 mod membership;
 mod message;
 mod node;
+mod outbox;
 mod progress;
 pub mod quorum;
 mod read_index;
 mod ready;
 mod recovery;
-mod replication;
-mod snapshot;
 mod status;
 mod thrifty;
+mod timers;
 mod types;
 mod unstable;
+mod validate;
 
-pub use commit_news::CommitNoticeMode;
 pub use config::Config;
 pub use error::{
     CampaignError, ChangeError, LogError, ProposeError, ReadError, StartError, StepError,
@@ -72,14 +73,15 @@ pub use error::{
 };
 pub use membership::{ChangeStep, ConfigurationChange, Transition};
 pub use message::{AppendOutcome, Body, CampaignCause, LeaseReads, Message, Verdict};
-pub use node::{INDEX_MAX, RaftNode, TERM_MAX};
-pub use progress::ProgressState;
+pub use node::RaftNode;
+pub use progress::{ProgressState, SnapshotOutcome};
 pub use quorum::MEMBERS_COUNT_MAX;
 pub use ready::Ready;
 pub use recovery::{RecoveryReport, RecoveryStage};
-pub use replication::SnapshotOutcome;
 pub use status::{PeerStatus, Status};
+pub use thrifty::CommitNoticeMode;
 pub use types::{
-    Configuration, DiskHealth, ENTRY_OVERHEAD_BYTES, Entry, EntryId, EntryKind, HardState, Index,
-    LocalHealth, ReadState, ReadyNumber, ReplicaId, Restored, Role, Snapshot, SoftState, Term,
+    Configuration, DiskHealth, ENTRY_OVERHEAD_BYTES, Entry, EntryId, EntryKind, HardState,
+    INDEX_MAX, Index, LocalHealth, ReadState, ReadyNumber, ReplicaId, Restored, Role, Snapshot,
+    SoftState, TERM_MAX, Term,
 };

@@ -10,12 +10,9 @@
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", chapter 4;
 //! docs/design/replication.md.
 
-use bytes::Bytes;
-
-use crate::error::{ChangeError, ProposeError};
-use crate::node::RaftNode;
+use crate::error::ChangeError;
 use crate::quorum::MEMBERS_COUNT_MAX;
-use crate::types::{Configuration, EntryId, EntryKind, Index, ReplicaId, Role};
+use crate::types::{Configuration, ReplicaId};
 
 /// A change of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,116 +210,4 @@ fn remove(list: &mut Vec<ReplicaId>, id: ReplicaId) {
 
 fn difference_count(from: &[ReplicaId], without: &[ReplicaId]) -> usize {
     from.iter().filter(|id| !contains(without, **id)).count()
-}
-
-impl RaftNode {
-    /// Proposes a configuration change. `data` is the caller's encoding of `change`, which every
-    /// replica decodes when it applies the entry. It must be empty exactly for
-    /// [`ConfigurationChange::LeaveJoint`].
-    ///
-    /// # Errors
-    /// [`ProposeError`] if nothing was appended.
-    pub fn propose_configuration(
-        &mut self,
-        change: &ConfigurationChange,
-        data: Bytes,
-    ) -> Result<EntryId, ProposeError> {
-        assert!(data.is_empty() == (*change == ConfigurationChange::LeaveJoint));
-        self.check_may_propose()?;
-        if self.log.applied() < self.pending_configuration {
-            return Err(ProposeError::ConfigurationPending);
-        }
-        self.configuration.changed(change).map_err(ProposeError::Change)?;
-        Ok(self.append_change(data))
-    }
-
-    fn append_change(&mut self, data: Bytes) -> EntryId {
-        let id = self.append_own(EntryKind::ConfigChange, data);
-        assert!(self.pending_configuration < id.index);
-        self.pending_configuration = id.index;
-        id
-    }
-
-    /// Applies a committed configuration change. Call this for each such entry, in order, before
-    /// reporting the entry to [`RaftNode::applied`]. An entry with empty data means
-    /// [`ConfigurationChange::LeaveJoint`].
-    ///
-    /// # Errors
-    /// [`ChangeError`] if the change is invalid. It then has no effect on any replica.
-    pub fn apply_configuration(
-        &mut self,
-        change: &ConfigurationChange,
-    ) -> Result<&Configuration, ChangeError> {
-        let changed = self.configuration.changed(change)?;
-        self.change_configuration(changed);
-        Ok(&self.configuration)
-    }
-
-    /// Installs a configuration and adjusts this replica's role and pending work to it.
-    pub(crate) fn change_configuration(&mut self, configuration: Configuration) {
-        self.install_configuration(configuration);
-        let is_own_voter = self.is_voter(self.config.id);
-        match self.role {
-            Role::Leader if !is_own_voter && self.config.is_step_down_on_removal => {
-                // Send the commit index before stepping down, so that the followers apply the
-                // change promptly.
-                self.flush();
-                self.become_follower(self.ballot.term, None);
-            }
-            Role::Leader => {
-                let target = self.transfer.map(|transfer| transfer.target);
-                if target.is_some_and(|target| !self.is_transfer_candidate(target)) {
-                    self.transfer = None;
-                }
-                self.confirm_reads();
-                self.is_flush_due |= !self.peers.is_empty();
-                self.reads.flush_again();
-            }
-            Role::Candidate | Role::PreCandidate if !is_own_voter => {
-                self.become_follower(self.ballot.term, None);
-            }
-            Role::Candidate | Role::PreCandidate => self.count_votes(),
-            Role::Follower => {
-                let is_gone = |leader: &ReplicaId| !self.peers.contains_key(leader);
-                if let Some(leader) = self.leader.filter(is_gone)
-                    && self.config.is_step_down_on_removal
-                {
-                    // The removed leader steps down when it applies this change, so there is no
-                    // need to wait for a timeout.
-                    self.peer_unreachable_hint(leader);
-                }
-            }
-        }
-    }
-
-    /// Sets the configuration, and adds and removes peers to match.
-    pub(crate) fn install_configuration(&mut self, configuration: Configuration) {
-        let own = self.config.id;
-        self.peers.retain(|id, _| configuration.members().any(|member| member == *id));
-        let next = self.log.last().index.next();
-        for id in configuration.members().filter(|id| *id != own) {
-            if !self.peers.contains_key(&id) {
-                let mut progress = self.new_progress(next);
-                // Otherwise check-quorum could depose the leader before the new member has had time
-                // to respond.
-                progress.is_recently_active = true;
-                self.peers.insert(id, progress);
-            }
-        }
-        self.configuration = configuration;
-        assert!(!self.peers.contains_key(&own));
-    }
-
-    /// On the leader, proposes leaving an automatic joint configuration once no other change is
-    /// pending.
-    pub(crate) fn maybe_leave_joint(&mut self) {
-        let is_due = self.role == Role::Leader
-            && self.configuration.is_joint()
-            && self.configuration.is_auto_leave
-            && self.pending_configuration <= self.log.applied();
-        if is_due {
-            assert!(Index(0) < self.pending_configuration);
-            self.append_change(Bytes::new());
-        }
-    }
 }

@@ -10,10 +10,11 @@
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::commit_news::CommitNoticeMode;
-use crate::types::{DiskHealth, Index};
+use crate::disk_monitor::DiskComparison;
+use crate::thrifty::ThriftyState;
+use crate::types::{DiskHealth, Index, ReplicaId};
 
 /// How entries are sent to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,18 @@ pub enum ProgressState {
         pending: Index,
     },
 }
+
+/// The result of sending a snapshot, as seen by the sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotOutcome {
+    /// The receiver has the whole snapshot.
+    Succeeded,
+    /// Sending was aborted.
+    Failed,
+}
+
+/// The progress of every voter and learner other than this replica.
+pub(crate) type Peers = BTreeMap<ReplicaId, Progress>;
 
 /// The unacknowledged appends to one follower, bounded in number and in bytes.
 #[derive(Debug)]
@@ -53,23 +66,13 @@ pub(crate) struct Progress {
     pub is_recently_active: bool,
     /// The highest commit index sent to the follower.
     pub commit_sent: Index,
-    /// How soon it wants to hear more.
-    pub commit_notice_mode: CommitNoticeMode,
-    /// Up to here it waits for commits itself.
-    pub commit_awaited: Index,
-    /// It waited long enough for what it was not told.
-    pub is_send_due: bool,
-    /// A quorum counts on it for now: it gets entries at once.
-    pub is_in_quorum: bool,
+    pub thrifty: ThriftyState,
     /// The newest heartbeat round that the follower acknowledged. `round_tick` is the tick at which
     /// the leader sent it.
     pub round: u64,
     pub round_tick: u64,
     pub disk: DiskHealth,
-    /// The sum of its sync ages over the ticks of the present period (see `DiskWatch`).
-    pub sync_age_sum_us: u64,
-    /// Periods in a row in which its disk was clearly faster than the leader's.
-    pub faster_periods: u32,
+    pub disk_comparison: DiskComparison,
     pub inflights: Inflights,
 }
 
@@ -124,15 +127,11 @@ impl Progress {
             is_resend_due: false,
             is_recently_active: false,
             commit_sent: Index(0),
-            commit_notice_mode: CommitNoticeMode::Immediate,
-            commit_awaited: Index(0),
-            is_send_due: false,
-            is_in_quorum: true,
+            thrifty: ThriftyState::new(),
             round: 0,
             round_tick: 0,
             disk: DiskHealth::default(),
-            sync_age_sum_us: 0,
-            faster_periods: 0,
+            disk_comparison: DiskComparison::default(),
             inflights,
         }
     }

@@ -1,28 +1,31 @@
-//! Linearizable reads without a log entry.
+//! The queue of linearizable reads that are waiting for a read index.
 //!
-//! Invariants: a read joins only a round of heartbeats that is sent after it arrived; it is
-//! answered with a commit index taken after it arrived, once a quorum has answered that round or a later
-//! one; a leader answers nothing before an entry of its term is committed. All reads of a step
-//! share a round, and those of a follower share a question.
-//! Source: Raft thesis section 6.4; replication.md, "Reads and leases".
+//! On the leader, a read waits until a quorum has acknowledged a heartbeat round. On a follower, it
+//! waits for the leader's response to a read-index request. All reads of one step share a round or
+//! a request.
+//!
+//! Invariants:
+//! - A read joins only a round or request that is sent after the read arrived.
+//! - Acknowledging a round or request also confirms all earlier ones.
+//! - Every local read is reported exactly once, as confirmed or as lost.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.
 
 use std::collections::VecDeque;
 
-use crate::error::ReadError;
-use crate::message::Body;
-use crate::node::RaftNode;
-use crate::quorum::joint_reached;
-use crate::types::{Index, ReadState, ReplicaId, Role};
+use crate::ready::Ready;
+use crate::types::{Index, ReadState, ReplicaId};
 
-/// Who waits for the read index.
+/// Where a read comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
-    /// The caller, under its context.
+pub(crate) enum Origin {
+    /// This replica's caller, with its context.
     Local(u64),
-    /// Another replica, for its reads up to that number.
+    /// A follower, with the number of its request.
     Remote(ReplicaId, u64),
 }
 
+/// A read on the leader that is waiting for its heartbeat round.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     round: u64,
@@ -30,37 +33,58 @@ struct Waiting {
     origin: Origin,
 }
 
-/// Reads on their way through this replica.
+/// A confirmed read index that the leader must send to a follower.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteRead {
+    pub follower: ReplicaId,
+    /// The number of the follower's request.
+    pub round: u64,
+    pub index: Index,
+}
+
+/// What the next flush has to do for reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadWork {
+    /// Some reads have not joined a round or request yet.
+    pub has_new_reads: bool,
+    /// A follower should repeat its request to the leader.
+    pub is_retry_due: bool,
+}
+
+/// All pending reads of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
-    /// In no round yet.
+    /// Reads that have not joined a round or request yet.
     arrived: Vec<Origin>,
-    /// A leader's reads whose round is on its way, oldest first.
+    /// On the leader, reads whose round is in flight, oldest first.
     waiting: VecDeque<Waiting>,
-    /// Rounds on their way.
+    /// On the leader, the rounds in flight.
     rounds: VecDeque<u64>,
-    /// A follower's reads: (number of the question they went with, context), oldest first.
+    /// On a follower, the request number and the context of each forwarded read, oldest first.
     forwarded: VecDeque<(u64, u64)>,
-    /// Number of the newest question. Starts at the incarnation times 2^32: the leader may still
-    /// answer, on today's connection, what an earlier life of this replica asked.
+    /// The number of the newest request to the leader.
     forwarded_round: u64,
     is_retry_due: bool,
     is_flush_due: bool,
     confirmed: Vec<ReadState>,
+    confirmed_remote: VecDeque<RemoteRead>,
+    /// The contexts of local reads that were dropped.
     lost: Vec<u64>,
 }
 
 impl ReadQueue {
     pub(crate) fn new(incarnation: u64) -> ReadQueue {
-        // What is cut off at the top only recurs after 2^32 starts.
+        // The leader may still respond to a request from before the restart, so request numbers
+        // include the incarnation. They repeat only after 2^32 restarts.
         ReadQueue { forwarded_round: incarnation << 32, ..ReadQueue::default() }
     }
 
-    fn count(&self) -> usize {
+    /// The number of unconfirmed reads.
+    pub(crate) fn count(&self) -> usize {
         self.arrived.len() + self.waiting.len() + self.forwarded.len()
     }
 
-    fn arrive(&mut self, origin: Origin) {
+    pub(crate) fn push(&mut self, origin: Origin) {
         self.arrived.push(origin);
         self.is_flush_due = true;
     }
@@ -69,33 +93,35 @@ impl ReadQueue {
         self.is_flush_due || self.is_retry_due
     }
 
-    /// Something changed that reads may have waited for.
+    /// Makes the next flush reconsider the reads that could not join a round so far.
     pub(crate) fn flush_again(&mut self) {
         self.is_flush_due |= !self.arrived.is_empty();
     }
 
-    /// A question or its answer may be lost.
+    /// Makes the next flush repeat the request to the leader, in case a message was lost.
     pub(crate) fn retry_forwarded(&mut self) {
         self.is_retry_due |= !self.forwarded.is_empty();
     }
 
+    pub(crate) fn take_work(&mut self) -> ReadWork {
+        ReadWork {
+            has_new_reads: std::mem::take(&mut self.is_flush_due) && !self.arrived.is_empty(),
+            is_retry_due: std::mem::take(&mut self.is_retry_due),
+        }
+    }
+
+    /// Whether any local read has been confirmed or lost since the last Ready.
     pub(crate) fn has_results(&self) -> bool {
         !self.confirmed.is_empty() || !self.lost.is_empty()
     }
 
-    pub(crate) fn take_results(&mut self, states: &mut Vec<ReadState>, lost: &mut Vec<u64>) {
-        states.append(&mut self.confirmed);
-        lost.append(&mut self.lost);
+    pub(crate) fn take_results(&mut self, ready: &mut Ready) {
+        ready.read_states.append(&mut self.confirmed);
+        ready.reads_lost.append(&mut self.lost);
     }
 
-    /// A replica's questions went with its connection: its next life may give another one the same number.
-    fn forget(&mut self, peer: ReplicaId) {
-        let is_its_own = |origin: &Origin| matches!(origin, Origin::Remote(id, _) if *id == peer);
-        self.arrived.retain(|origin| !is_its_own(origin));
-        self.waiting.retain(|waiting| !is_its_own(&waiting.origin));
-    }
-
-    /// The leader changed: what is on its way will not be answered. Others ask their new leader.
+    /// Drops all unconfirmed reads, because the leader changed. Local reads are reported as lost.
+    /// Followers send theirs to the new leader.
     pub(crate) fn lose_all(&mut self) {
         let waiting = self.waiting.drain(..).map(|waiting| waiting.origin);
         for origin in waiting.chain(self.arrived.drain(..)) {
@@ -111,185 +137,89 @@ impl ReadQueue {
     }
 }
 
-impl RaftNode {
-    /// Asks for an index that a linearizable read has to wait for; answered in `read_states` of a
-    /// later Ready, or in `reads_lost`. A follower asks its leader.
-    ///
-    /// # Errors
-    /// [`ReadError`]: the read was not queued.
-    pub fn read_index(&mut self, context: u64) -> Result<(), ReadError> {
-        if self.leader.is_none() {
-            return Err(ReadError::NoLeader);
-        }
-        if self.config.reads_count_max <= self.reads.count() {
-            return Err(ReadError::TooManyReads);
-        }
-        self.reads.arrive(Origin::Local(context));
-        Ok(())
+// The leader's side.
+impl ReadQueue {
+    pub(crate) fn rounds_in_flight(&self) -> usize {
+        self.rounds.len()
     }
 
-    /// The connection with `peer` ended: what it asked by it is not answered any more. It asks again.
-    pub fn report_closed(&mut self, peer: ReplicaId) {
-        self.reads.forget(peer);
-        self.report_unreachable(peer);
+    /// Whether any read is waiting for a round in flight.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
-    pub(crate) fn on_read_index_request(&mut self, from: ReplicaId, round: u64) {
-        // Not the leader, or full: the asker asks again, or hears of another leader.
-        if self.role == Role::Leader && self.reads.count() < self.config.reads_count_max {
-            self.reads.arrive(Origin::Remote(from, round));
-        }
+    /// Assigns the new reads to `round`, which was just sent, with `index` as their read index.
+    pub(crate) fn join_round(&mut self, round: u64, index: Index) {
+        self.rounds.push_back(round);
+        self.waiting.extend(self.arrived.drain(..).map(|origin| Waiting { round, index, origin }));
     }
 
-    pub(crate) fn on_read_index_response(&mut self, from: ReplicaId, round: u64, index: Index) {
-        if self.leader != Some(from) || self.role != Role::Follower {
-            return;
+    /// Confirms the new reads at `index` without a round.
+    pub(crate) fn confirm_new(&mut self, index: Index) {
+        let mut arrived = std::mem::take(&mut self.arrived);
+        for origin in arrived.drain(..) {
+            self.confirm(origin, index);
         }
-        while let Some((asked, context)) = self.reads.forwarded.front().copied() {
-            if round < asked {
-                break;
-            }
-            self.reads.forwarded.pop_front();
-            self.reads.confirmed.push(ReadState { context, index });
-        }
+        self.arrived = arrived;
     }
 
-    /// Starts what the reads that arrived need: a round, a question, or nothing.
-    pub(crate) fn flush_reads(&mut self) {
-        let is_ask_again = std::mem::take(&mut self.reads.is_retry_due);
-        let is_flush_due = std::mem::take(&mut self.reads.is_flush_due);
-        let has_arrived = is_flush_due && !self.reads.arrived.is_empty();
-        match self.role {
-            Role::Leader if has_arrived => self.flush_leader_reads(),
-            Role::Follower if has_arrived || is_ask_again => self.flush_follower_reads(),
-            _ => {}
+    /// Confirms the reads of all rounds up to `acknowledged`.
+    pub(crate) fn confirm_rounds(&mut self, acknowledged: u64) {
+        while self.rounds.front().is_some_and(|round| *round <= acknowledged) {
+            self.rounds.pop_front();
         }
+        while let Some(waiting) = self.waiting.front().copied()
+            && waiting.round <= acknowledged
+        {
+            self.waiting.pop_front();
+            self.confirm(waiting.origin, waiting.index);
+        }
+        self.flush_again();
     }
 
-    #[inline(never)]
-    fn flush_leader_reads(&mut self) {
-        // Before that its commit index may lag behind what its predecessor acknowledged.
-        if !self.is_term_committed() {
-            return;
-        }
-        let index = self.log.commit();
-        if self.is_sole_quorum() || self.has_lease() {
-            let mut arrived = std::mem::take(&mut self.reads.arrived);
-            for origin in arrived.drain(..) {
-                self.complete_read(origin, index);
-            }
-            self.reads.arrived = arrived;
-            return;
-        }
-        if self.config.read_rounds_count_max <= self.reads.rounds.len() {
-            return;
-        }
-        self.start_read_round();
-        let round = self.round;
-        let peers = std::mem::take(&mut self.peers);
-        for (id, progress) in &peers {
-            if self.is_voter(*id) {
-                self.send_heartbeat(*id, progress);
+    fn confirm(&mut self, origin: Origin, index: Index) {
+        match origin {
+            Origin::Local(context) => self.confirmed.push(ReadState { context, index }),
+            Origin::Remote(follower, round) => {
+                self.confirmed_remote.push_back(RemoteRead { follower, round, index });
             }
         }
-        self.peers = peers;
-        self.reads.rounds.push_back(round);
-        let ReadQueue { arrived, waiting, .. } = &mut self.reads;
-        waiting.extend(arrived.drain(..).map(|origin| Waiting { round, index, origin }));
     }
 
-    #[inline(never)]
-    fn flush_follower_reads(&mut self) {
-        let Some(leader) = self.leader else {
-            return;
-        };
-        self.reads.forwarded_round += 1;
-        let round = self.reads.forwarded_round;
-        let ReadQueue { arrived, forwarded: asked, .. } = &mut self.reads;
-        asked.extend(arrived.drain(..).filter_map(|origin| match origin {
+    /// Takes the oldest confirmed read of a follower.
+    pub(crate) fn pop_confirmed_remote(&mut self) -> Option<RemoteRead> {
+        self.confirmed_remote.pop_front()
+    }
+
+    /// Drops the requests of a follower whose connection closed. After a restart, the follower may
+    /// use the same numbers for newer reads.
+    pub(crate) fn forget(&mut self, peer: ReplicaId) {
+        let is_from_peer = |origin: &Origin| matches!(origin, Origin::Remote(id, _) if *id == peer);
+        self.arrived.retain(|origin| !is_from_peer(origin));
+        self.waiting.retain(|waiting| !is_from_peer(&waiting.origin));
+    }
+}
+
+// The follower's side.
+impl ReadQueue {
+    /// Assigns the new reads to a new request to the leader, and returns the request's number.
+    pub(crate) fn forward(&mut self) -> u64 {
+        self.forwarded_round += 1;
+        let round = self.forwarded_round;
+        self.forwarded.extend(self.arrived.drain(..).filter_map(|origin| match origin {
             Origin::Local(context) => Some((round, context)),
             Origin::Remote(..) => None,
         }));
-        self.send_now(leader, Body::ReadIndexRequest { round });
+        round
     }
 
-    /// Whether an entry of the own term is committed.
-    fn is_term_committed(&self) -> bool {
-        assert!(self.role == Role::Leader);
-        Index(0) < self.term_start && self.term_start <= self.log.commit()
-    }
-
-    fn complete_read(&mut self, origin: Origin, index: Index) {
-        match origin {
-            Origin::Local(context) => self.reads.confirmed.push(ReadState { context, index }),
-            Origin::Remote(to, round) => {
-                self.send_now(to, Body::ReadIndexResponse { round, index });
-                self.expedite_commit_of(to, index);
-            }
+    /// Confirms the reads of all requests up to `round` at `index`.
+    pub(crate) fn confirm_forwarded(&mut self, round: u64, index: Index) {
+        while let Some((forwarded_round, context)) = self.forwarded.front().copied()
+            && forwarded_round <= round
+        {
+            self.forwarded.pop_front();
+            self.confirmed.push(ReadState { context, index });
         }
-    }
-
-    /// Numbers a new round of heartbeats and remembers when it was sent.
-    pub(crate) fn start_read_round(&mut self) {
-        assert!(self.role == Role::Leader);
-        self.round += 1;
-        if self.round_ticks.back().is_none_or(|(_, tick)| *tick < self.ticks) {
-            self.round_ticks.push_back((self.round, self.ticks));
-        }
-        if self.config.election_timeout_ticks as usize <= self.round_ticks.len() {
-            self.round_ticks.pop_front();
-        }
-    }
-
-    /// The tick in which a round was sent; 0 when that is too long ago to matter.
-    pub(crate) fn tick_of_round(&self, round: u64) -> u64 {
-        let sent = self.round_ticks.iter().rev().find(|(first, _)| *first <= round);
-        sent.map_or(0, |(_, tick)| *tick)
-    }
-
-    /// Answers the reads whose round a quorum has answered.
-    pub(crate) fn confirm_reads(&mut self) {
-        assert!(self.role == Role::Leader);
-        if self.reads.waiting.is_empty() {
-            return;
-        }
-        let own = self.config.id;
-        let peers = &self.peers;
-        let round = self.round;
-        let confirmed = joint_reached(&self.configuration, |id| {
-            if id == own { round } else { peers.get(&id).map_or(0, |peer| peer.round) }
-        });
-        while self.reads.rounds.front().is_some_and(|round| *round <= confirmed) {
-            self.reads.rounds.pop_front();
-        }
-        while let Some(waiting) = self.reads.waiting.front().copied() {
-            if confirmed < waiting.round {
-                break;
-            }
-            self.reads.waiting.pop_front();
-            self.complete_read(waiting.origin, waiting.index);
-        }
-        self.reads.flush_again();
-    }
-
-    /// Whether a quorum promised, recently enough, to vote for nobody else. A round counts from the
-    /// tick in which it was sent; the tick that runs now counts as over.
-    fn has_lease(&self) -> bool {
-        if !self.config.is_lease_reads || self.is_timeout_now_sent {
-            return false;
-        }
-        let own = self.config.id;
-        let (ticks, peers) = (self.ticks, &self.peers);
-        let sent = joint_reached(&self.configuration, |id| {
-            if id == own { ticks } else { peers.get(&id).map_or(0, |peer| peer.round_tick) }
-        });
-        let length = self.config.election_timeout_ticks - self.config.lease_margin_ticks;
-        0 < sent && self.lease_from_tick <= sent && ticks < sent + u64::from(length)
-    }
-
-    /// `now` jumped: the process, or the machine, was stopped. To be called before anything else of
-    /// that step, because ticks did not count the time and a lease may be over.
-    pub fn clock_jumped(&mut self) {
-        self.lease_from_tick = self.ticks + 1;
     }
 }

@@ -1,181 +1,160 @@
-//! Recovery of a replica that may have forgotten votes or entries, for example because its disk was put
-//! back from a copy.
+//! Recovery of a replica that may have lost votes or log entries, for example because its disk was
+//! rolled back to an older copy.
 //!
-//! The replica asks every other voter for its term and the end of its log. Any candidate that it once
-//! voted for is among them, and so is another holder of every entry that was committed with its help.
+//! The replica collects the term and last log entry of every other voter. Those voters include any
+//! candidate that it voted for, and another holder of every entry that it helped to commit.
 //!
 //! Invariants:
-//! - Until all have reported, the replica acknowledges nothing and grants no vote.
+//! - Until every other voter has reported, the replica acknowledges nothing and grants no vote.
 //! - It never votes in a term that was reported.
-//! - Until its log has caught up with every reported log it does not campaign, and it votes only for a
-//!   candidate whose log has. That lets a group elect a leader when several replicas recover at once.
-//! - A leader that reports forgets what the replica had acknowledged.
+//! - Until its log is as up to date as every reported log, it does not campaign, and it votes only
+//!   for a candidate whose log is. A group can therefore elect a leader while several replicas are
+//!   recovering.
+//! - A leader that sends a report forgets what the recovering replica had acknowledged.
 //!
-//! Source: Michael, Ports, Sharma and Szekeres, "Recovering Shared Objects Without Stable Storage" (2017),
-//! on why a replica that lost its state must hear from others before it takes part.
+//! Source: Michael, Ports, Sharma and Szekeres, "Recovering Shared Objects Without Stable Storage"
+//! (2017), on why a replica that lost its state must contact the others before it takes part.
 
 use std::collections::BTreeMap;
 
-use crate::node::RaftNode;
-use crate::types::{Configuration, EntryId, Index, ReplicaId, Role, Term};
+use crate::types::{Configuration, EntryId, Index, ReplicaId, Term};
 
-/// What a replica reports to one that recovers.
+/// The state that a replica reports to a recovering one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Its term.
+    /// The reporter's term.
     pub term: Term,
-    /// The end of its log.
+    /// The last entry in the reporter's log.
     pub last: EntryId,
-    /// Its applied index.
+    /// The reporter's applied index.
     pub applied: Index,
     /// The configuration at that index. The recovering replica's own may be out of date.
     pub configuration: Configuration,
 }
 
-/// How far a replica's recovery has come.
+/// The progress of a replica's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryStage {
-    /// None was begun.
+    /// No recovery has been started.
     NotBegun,
-    /// Reports are missing.
+    /// Some voters have not reported yet.
     Collecting,
-    /// The replica follows a leader again, but its log is behind one that was reported.
+    /// The replica accepts entries again, but its durable log is behind a reported one.
     CatchingUp,
-    /// The replica is a full member again, and would be after a restart.
+    /// The replica is a full member again, and would remain one after a restart.
     Done,
 }
 
-/// The state behind [`RecoveryStage`].
-#[derive(Clone, Debug)]
-pub(crate) enum Recovery {
+/// What other replicas have reported, and the restrictions that follow for this one.
+#[derive(Debug, Default)]
+pub(crate) struct Recovery {
+    state: State,
+    /// The highest index that a connected replica knows to be committed.
+    committed_elsewhere: Index,
+}
+
+/// A [`RecoveryStage`] with its data.
+#[derive(Debug, Default)]
+enum State {
+    #[default]
     NotBegun,
     Collecting(BTreeMap<ReplicaId, RecoveryReport>),
-    /// The end of each voter's log.
+    /// Holds the last entry of each voter's log.
     CatchingUp(BTreeMap<ReplicaId, EntryId>),
     Done,
 }
 
 impl Recovery {
-    /// Whether this replica may vote for a candidate whose log ends with `last`.
-    fn allows_vote(&self, last: EntryId) -> bool {
-        match self {
-            Recovery::NotBegun | Recovery::Done => true,
-            Recovery::Collecting(_) => false,
-            Recovery::CatchingUp(ends) => ends.values().all(|end| last.is_up_to_date_with(*end)),
-        }
+    /// Starts collecting reports.
+    pub(crate) fn begin(&mut self) {
+        self.state = State::Collecting(BTreeMap::new());
     }
 
-    pub(crate) fn allows_campaign(&self) -> bool {
-        matches!(self, Recovery::NotBegun | Recovery::Done)
-    }
-
-    /// Whether the replica may once have been in a later term than its present one.
+    /// Whether reports are missing. The replica may then have been in a later term than it knows.
     pub(crate) fn is_collecting(&self) -> bool {
-        matches!(self, Recovery::Collecting(_))
-    }
-}
-
-impl RaftNode {
-    /// Begins a recovery: this replica may have forgotten votes or entries. The caller asks the others
-    /// for their [`RaftNode::recovery_report`], and calls this again after each restart until the stage
-    /// is [`RecoveryStage::Done`].
-    #[cold]
-    pub fn begin_recovery(&mut self) {
-        if !self.recovery.is_collecting() {
-            self.recovery = Recovery::Collecting(BTreeMap::new());
-            self.become_follower(self.ballot.term, None);
-        }
+        matches!(self.state, State::Collecting(_))
     }
 
-    /// Tells the highest index that a connected replica knows to be committed. This replica then votes for
-    /// no shorter log, its own included. Such a log could not win anyway, unless a majority was put back
-    /// from copies: then this makes the newest copy lead.
-    pub fn set_committed_elsewhere(&mut self, index: Index) {
+    pub(crate) fn set_committed_elsewhere(&mut self, index: Index) {
         self.committed_elsewhere = index;
     }
 
-    /// Whether a log that ends with `last` may lead, as far as other replicas have reported.
-    pub(crate) fn is_complete_enough(&self, last: EntryId) -> bool {
-        self.committed_elsewhere <= last.index && self.recovery.allows_vote(last)
+    pub(crate) fn allows_campaign(&self) -> bool {
+        matches!(self.state, State::NotBegun | State::Done)
     }
 
-    /// The report for `asker`, which recovers.
-    pub fn recovery_report(&mut self, asker: ReplicaId) -> RecoveryReport {
-        if self.role == Role::Leader && self.peers.contains_key(&asker) {
-            let mut progress = self.new_progress(self.log.last().index.next());
-            progress.is_recently_active = true;
-            self.peers.insert(asker, progress);
-            self.is_flush_due = true;
-        }
-        RecoveryReport {
-            term: self.ballot.term,
-            last: self.log.last(),
-            applied: self.log.applied(),
-            configuration: self.configuration.clone(),
+    /// Whether this replica may vote for a candidate whose log ends with `last`.
+    pub(crate) fn allows_vote(&self, last: EntryId) -> bool {
+        self.committed_elsewhere <= last.index && self.covers_reports(last)
+    }
+
+    /// Whether a log that ends with `last` is as up to date as the logs of all other voters.
+    fn covers_reports(&self, last: EntryId) -> bool {
+        match &self.state {
+            State::NotBegun | State::Done => true,
+            State::Collecting(_) => false,
+            State::CatchingUp(ends) => ends.values().all(|end| last.is_up_to_date_with(*end)),
         }
     }
 
-    /// Takes a report that `from` made after this replica's start.
-    pub fn on_recovery_report(&mut self, from: ReplicaId, report: RecoveryReport) {
-        match &mut self.recovery {
-            Recovery::Collecting(reports) => {
+    pub(crate) fn record(&mut self, from: ReplicaId, report: RecoveryReport) {
+        match &mut self.state {
+            State::Collecting(reports) => {
                 reports.insert(from, report);
-                if self.missing_reports().is_empty() {
-                    self.begin_catching_up();
-                }
             }
-            // The voter lost entries that it had not synced: they were not committed with its help.
-            Recovery::CatchingUp(ends) => {
+            // A voter whose log has become shorter lost entries that it had not synced. It did not
+            // help to commit those, so there is no need to wait for them.
+            State::CatchingUp(ends) => {
                 if let Some(end) = ends.get_mut(&from)
                     && end.is_up_to_date_with(report.last)
                 {
                     *end = report.last;
                 }
             }
-            Recovery::NotBegun | Recovery::Done => {}
+            State::NotBegun | State::Done => {}
         }
     }
 
-    /// The voters whose reports are missing, by the newest configuration that is known.
-    pub fn missing_reports(&self) -> Vec<ReplicaId> {
-        let Recovery::Collecting(reports) = &self.recovery else { return Vec::new() };
-        let newer = reports.values().filter(|report| self.log.applied() < report.applied);
+    /// The voters other than `own` that have not reported. The voters are taken from
+    /// `configuration`, unless a report has a higher applied index than `applied`.
+    pub(crate) fn missing_reports(
+        &self,
+        own: ReplicaId,
+        applied: Index,
+        configuration: &Configuration,
+    ) -> Vec<ReplicaId> {
+        let State::Collecting(reports) = &self.state else { return Vec::new() };
+        let newer = reports.values().filter(|report| applied < report.applied);
         let newest = newer.max_by_key(|report| report.applied);
-        let configuration = newest.map_or(&self.configuration, |report| &report.configuration);
+        let configuration = newest.map_or(configuration, |report| &report.configuration);
         let voters = configuration.voters.iter().chain(&configuration.voters_outgoing);
-        voters.copied().filter(|id| *id != self.config.id && !reports.contains_key(id)).collect()
+        voters.copied().filter(|id| *id != own && !reports.contains_key(id)).collect()
     }
 
-    fn begin_catching_up(&mut self) {
-        let Recovery::Collecting(reports) = &self.recovery else { return };
-        let terms = reports.values().map(|report| report.term);
-        let term = terms.fold(self.ballot.term, Term::max);
+    /// Stops collecting and returns the highest reported term.
+    pub(crate) fn begin_catching_up(&mut self) -> Term {
+        let State::Collecting(reports) = &self.state else {
+            panic!("catching up must follow collecting");
+        };
+        let term = reports.values().map(|report| report.term).max().unwrap_or_default();
         let ends = reports.iter().map(|(id, report)| (*id, report.last)).collect();
-        self.recovery = Recovery::CatchingUp(ends);
-        if self.ballot.term < term {
-            self.become_follower(term, None);
-        }
-        // The vote of this term may be given away already. Recording one keeps it from being given twice.
-        self.ballot.vote.get_or_insert(self.config.id);
+        self.state = State::CatchingUp(ends);
+        term
     }
 
-    /// How far the recovery has come. It ends here, once the log has caught up durably.
-    pub fn poll_recovery(&mut self) -> RecoveryStage {
-        match self.recovery {
-            Recovery::NotBegun => RecoveryStage::NotBegun,
-            Recovery::Collecting(_) => RecoveryStage::Collecting,
-            Recovery::CatchingUp(_) if !self.has_caught_up() => RecoveryStage::CatchingUp,
-            Recovery::CatchingUp(_) | Recovery::Done => {
-                self.recovery = Recovery::Done;
-                RecoveryStage::Done
-            }
+    /// Returns the stage, after ending the recovery if the replica has caught up. `durable_last`
+    /// yields the replica's last durable entry, or `None` while its term and vote are not durable.
+    pub(crate) fn poll(&mut self, durable_last: impl FnOnce() -> Option<EntryId>) -> RecoveryStage {
+        if matches!(self.state, State::CatchingUp(_))
+            && durable_last().is_some_and(|last| self.covers_reports(last))
+        {
+            self.state = State::Done;
         }
-    }
-
-    fn has_caught_up(&self) -> bool {
-        let index = self.log.unstable.persisted();
-        let durable = self.log.term_of(index).map(|term| EntryId { index, term });
-        self.ballot_durable == self.ballot
-            && durable.is_some_and(|last| self.recovery.allows_vote(last))
+        match self.state {
+            State::NotBegun => RecoveryStage::NotBegun,
+            State::Collecting(_) => RecoveryStage::Collecting,
+            State::CatchingUp(_) => RecoveryStage::CatchingUp,
+            State::Done => RecoveryStage::Done,
+        }
     }
 }

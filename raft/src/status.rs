@@ -1,7 +1,6 @@
 //! A read-only copy of a replica's state, for status requests, metrics and tests. The protocol
 //! itself never reads it.
 
-use crate::node::RaftNode;
 use crate::progress::{Progress, ProgressState};
 use crate::types::{Configuration, DiskHealth, EntryId, Index, ReplicaId, Role, Term};
 
@@ -55,36 +54,16 @@ pub struct PeerStatus {
     pub disk: DiskHealth,
 }
 
-impl RaftNode {
-    /// Copies the replica's state for status requests and metrics. This allocates.
-    pub fn status(&self) -> Status {
-        let is_leader = self.role == Role::Leader;
-        Status {
-            id: self.config.id,
-            term: self.ballot.term,
-            vote: self.ballot.vote,
-            role: self.role,
-            leader: self.leader,
-            commit: self.log.commit(),
-            applied: self.log.applied(),
-            last: self.log.last(),
-            first: self.log.base().index.next(),
-            persisted: self.log.unstable.persisted(),
-            transfer_target: self.transfer.map(|transfer| transfer.target),
-            configuration: self.configuration.clone(),
-            peers: self.peers.iter().filter(|_| is_leader).map(peer_status).collect(),
+impl PeerStatus {
+    pub(crate) fn new(id: ReplicaId, progress: &Progress) -> PeerStatus {
+        PeerStatus {
+            id,
+            matched: progress.matched,
+            next: progress.next,
+            state: progress.state,
+            inflight_count: progress.inflights.count(),
+            is_recently_active: progress.is_recently_active,
+            disk: progress.disk,
         }
-    }
-}
-
-fn peer_status((id, progress): (&ReplicaId, &Progress)) -> PeerStatus {
-    PeerStatus {
-        id: *id,
-        matched: progress.matched,
-        next: progress.next,
-        state: progress.state,
-        inflight_count: progress.inflights.count(),
-        is_recently_active: progress.is_recently_active,
-        disk: progress.disk,
     }
 }

@@ -1,97 +1,170 @@
-//! Whom a commit needs: entries leave at once for a quorum, and for the others a little later, many together.
+//! Thrifty replication and commit notices: decides which followers the leader contacts immediately
+//! and which can wait. Both save the CPU that a follower spends on waking up for every entry.
 //!
-//! Each replica that writes an entry by itself is woken, writes, syncs and answers for it; those beyond the
-//! quorum do that for nothing. Known as thriftiness (Moraru, Andersen, Kaminsky: There Is More Consensus
-//! in Egalitarian Parliaments, 2013).
-//! Invariants: entries are held back only from a follower that said that it can wait for news, and
-//! only while a quorum without it gets them at once and was not slower than others before; never under a joint
-//! configuration, during a change of one or a transfer. For how long is the caller's to say.
+//! # Commit notices
+//! The commit index travels with every append and heartbeat. When there is no append to carry it,
+//! the leader sends it in a message of its own, a commit notice. That is only worthwhile if a
+//! client of the follower is waiting, so a follower can opt out with
+//! [`CommitNoticeMode::Piggybacked`].
+//!
+//! # Thrifty replication
+//! An entry commits as soon as a quorum has it. The leader therefore sends new entries immediately
+//! only to one quorum. The other followers are *deferred*: they get the entries later, in batches.
+//! The quorum is chosen again at every flush. It prefers replicas that have kept up, then those
+//! that need the entries anyway, then its previous members.
+//!
+//! # Bounding the delay
+//! This crate does not time either delay. The caller starts a timer and, when it expires, calls
+//! - `RaftNode::release_held_entries` if `has_held_entries`: the quorum is slow to commit;
+//! - `RaftNode::broadcast_commit` if `has_unsent_commit`: a follower lags behind the commit index.
+//!
+//! Until then, a committed entry may exist on only a bare majority, and a deferred follower's
+//! serializable reads are correspondingly stale.
+//!
+//! Invariants:
+//! - Nothing is delayed for a follower unless it has opted in.
+//! - A follower is sent a commit immediately if it waits for it, for a proposal or a read, or while
+//!   a configuration change is pending.
+//! - A follower is deferred only while a quorum without it gets the entries immediately.
+//! - No follower is deferred in a joint configuration, during a configuration change or during a
+//!   leader transfer.
+//!
+//! Source: Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments"
+//! (2013), for thriftiness; docs/design/write-path.md.
 
-use std::collections::BTreeMap;
-
-use crate::commit_news::CommitNoticeMode;
-use crate::node::RaftNode;
-use crate::progress::{Progress, ProgressState};
+use crate::progress::{Peers, Progress, ProgressState};
 use crate::quorum::{MEMBERS_COUNT_MAX, majority_count};
-use crate::types::{Index, ReplicaId, Role};
+use crate::types::{Configuration, Index, ReplicaId};
 
-/// Whom a quorum takes first, the lowest: who is not behind, who gets the entries in any case, who belonged
-/// to it before.
-type Rank = (bool, bool, bool, ReplicaId);
+/// How soon a follower wants to learn that the commit index has advanced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CommitNoticeMode {
+    /// The leader sends a commit notice whenever it has no entries to carry the new index.
+    #[default]
+    Immediate,
+    /// The commit index travels with the next append or heartbeat. The follower may also be
+    /// deferred.
+    Piggybacked,
+}
 
-impl Progress {
-    /// Whether entries may reach it later: no quorum needs it, and nobody there waits.
-    pub(crate) fn is_deferred(&self) -> bool {
-        !self.is_in_quorum && !self.is_send_due && self.can_wait()
+/// The leader's record of what may be delayed for one follower.
+#[derive(Debug)]
+pub(crate) struct ThriftyState {
+    mode: CommitNoticeMode,
+    /// The highest index whose commit the follower is waiting for.
+    commit_awaited: Index,
+    /// Whether the delay is over, so that the next flush must send whatever the follower lacks.
+    is_send_due: bool,
+    /// Whether the follower belongs to the quorum that gets entries immediately.
+    is_in_quorum: bool,
+}
+
+impl ThriftyState {
+    /// The initial state, in which nothing is delayed.
+    pub(crate) fn new() -> ThriftyState {
+        ThriftyState {
+            mode: CommitNoticeMode::Immediate,
+            commit_awaited: Index(0),
+            is_send_due: false,
+            is_in_quorum: true,
+        }
     }
 
-    /// Whether it was told of everything that somebody there waits for, and wants no more at once.
-    fn can_wait(&self) -> bool {
-        self.state == ProgressState::Replicate
-            && self.commit_notice_mode == CommitNoticeMode::Piggybacked
-            && self.commit_awaited <= self.commit_sent
+    pub(crate) fn set_mode(&mut self, mode: CommitNoticeMode) {
+        self.mode = mode;
     }
 
-    fn rank(&self, id: ReplicaId, commit: Index) -> Rank {
-        // Others were quicker with what it was sent as well.
-        let is_behind = self.matched < commit.min(self.next.previous());
-        let is_late = is_behind || self.state != ProgressState::Replicate || self.disk.is_stuck;
-        (is_late, self.can_wait(), !self.is_in_quorum, id)
+    /// Records that the follower is waiting for `index` to commit.
+    pub(crate) fn await_commit(&mut self, index: Index) {
+        self.commit_awaited = self.commit_awaited.max(index);
+    }
+
+    /// Makes the next flush send whatever the follower lacks.
+    pub(crate) fn end_delay(&mut self) {
+        self.is_send_due = true;
+    }
+
+    /// Records that the follower has been sent the whole log and the commit index.
+    pub(crate) fn on_everything_sent(&mut self) {
+        self.is_send_due = false;
     }
 }
 
-impl RaftNode {
-    /// Says of each follower whether a quorum counts on it for now.
-    #[inline(never)]
-    pub(crate) fn choose_quorum(&self, peers: &mut BTreeMap<ReplicaId, Progress>) {
-        assert!(self.role == Role::Leader);
-        let own = self.config.id;
-        let is_settled = !self.configuration.is_joint()
-            && self.is_voter(own)
-            && self.pending_configuration <= self.log.applied()
-            && self.transfer.is_none();
-        if !is_settled {
-            peers.values_mut().for_each(|progress| progress.is_in_quorum = true);
-            return;
-        }
-        let mut ranks = [(true, true, true, ReplicaId(u64::MAX)); MEMBERS_COUNT_MAX];
-        let commit = self.log.commit();
-        let is_late = self.log.unstable.persisted() < commit
-            || self.health.is_disk_slow
-            || self.health.disk.is_stuck;
-        ranks[0] = (is_late, false, false, own);
-        let mut count = 1;
-        for (id, progress) in peers.iter().filter(|(id, _)| self.is_voter(**id)) {
-            ranks[count] = progress.rank(*id, commit);
-            count += 1;
-        }
-        assert!(count == self.configuration.voters.len());
-        ranks[..count].sort_unstable();
-        let last_needed = ranks[majority_count(count) - 1];
-        for (id, progress) in peers {
-            progress.is_in_quorum = self.is_voter(*id) && progress.rank(*id, commit) <= last_needed;
-        }
+/// A voter's priority for the quorum. The fields are compared in order, and the lowest rank wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_late: bool,
+    can_wait: bool,
+    was_left_out: bool,
+    id: ReplicaId,
+}
+
+impl Progress {
+    /// Whether new entries are held back from the follower.
+    pub(crate) fn is_deferred(&self) -> bool {
+        !self.thrifty.is_in_quorum && !self.thrifty.is_send_due && self.can_wait()
     }
 
-    /// Whether an entry is uncommitted while a deferred follower has not been sent it. The caller
-    /// bounds this delay by calling [`RaftNode::release_held_entries`].
-    pub fn has_held_entries(&self) -> bool {
-        let last = self.log.last().index;
-        let is_held = |progress: &Progress| progress.is_deferred() && progress.next <= last;
-        self.role == Role::Leader && self.log.commit() < last && self.peers.values().any(is_held)
+    /// Whether the follower should get the commit index in a message of its own.
+    pub(crate) fn needs_commit_notice(&self) -> bool {
+        self.thrifty.mode == CommitNoticeMode::Immediate
+            || self.thrifty.is_send_due
+            || self.commit_sent < self.thrifty.commit_awaited
     }
 
-    /// Sends the held entries to all followers, because the chosen quorum is taking too long. The
-    /// followers that acknowledge first form the next quorum.
-    #[cold]
-    #[inline(never)]
-    pub fn release_held_entries(&mut self) {
-        if !self.has_held_entries() {
-            return;
+    /// Whether the follower has not been sent `commit`, and no append is about to carry it.
+    pub(crate) fn lacks_commit(&self, last: Index, commit: Index) -> bool {
+        self.state == ProgressState::Replicate
+            && (last < self.next || self.is_deferred())
+            && self.commit_sent < commit
+    }
+
+    /// Whether the follower accepts delays and has been sent every commit that it waits for.
+    fn can_wait(&self) -> bool {
+        self.state == ProgressState::Replicate
+            && self.thrifty.mode == CommitNoticeMode::Piggybacked
+            && self.thrifty.commit_awaited <= self.commit_sent
+    }
+
+    fn rank(&self, id: ReplicaId, commit: Index) -> Rank {
+        // An entry that the follower was sent has committed without its acknowledgement.
+        let is_behind = self.matched < commit.min(self.next.previous());
+        Rank {
+            is_late: is_behind || self.state != ProgressState::Replicate || self.disk.is_stuck,
+            can_wait: self.can_wait(),
+            was_left_out: !self.thrifty.is_in_quorum,
+            id,
         }
-        for progress in self.peers.values_mut() {
-            progress.is_send_due |= progress.is_deferred();
-        }
-        self.is_flush_due = true;
+    }
+}
+
+/// Suspends thrifty replication, so that every follower gets entries immediately.
+pub(crate) fn include_all(peers: &mut Peers) {
+    peers.values_mut().for_each(|progress| progress.thrifty.is_in_quorum = true);
+}
+
+/// Chooses the quorum that gets entries immediately. The configuration must not be joint, and the
+/// leader must be one of its voters. If `is_leader_late`, the quorum prefers followers to the leader.
+pub(crate) fn choose_quorum(
+    peers: &mut Peers,
+    configuration: &Configuration,
+    leader: ReplicaId,
+    is_leader_late: bool,
+    commit: Index,
+) {
+    let is_voter = |id: &ReplicaId| configuration.voters.binary_search(id).is_ok();
+    let leader = Rank { is_late: is_leader_late, can_wait: false, was_left_out: false, id: leader };
+    let mut ranks = [leader; MEMBERS_COUNT_MAX];
+    let mut count = 1;
+    for (id, progress) in peers.iter().filter(|(id, _)| is_voter(id)) {
+        ranks[count] = progress.rank(*id, commit);
+        count += 1;
+    }
+    assert!(count == configuration.voters.len());
+    ranks[..count].sort_unstable();
+    let last_in_quorum = ranks[majority_count(count) - 1];
+    for (id, progress) in peers {
+        progress.thrifty.is_in_quorum =
+            is_voter(id) && progress.rank(*id, commit) <= last_in_quorum;
     }
 }

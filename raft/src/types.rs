@@ -233,3 +233,9 @@ impl EntryId {
 
 /// A fixed size added to each entry, so that byte limits also bound the number of empty entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;
+
+/// The largest term that is accepted from a peer. It is far from overflow: even at 2^20 elections
+/// per second, reaching it would take over 100,000 years.
+pub const TERM_MAX: Term = Term(1 << 62);
+/// The largest index that is accepted from a peer or from disk. See [`TERM_MAX`].
+pub const INDEX_MAX: Index = Index(1 << 62);

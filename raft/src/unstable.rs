@@ -9,7 +9,8 @@
 
 use std::collections::VecDeque;
 
-use crate::types::{EntryId, Index, ReadyNumber, ReplicaId, Term};
+use crate::ballot::Ballot;
+use crate::types::{EntryId, Index, ReadyNumber};
 
 /// The pending writes of the log and the hard state, which a crash may lose.
 #[derive(Debug)]
@@ -22,13 +23,6 @@ pub(crate) struct Unstable {
     number: ReadyNumber,
     /// The unconfirmed writes, oldest first.
     outstanding: VecDeque<PendingWrite>,
-}
-
-/// A term and this replica's vote in it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ballot {
-    pub term: Term,
-    pub vote: Option<ReplicaId>,
 }
 
 /// What one Ready asked the caller to persist.
@@ -129,6 +123,7 @@ impl Unstable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Term;
 
     fn id(index: u64, term: u64) -> EntryId {
         EntryId { index: Index(index), term: Term(term) }

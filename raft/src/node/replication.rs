@@ -15,28 +15,19 @@
 
 use bytes::Bytes;
 
+use super::RaftNode;
 use crate::error::StepError;
-use crate::message::{AppendOutcome, Body, LeaseReads};
-use crate::node::RaftNode;
-use crate::progress::{Inflights, Progress, ProgressState};
-use crate::quorum::joint_reached;
-use crate::types::{DiskHealth, Entry, EntryId, EntryKind, Index, ReplicaId, Role, Term};
+use crate::message::{AppendOutcome, Body};
+use crate::progress::{Inflights, Progress, ProgressState, SnapshotOutcome};
+use crate::thrifty::{self, CommitNoticeMode};
+use crate::types::{DiskHealth, Entry, EntryId, EntryKind, Index, ReplicaId, Role, Snapshot, Term};
 
-/// The result of sending a snapshot, as seen by the sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotOutcome {
-    /// The receiver has the whole snapshot.
-    Succeeded,
-    /// Sending was aborted.
-    Failed,
-}
-
-// The leader's side.
+// The leader's side: appends, commits and heartbeats.
 impl RaftNode {
     /// Appends an entry in the leader's term. The next flush sends it.
-    pub(crate) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> EntryId {
+    pub(super) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> EntryId {
         assert!(self.role == Role::Leader);
-        let id = self.log.append(self.ballot.term, kind, data);
+        let id = self.log.append(self.ballot.term(), kind, data);
         let entry = self.log.entry(id.index).expect("appended in the line before");
         self.uncommitted_size_bytes += self.charge_bytes(entry);
         self.is_flush_due |= !self.peers.is_empty();
@@ -49,7 +40,7 @@ impl RaftNode {
         if entry.index == self.term_start { 0 } else { entry.size_bytes() }
     }
 
-    pub(crate) fn reset_peers(&mut self) {
+    pub(super) fn reset_peers(&mut self) {
         let next = self.log.last().index.next();
         let ids: Vec<ReplicaId> = self.peers.keys().copied().collect();
         for id in ids {
@@ -58,7 +49,7 @@ impl RaftNode {
         }
     }
 
-    pub(crate) fn new_progress(&self, next: Index) -> Progress {
+    pub(super) fn new_progress(&self, next: Index) -> Progress {
         let count_max = self.config.inflight_count_max;
         let size_bytes_max = self.config.inflight_size_bytes_max;
         Progress::new(next, Inflights::new(count_max, size_bytes_max))
@@ -66,10 +57,10 @@ impl RaftNode {
 
     /// Sends the followers what they lack, as far as their windows allow, and processes new reads.
     /// This runs once per step, so entries that were proposed together share an append.
-    pub(crate) fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         if self.is_flush_due && self.role == Role::Leader {
+            self.choose_quorum();
             let mut peers = std::mem::take(&mut self.peers);
-            self.choose_quorum(&mut peers);
             for (id, progress) in &mut peers {
                 while self.maybe_send_append(*id, progress) {}
             }
@@ -87,11 +78,11 @@ impl RaftNode {
         if !is_behind || progress.is_paused() {
             return false;
         }
-        let is_commit_alone = self.log.last().index < progress.next;
-        if progress.is_deferred() && !is_commit_alone {
+        let has_all_entries = self.log.last().index < progress.next;
+        if progress.is_deferred() && !has_all_entries {
             return false;
         }
-        if is_commit_alone && progress.state == ProgressState::Replicate {
+        if has_all_entries && progress.state == ProgressState::Replicate {
             if progress.needs_commit_notice() {
                 self.send_commit(to, progress);
             }
@@ -107,7 +98,7 @@ impl RaftNode {
         assert!(progress.next == previous.index.next());
         let commit = self.log.commit();
         progress.commit_sent = commit;
-        progress.is_send_due = false;
+        progress.thrifty.on_everything_sent();
         self.send_now(to, Body::Commit { previous, commit, lease: self.lease_served() });
     }
 
@@ -133,7 +124,9 @@ impl RaftNode {
         let sent = entries.last().map_or(previous, |entry| entry.index);
         let commit = self.log.commit();
         progress.commit_sent = progress.commit_sent.max(commit.min(sent));
-        progress.is_send_due &= sent < self.log.last().index;
+        if self.log.last().index <= sent {
+            progress.thrifty.on_everything_sent();
+        }
         let body = Body::Append {
             previous: EntryId { index: previous, term },
             commit,
@@ -144,15 +137,7 @@ impl RaftNode {
         true
     }
 
-    pub(crate) fn lease_served(&self) -> LeaseReads {
-        if self.config.is_lease_reads && !self.is_timeout_now_sent {
-            LeaseReads::Served
-        } else {
-            LeaseReads::NotServed
-        }
-    }
-
-    pub(crate) fn on_append_response(
+    pub(super) fn on_append_response(
         &mut self,
         from: ReplicaId,
         outcome: AppendOutcome,
@@ -233,21 +218,22 @@ impl RaftNode {
 
     /// Commits the entries that are durable on a quorum, provided that the last of them is from the
     /// current term (thesis, figure 3.7).
-    pub(crate) fn maybe_commit(&mut self) {
+    pub(super) fn maybe_commit(&mut self) {
         assert!(self.role == Role::Leader);
-        let reached = self.reached_with(self.log.unstable.persisted()).min(self.log.last().index);
+        let durable = self.quorum_reached(self.log.unstable.persisted().0, |peer| peer.matched.0);
+        let reached = Index(durable).min(self.log.last().index);
         let before = self.log.commit();
         if reached <= before || reached < self.term_start {
             return;
         }
-        assert!(self.log.term_of(reached) == Some(self.ballot.term));
+        assert!(self.log.term_of(reached) == Some(self.ballot.term()));
         let commit = self.cap_at_change(reached);
         if commit <= before {
             return;
         }
         let committed = self.log.iter_between(before, commit);
         let size_bytes: usize = committed
-            .filter(|entry| entry.term == self.ballot.term)
+            .filter(|entry| entry.term == self.ballot.term())
             .map(|entry| self.charge_bytes(entry))
             .sum();
         assert!(size_bytes <= self.uncommitted_size_bytes);
@@ -262,14 +248,6 @@ impl RaftNode {
         self.reads.flush_again();
     }
 
-    /// The highest index on a quorum, assuming that this replica has everything up to `persisted`.
-    fn reached_with(&self, persisted: Index) -> Index {
-        let (own, peers) = (self.config.id, &self.peers);
-        Index(joint_reached(&self.configuration, |id| {
-            if id == own { persisted.0 } else { peers.get(&id).map_or(0, |peer| peer.matched.0) }
-        }))
-    }
-
     /// Caps `commit` at the first unapplied configuration change, because later entries need the
     /// new configuration's quorum. Without the cap, a new leader could commit two changes with the
     /// quorum that preceded both.
@@ -281,10 +259,10 @@ impl RaftNode {
     }
 
     /// Sends the periodic heartbeat to every follower.
-    pub(crate) fn broadcast_heartbeat(&mut self) {
+    pub(super) fn broadcast_heartbeat(&mut self) {
         assert!(self.role == Role::Leader);
-        self.heartbeat_elapsed_ticks = 0;
-        self.start_read_round();
+        self.timers.reset_heartbeat();
+        self.rounds.start(self.timers.now(), &self.config);
         let mut peers = std::mem::take(&mut self.peers);
         for (id, progress) in &mut peers {
             progress.is_resend_due = true;
@@ -293,21 +271,21 @@ impl RaftNode {
         self.peers = peers;
     }
 
-    pub(crate) fn send_heartbeat(&mut self, to: ReplicaId, progress: &Progress) {
+    pub(super) fn send_heartbeat(&mut self, to: ReplicaId, progress: &Progress) {
         // The commit index is capped because the follower may have different entries beyond its
         // match index.
         let commit = self.log.commit().min(progress.matched);
-        let round = self.round;
+        let round = self.rounds.current();
         let lease = self.lease_served();
         let disk = self.health.disk;
         self.send_now(to, Body::Heartbeat { commit, round, lease, disk });
     }
 
-    pub(crate) fn on_heartbeat_response(&mut self, from: ReplicaId, round: u64, disk: DiskHealth) {
-        if self.role != Role::Leader || self.round < round {
+    pub(super) fn on_heartbeat_response(&mut self, from: ReplicaId, round: u64, disk: DiskHealth) {
+        if self.role != Role::Leader || self.rounds.current() < round {
             return;
         }
-        let round_tick = self.tick_of_round(round);
+        let round_tick = self.rounds.tick_of(round);
         self.mark_active(from, disk);
         let last = self.log.last().index;
         let Some(progress) = self.peers.get_mut(&from) else {
@@ -316,8 +294,8 @@ impl RaftNode {
         progress.round = progress.round.max(round);
         progress.round_tick = progress.round_tick.max(round_tick);
         let is_probe = progress.state == ProgressState::Probe;
-        let is_transfer = matches!(progress.state, ProgressState::Snapshot { .. });
-        if progress.is_resend_due && !is_transfer && (is_probe || progress.matched < last) {
+        let is_snapshot = matches!(progress.state, ProgressState::Snapshot { .. });
+        if progress.is_resend_due && !is_snapshot && (is_probe || progress.matched < last) {
             // Appends in flight may have been lost. Even an empty append reveals that.
             progress.is_resend_due = false;
             progress.is_probe_sent = false;
@@ -349,9 +327,150 @@ impl RaftNode {
     }
 }
 
+// The leader's side: thrifty replication and commit notices. The `thrifty` module has the policy.
+impl RaftNode {
+    /// Chooses the followers that get new entries immediately.
+    #[inline(never)]
+    fn choose_quorum(&mut self) {
+        let own = self.config.id;
+        let is_settled = !self.configuration.is_joint()
+            && self.is_voter(own)
+            && self.pending_configuration <= self.log.applied()
+            && !self.transfer.is_active();
+        if !is_settled {
+            thrifty::include_all(&mut self.peers);
+            return;
+        }
+        let commit = self.log.commit();
+        let is_late = self.log.unstable.persisted() < commit
+            || self.health.is_disk_slow
+            || self.health.disk.is_stuck;
+        thrifty::choose_quorum(&mut self.peers, &self.configuration, own, is_late, commit);
+    }
+
+    /// Sets how soon the follower `peer` wants to learn of commits. The setting lasts until another
+    /// replica leads. The caller must reset it when the connection to `peer` closes.
+    pub fn set_commit_notice_mode(&mut self, peer: ReplicaId, mode: CommitNoticeMode) {
+        if let Some(progress) = self.peers.get_mut(&peer) {
+            progress.thrifty.set_mode(mode);
+            self.is_flush_due |= self.role == Role::Leader;
+        }
+    }
+
+    /// Records that the follower `peer` is waiting for the last appended entry. The leader sends it
+    /// that entry and its commit without delay.
+    pub fn expedite_commit(&mut self, peer: ReplicaId) {
+        let last = self.log.last().index;
+        self.expedite_commit_of(peer, last);
+    }
+
+    pub(super) fn expedite_commit_of(&mut self, peer: ReplicaId, index: Index) {
+        if let Some(progress) = self.peers.get_mut(&peer) {
+            progress.thrifty.await_commit(index);
+            self.is_flush_due |= self.role == Role::Leader;
+        }
+    }
+
+    /// Whether a follower has not been sent the commit index, and no append is about to carry it.
+    /// The caller bounds this delay by calling [`RaftNode::broadcast_commit`].
+    pub fn has_unsent_commit(&self) -> bool {
+        let (last, commit) = (self.log.last().index, self.log.commit());
+        let mut peers = self.peers.values();
+        self.role == Role::Leader && peers.any(|progress| progress.lacks_commit(last, commit))
+    }
+
+    /// Sends the commit index, and any deferred entries, to every follower that lacks it,
+    /// regardless of its [`CommitNoticeMode`].
+    #[inline(never)]
+    pub fn broadcast_commit(&mut self) {
+        if self.role != Role::Leader {
+            return;
+        }
+        let (last, commit) = (self.log.last().index, self.log.commit());
+        for progress in self.peers.values_mut() {
+            if progress.lacks_commit(last, commit) {
+                progress.thrifty.end_delay();
+                self.is_flush_due = true;
+            }
+        }
+    }
+
+    /// Whether an entry is uncommitted while a deferred follower has not been sent it. The caller
+    /// bounds this delay by calling [`RaftNode::release_held_entries`].
+    pub fn has_held_entries(&self) -> bool {
+        let last = self.log.last().index;
+        let is_held = |progress: &Progress| progress.is_deferred() && progress.next <= last;
+        self.role == Role::Leader && self.log.commit() < last && self.peers.values().any(is_held)
+    }
+
+    /// Sends the held entries to all followers, because the chosen quorum is taking too long. The
+    /// followers that acknowledge first form the next quorum.
+    #[cold]
+    #[inline(never)]
+    pub fn release_held_entries(&mut self) {
+        if !self.has_held_entries() {
+            return;
+        }
+        for progress in self.peers.values_mut().filter(|progress| progress.is_deferred()) {
+            progress.thrifty.end_delay();
+        }
+        self.is_flush_due = true;
+    }
+}
+
+// The leader's side: snapshots.
+impl RaftNode {
+    /// Asks the caller to send the newest checkpoint, if the follower is active and the checkpoint
+    /// would let it catch up.
+    #[cold]
+    #[inline(never)]
+    fn maybe_send_snapshot(&mut self, to: ReplicaId, progress: &mut Progress) {
+        let last = self.checkpoint.last;
+        let is_useful = progress.matched < last.index && self.log.base().index <= last.index;
+        let is_running = matches!(progress.state, ProgressState::Snapshot { .. });
+        if !progress.is_recently_active || !is_useful || is_running {
+            return;
+        }
+        progress.become_snapshot(last.index);
+        let snapshot = self.checkpoint.clone();
+        self.send_now(to, Body::Snapshot { snapshot });
+    }
+
+    /// Reports that the caller has finished or aborted sending a snapshot to `peer`.
+    pub fn report_snapshot(&mut self, peer: ReplicaId, outcome: SnapshotOutcome) {
+        if self.role != Role::Leader {
+            return;
+        }
+        let Some(progress) = self.peers.get_mut(&peer) else {
+            return;
+        };
+        if !matches!(progress.state, ProgressState::Snapshot { .. }) {
+            return;
+        }
+        if outcome == SnapshotOutcome::Failed {
+            // Resume from the follower's match index, as if the snapshot had never started.
+            progress.state = ProgressState::Snapshot { pending: progress.matched };
+        }
+        progress.become_probe();
+        // Wait for the follower's response to the snapshot or to a heartbeat before the next
+        // append.
+        progress.is_probe_sent = true;
+    }
+
+    /// The lowest index that a follower will need after the snapshot that it is being sent. The
+    /// caller should keep the log from there on, as far as its memory limit allows.
+    pub fn first_index_needed_after_snapshot(&self) -> Option<Index> {
+        let pending = self.peers.values().filter_map(|progress| match progress.state {
+            ProgressState::Snapshot { pending } => Some(pending.next()),
+            ProgressState::Probe | ProgressState::Replicate => None,
+        });
+        pending.min().filter(|_| self.role == Role::Leader)
+    }
+}
+
 // The follower's side.
 impl RaftNode {
-    pub(crate) fn on_append(
+    pub(super) fn on_append(
         &mut self,
         from: ReplicaId,
         previous: EntryId,
@@ -403,7 +522,7 @@ impl RaftNode {
         Ok(())
     }
 
-    pub(crate) fn on_commit(
+    pub(super) fn on_commit(
         &mut self,
         from: ReplicaId,
         previous: EntryId,
@@ -423,12 +542,12 @@ impl RaftNode {
     }
 
     #[inline(never)]
-    pub(crate) fn respond_to_append(&mut self, to: ReplicaId, outcome: AppendOutcome) {
+    fn respond_to_append(&mut self, to: ReplicaId, outcome: AppendOutcome) {
         let disk = self.health.disk;
         self.send_after_persist(to, Body::AppendResponse { outcome, disk });
     }
 
-    pub(crate) fn on_heartbeat(&mut self, from: ReplicaId, commit: Index, round: u64) {
+    pub(super) fn on_heartbeat(&mut self, from: ReplicaId, commit: Index, round: u64) {
         assert!(self.role == Role::Follower);
         if self.log.last().index < commit {
             // The leader caps this index at what this replica acknowledged, so this replica has
@@ -441,5 +560,31 @@ impl RaftNode {
         self.log.commit_to(commit);
         let disk = self.health.disk;
         self.send_now(from, Body::HeartbeatResponse { round, disk });
+    }
+
+    /// Handles a snapshot whose data the caller has received in full but not yet installed.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_snapshot(&mut self, from: ReplicaId, snapshot: Snapshot) {
+        assert!(self.role == Role::Follower);
+        if self.recovery.is_collecting() {
+            return;
+        }
+        let last = snapshot.last;
+        if last.index <= self.log.commit() {
+            self.respond_to_append(from, AppendOutcome::Accepted { matched: self.log.commit() });
+            return;
+        }
+        if self.log.matches(last) {
+            // The log already has these entries, and a snapshot contains only committed ones.
+            self.log.commit_to(last.index);
+        } else {
+            self.log.restore(last);
+            self.install_configuration(snapshot.configuration.clone());
+            self.checkpoint = snapshot.clone();
+            self.snapshot_received = Some(snapshot);
+        }
+        assert!(last.index <= self.log.commit());
+        self.respond_to_append(from, AppendOutcome::Accepted { matched: last.index });
     }
 }

@@ -13,87 +13,78 @@
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.1 and chapter 4.
 
-use std::collections::{BTreeMap, VecDeque};
+mod election;
+mod reads;
+mod replication;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::config::{Config, Random};
-use crate::election::FailoverHint;
-use crate::error::{LogError, ProposeError, StartError, StepError};
-use crate::leader_transfer::{DiskMonitor, Transfer};
+use crate::ballot::{Ballot, BallotState};
+use crate::config::Config;
+use crate::disk_monitor::DiskMonitor;
+use crate::error::{ChangeError, LogError, ProposeError, StartError, StepError};
+use crate::leader_transfer::LeaderTransfer;
+use crate::lease::{HeartbeatRounds, LeasePromise};
 use crate::log::RaftLog;
+use crate::membership::{self, ConfigurationChange};
 use crate::message::{Body, LeaseReads, Message, Verdict};
-use crate::progress::Progress;
+use crate::outbox::Outbox;
+use crate::progress::{Peers, Progress};
+use crate::quorum::joint_reached;
 use crate::read_index::ReadQueue;
 use crate::ready::Ready;
 use crate::recovery::Recovery;
+use crate::status::{PeerStatus, Status};
+use crate::timers::Timers;
 use crate::types::{
     Configuration, Entry, EntryId, EntryKind, HardState, Index, LocalHealth, ReadyNumber,
     ReplicaId, Restored, Role, Snapshot, SoftState, Term,
 };
-use crate::unstable::Ballot;
-use crate::{membership, quorum};
+use crate::validate::{check_message, restore_log};
 
-/// One replica of a Raft group, as a pure state machine.
+/// One replica of a Raft group, as a pure state machine. The [crate documentation](crate) says how to
+/// drive it.
 #[derive(Debug)]
 pub struct RaftNode {
-    pub(crate) config: Config,
-    pub(crate) log: RaftLog,
-    pub(crate) random: Random,
+    config: Config,
+    log: RaftLog,
+    ballot: BallotState,
+    timers: Timers,
+    outbox: Outbox,
+    health: LocalHealth,
 
-    pub(crate) ballot: Ballot,
-    /// Term and vote that are durable.
-    pub(crate) ballot_durable: Ballot,
-    /// Term and vote that were handed over last.
-    pub(crate) ballot_submitted: Ballot,
-    pub(crate) recovery: Recovery,
-    pub(crate) committed_elsewhere: Index,
+    role: Role,
+    leader: Option<ReplicaId>,
+    /// The soft state that the caller last received in a Ready.
+    soft_state_reported: SoftState,
+    /// The responses in the current election or pre-vote.
+    votes: BTreeMap<ReplicaId, Verdict>,
+    lease_promise: LeasePromise,
+    recovery: Recovery,
+    transfer: LeaderTransfer,
+    disk_monitor: DiskMonitor,
 
-    pub(crate) role: Role,
-    pub(crate) leader: Option<ReplicaId>,
-    pub(crate) soft_state_reported: SoftState,
-    pub(crate) votes: BTreeMap<ReplicaId, Verdict>,
-
-    pub(crate) ticks: u64,
-    pub(crate) election_elapsed_ticks: u32,
-    pub(crate) election_timeout_ticks: u32,
-    pub(crate) heartbeat_elapsed_ticks: u32,
-    /// No vote and no campaign before this tick, but at the leader's own wish: a leader that serves
-    /// lease reads was heard, or may have been heard before a restart.
-    pub(crate) promised_until_tick: u64,
-    pub(crate) hint: Option<FailoverHint>,
-    /// Term whose leader told that it serves lease reads.
-    pub(crate) lease_term: Option<Term>,
-
-    pub(crate) configuration: Configuration,
-    /// The replication progress of every other voter and learner.
-    pub(crate) peers: BTreeMap<ReplicaId, Progress>,
+    configuration: Configuration,
     /// The next configuration change may be proposed once this index has been applied.
-    pub(crate) pending_configuration: Index,
+    pending_configuration: Index,
+    peers: Peers,
     /// The index of the leader's first entry in its term. Older entries commit only together with
     /// it.
-    pub(crate) term_start: Index,
-    pub(crate) uncommitted_size_bytes: usize,
-    pub(crate) transfer: Option<Transfer>,
-    pub(crate) disk_monitor: DiskMonitor,
-    /// A leader that sent TimeoutNow serves no lease read for the rest of its term.
-    pub(crate) is_timeout_now_sent: bool,
+    term_start: Index,
+    /// The size of the uncommitted entries that this leader appended.
+    uncommitted_size_bytes: usize,
     /// Whether the next flush must check what to send to the followers.
-    pub(crate) is_flush_due: bool,
+    is_flush_due: bool,
 
-    pub(crate) reads: ReadQueue,
-    pub(crate) round: u64,
-    /// (first round, tick at which it was sent), one a tick, oldest first.
-    pub(crate) round_ticks: VecDeque<(u64, u64)>,
-    /// Rounds sent before this tick prove nothing for a lease: the process may have been stopped.
-    pub(crate) lease_from_tick: u64,
+    reads: ReadQueue,
+    rounds: HeartbeatRounds,
 
-    pub(crate) health: LocalHealth,
     /// The newest checkpoint that the caller can send as a snapshot.
-    pub(crate) checkpoint: Snapshot,
-    pub(crate) snapshot_received: Option<Snapshot>,
-    pub(crate) messages_now: Vec<Message>,
-    pub(crate) messages_after_persist: Vec<Message>,
+    checkpoint: Snapshot,
+    /// A snapshot that the next Ready asks the caller to install.
+    snapshot_received: Option<Snapshot>,
 }
 
 impl RaftNode {
@@ -110,49 +101,32 @@ impl RaftNode {
         let log = restore_log(&hard_state, log_base, applied, entries)?;
         let ballot = Ballot { term: hard_state.term, vote: hard_state.vote };
         let mut node = RaftNode {
-            random: Random::new(config.seed),
-            reads: ReadQueue::new(incarnation),
             log,
-            ballot,
-            ballot_durable: ballot,
-            ballot_submitted: ballot,
-            recovery: Recovery::NotBegun,
-            committed_elsewhere: Index(0),
+            ballot: BallotState::new(ballot),
+            timers: Timers::new(&config),
+            outbox: Outbox::new(config.id),
+            health: LocalHealth::default(),
             role: Role::Follower,
             leader: None,
             soft_state_reported: SoftState { term: ballot.term, ..SoftState::default() },
             votes: BTreeMap::new(),
-            ticks: 0,
-            election_elapsed_ticks: 0,
-            election_timeout_ticks: config.election_timeout_ticks,
-            heartbeat_elapsed_ticks: 0,
-            promised_until_tick: 0,
-            hint: None,
-            lease_term: None,
+            lease_promise: LeasePromise::at_start(ballot.term, &config),
+            recovery: Recovery::default(),
+            transfer: LeaderTransfer::default(),
+            disk_monitor: DiskMonitor::default(),
             configuration: Configuration::default(),
-            peers: BTreeMap::new(),
             pending_configuration: Index(0),
+            peers: Peers::new(),
             term_start: Index(0),
             uncommitted_size_bytes: 0,
-            transfer: None,
-            disk_monitor: DiskMonitor::default(),
-            is_timeout_now_sent: false,
             is_flush_due: false,
-            round: 0,
-            round_ticks: VecDeque::new(),
-            lease_from_tick: 0,
-            health: LocalHealth::default(),
+            reads: ReadQueue::new(incarnation),
+            rounds: HeartbeatRounds::default(),
             checkpoint: Snapshot { last: applied, configuration: configuration.clone() },
             snapshot_received: None,
-            messages_now: Vec::new(),
-            messages_after_persist: Vec::new(),
             config,
         };
-        if Term(0) < ballot.term {
-            node.promised_until_tick = u64::from(node.config.restart_quiet_ticks);
-        }
         node.install_configuration(configuration);
-        node.draw_election_timeout();
         Ok(node)
     }
 
@@ -163,7 +137,7 @@ impl RaftNode {
     /// [`StepError`] if the message is invalid. Only [`StepError::CommittedConflict`] means that
     /// this replica must stop.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
-        self.check_message(&message)?;
+        check_message(&message, self.config.id)?;
         if !self.check_term(&message) {
             return Ok(());
         }
@@ -209,7 +183,7 @@ impl RaftNode {
 
     /// Advances time by one tick. A jump of the clock counts as one tick, however long it is.
     pub fn tick(&mut self) {
-        self.ticks += 1;
+        self.timers.tick();
         match self.role {
             Role::Leader => self.tick_leader(),
             Role::Follower | Role::PreCandidate | Role::Candidate => self.tick_follower(),
@@ -247,11 +221,11 @@ impl RaftNode {
         Ok(self.append_own(kind, std::mem::take(data)))
     }
 
-    pub(crate) fn check_may_propose(&self) -> Result<(), ProposeError> {
+    fn check_may_propose(&self) -> Result<(), ProposeError> {
         if self.role != Role::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader });
         }
-        if self.transfer.is_some() {
+        if self.transfer.is_active() {
             return Err(ProposeError::TransferRunning);
         }
         if self.health.disk.is_stuck {
@@ -264,11 +238,10 @@ impl RaftNode {
     pub fn has_ready(&self) -> bool {
         self.is_flush_due
             || self.reads.is_flush_due()
-            || self.ballot != self.ballot_submitted
+            || self.ballot.has_unsubmitted()
             || self.snapshot_received.is_some()
             || self.log.has_unsubmitted()
-            || !self.messages_now.is_empty()
-            || !self.messages_after_persist.is_empty()
+            || !self.outbox.is_empty()
             || self.log.has_committed(self.config.applying_size_bytes_max)
             || self.reads.has_results()
             || self.soft_state() != self.soft_state_reported
@@ -279,24 +252,16 @@ impl RaftNode {
     pub fn ready(&mut self, ready: &mut Ready) {
         ready.clear();
         self.flush();
-        self.reads.take_results(&mut ready.read_states, &mut ready.reads_lost);
-        if self.ballot != self.ballot_submitted {
-            ready.hard_state = Some(HardState {
-                term: self.ballot.term,
-                vote: self.ballot.vote,
-                commit: self.log.commit(),
-            });
-            self.ballot_submitted = self.ballot;
-        }
+        self.reads.take_results(ready);
+        let ballot = self.ballot.take_unsubmitted();
+        ready.hard_state = ballot.map(|_| self.hard_state());
         ready.snapshot = self.snapshot_received.take();
         let last = self.log.take_unsubmitted(&mut ready.entries);
         if ready.must_persist() {
-            let ballot = ready.hard_state.map(|_| self.ballot);
             let snapshot = ready.snapshot.as_ref().map(|snapshot| snapshot.last.index);
             self.log.unstable.submit(ballot, last, snapshot);
         }
-        std::mem::swap(&mut ready.messages_now, &mut self.messages_now);
-        std::mem::swap(&mut ready.messages_after_persist, &mut self.messages_after_persist);
+        self.outbox.move_into(ready);
         if !self.log.unstable.has_outstanding() {
             ready.messages_now.append(&mut ready.messages_after_persist);
         }
@@ -308,8 +273,6 @@ impl RaftNode {
         }
         ready.number = self.log.unstable.number();
         ready.commit = self.log.commit();
-        assert!(self.messages_now.is_empty());
-        assert!(self.messages_after_persist.is_empty());
     }
 
     /// Reports that the Ready `number` and all earlier ones are durable. Repeating a number has no
@@ -317,8 +280,7 @@ impl RaftNode {
     pub fn persisted(&mut self, number: ReadyNumber) {
         while let Some(write) = self.log.unstable.confirm(number) {
             if let Some(ballot) = write.ballot {
-                assert!(self.ballot_durable.term <= ballot.term);
-                self.ballot_durable = ballot;
+                self.ballot.mark_durable(ballot);
             }
             if let Some(snapshot) = write.snapshot {
                 self.log.unstable.persist_to(snapshot);
@@ -348,13 +310,36 @@ impl RaftNode {
 
     /// Continues work that was waiting for entries to be applied. `was_capped` says whether a
     /// configuration change was pending before.
-    pub(crate) fn on_applied(&mut self, was_capped: bool) {
+    fn on_applied(&mut self, was_capped: bool) {
         if self.role == Role::Leader && was_capped {
             // The entries after the change could not commit until now, and the new quorum may
             // already have them.
             self.maybe_commit();
         }
         self.maybe_leave_joint();
+    }
+
+    /// Reports that the caller replaced its state with `snapshot`, which must end at a committed,
+    /// unapplied entry of the log. The entries that it covers are no longer returned for applying,
+    /// and its configuration takes effect.
+    pub fn snapshot_adopted(&mut self, snapshot: &Snapshot) {
+        let was_capped = self.log.applied() < self.pending_configuration;
+        self.log.adopt(snapshot.last.index);
+        if self.configuration != snapshot.configuration {
+            self.change_configuration(snapshot.configuration.clone());
+        }
+        self.on_applied(was_capped);
+    }
+
+    /// Reports a durable checkpoint that the caller can send as a snapshot. A checkpoint older than
+    /// the last one is ignored.
+    pub fn checkpointed(&mut self, checkpoint: Snapshot) {
+        assert!(checkpoint.last.index <= self.log.applied());
+        if self.checkpoint.last.index < checkpoint.last.index {
+            self.checkpoint = checkpoint;
+            // A follower may have been waiting for a usable checkpoint.
+            self.is_flush_due |= !self.peers.is_empty();
+        }
     }
 
     /// Drops applied entries up to `up_to` from memory, as far as they are durable on this replica.
@@ -398,12 +383,12 @@ impl RaftNode {
 
     /// The current role, leader and term.
     pub fn soft_state(&self) -> SoftState {
-        SoftState { role: self.role, leader: self.leader, term: self.ballot.term }
+        SoftState { role: self.role, leader: self.leader, term: self.ballot.term() }
     }
 
     /// The newest term that is durable on this replica.
     pub fn durable_term(&self) -> Term {
-        self.ballot_durable.term
+        self.ballot.durable_term()
     }
 
     /// The commit index.
@@ -413,7 +398,7 @@ impl RaftNode {
 
     /// The current term, vote and commit index, which may not be durable yet.
     pub fn hard_state(&self) -> HardState {
-        HardState { term: self.ballot.term, vote: self.ballot.vote, commit: self.log.commit() }
+        HardState { term: self.ballot.term(), vote: self.ballot.vote(), commit: self.log.commit() }
     }
 
     /// The configuration in effect, which is the result of the last applied change.
@@ -421,123 +406,165 @@ impl RaftNode {
         &self.configuration
     }
 
-    /// Refuses a message that no correct peer would send. This runs before any state changes.
-    fn check_message(&self, message: &Message) -> Result<(), StepError> {
-        if message.to != self.config.id || message.from == self.config.id {
-            return Err(StepError::Misaddressed);
+    /// Copies the replica's state for status requests and metrics. This allocates.
+    pub fn status(&self) -> Status {
+        let is_leader = self.role == Role::Leader;
+        Status {
+            id: self.config.id,
+            term: self.ballot.term(),
+            vote: self.ballot.vote(),
+            role: self.role,
+            leader: self.leader,
+            commit: self.log.commit(),
+            applied: self.log.applied(),
+            last: self.log.last(),
+            first: self.log.base().index.next(),
+            persisted: self.log.unstable.persisted(),
+            transfer_target: self.transfer.target(),
+            configuration: self.configuration.clone(),
+            peers: self
+                .peers
+                .iter()
+                .filter(|_| is_leader)
+                .map(|(id, progress)| PeerStatus::new(*id, progress))
+                .collect(),
         }
-        if message.from == ReplicaId(0) || TERM_MAX < message.term {
-            return Err(StepError::Malformed);
-        }
-        // Term 0 is valid only in a response from a replica that has not seen any term yet.
-        let is_response = matches!(message.body, Body::PreVoteResponse { .. } | Body::StaleTerm);
-        if message.term == Term(0) && !is_response {
-            return Err(StepError::Malformed);
-        }
-        let is_valid = match &message.body {
-            Body::Append { previous, entries, .. } => {
-                is_contiguous(*previous, entries, message.term)
-            }
-            Body::Commit { previous, .. } => is_contiguous(*previous, &[], message.term),
-            Body::Snapshot { snapshot } => {
-                Index(0) < snapshot.last.index
-                    && snapshot.last.index <= INDEX_MAX
-                    && snapshot.last.term <= message.term
-                    && !snapshot.configuration.voters.is_empty()
-                    && membership::check_configuration(&snapshot.configuration).is_ok()
-            }
-            Body::PreVoteRequest { last, .. } | Body::VoteRequest { last, .. } => {
-                last.term < message.term && last.index <= INDEX_MAX
-            }
-            _ => true,
-        };
-        if is_valid { Ok(()) } else { Err(StepError::Malformed) }
     }
 
-    pub(crate) fn send_now(&mut self, to: ReplicaId, body: Body) {
-        let message = Message { from: self.config.id, to, term: self.ballot.term, body };
-        self.messages_now.push(message);
+    fn send_now(&mut self, to: ReplicaId, body: Body) {
+        self.outbox.send_now(to, self.ballot.term(), body);
     }
 
-    pub(crate) fn send_after_persist(&mut self, to: ReplicaId, body: Body) {
-        self.send_after_persist_in(to, self.ballot.term, body);
+    fn send_after_persist(&mut self, to: ReplicaId, body: Body) {
+        self.outbox.send_after_persist(to, self.ballot.term(), body);
     }
 
-    pub(crate) fn send_after_persist_in(&mut self, to: ReplicaId, term: Term, body: Body) {
-        assert!(to != self.config.id);
-        self.messages_after_persist.push(Message { from: self.config.id, to, term, body });
-    }
-
-    pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
+    fn is_voter(&self, id: ReplicaId) -> bool {
         membership::is_voter(&self.configuration, id)
     }
 
     /// Whether this replica is a quorum on its own.
-    pub(crate) fn is_sole_quorum(&self) -> bool {
+    fn is_sole_quorum(&self) -> bool {
+        0 < joint_reached(&self.configuration, |id| u64::from(id == self.config.id))
+    }
+
+    /// The highest value that a quorum has reached, given this replica's value and each peer's.
+    fn quorum_reached(&self, own: u64, of_peer: impl Fn(&Progress) -> u64 + Copy) -> u64 {
+        joint_reached(&self.configuration, |id| {
+            if id == self.config.id { own } else { self.peers.get(&id).map_or(0, of_peer) }
+        })
+    }
+}
+
+// Configuration changes.
+impl RaftNode {
+    /// Proposes a configuration change. `data` is the caller's encoding of `change`, which every
+    /// replica decodes when it applies the entry. It must be empty exactly for
+    /// [`ConfigurationChange::LeaveJoint`].
+    ///
+    /// # Errors
+    /// [`ProposeError`] if nothing was appended.
+    pub fn propose_configuration(
+        &mut self,
+        change: &ConfigurationChange,
+        data: Bytes,
+    ) -> Result<EntryId, ProposeError> {
+        assert!(data.is_empty() == (*change == ConfigurationChange::LeaveJoint));
+        self.check_may_propose()?;
+        if self.log.applied() < self.pending_configuration {
+            return Err(ProposeError::ConfigurationPending);
+        }
+        self.configuration.changed(change).map_err(ProposeError::Change)?;
+        Ok(self.append_change(data))
+    }
+
+    fn append_change(&mut self, data: Bytes) -> EntryId {
+        let id = self.append_own(EntryKind::ConfigChange, data);
+        assert!(self.pending_configuration < id.index);
+        self.pending_configuration = id.index;
+        id
+    }
+
+    /// Applies a committed configuration change. Call this for each such entry, in order, before
+    /// reporting the entry to [`RaftNode::applied`]. An entry with empty data means
+    /// [`ConfigurationChange::LeaveJoint`].
+    ///
+    /// # Errors
+    /// [`ChangeError`] if the change is invalid. It then has no effect on any replica.
+    pub fn apply_configuration(
+        &mut self,
+        change: &ConfigurationChange,
+    ) -> Result<&Configuration, ChangeError> {
+        let changed = self.configuration.changed(change)?;
+        self.change_configuration(changed);
+        Ok(&self.configuration)
+    }
+
+    /// Installs a configuration and adjusts this replica's role and pending work to it.
+    fn change_configuration(&mut self, configuration: Configuration) {
+        self.install_configuration(configuration);
+        let is_own_voter = self.is_voter(self.config.id);
+        match self.role {
+            Role::Leader if !is_own_voter && self.config.is_step_down_on_removal => {
+                // Send the commit index before stepping down, so that the followers apply the
+                // change promptly.
+                self.flush();
+                self.become_follower(self.ballot.term(), None);
+            }
+            Role::Leader => {
+                let target = self.transfer.target();
+                if target.is_some_and(|target| !self.is_transfer_candidate(target)) {
+                    self.transfer.cancel();
+                }
+                self.confirm_reads();
+                self.is_flush_due |= !self.peers.is_empty();
+                self.reads.flush_again();
+            }
+            Role::Candidate | Role::PreCandidate if !is_own_voter => {
+                self.become_follower(self.ballot.term(), None);
+            }
+            Role::Candidate | Role::PreCandidate => self.count_votes(),
+            Role::Follower => {
+                let is_gone = |leader: &ReplicaId| !self.peers.contains_key(leader);
+                if let Some(leader) = self.leader.filter(is_gone)
+                    && self.config.is_step_down_on_removal
+                {
+                    // The removed leader steps down when it applies this change, so there is no
+                    // need to wait for a timeout.
+                    self.peer_unreachable_hint(leader);
+                }
+            }
+        }
+    }
+
+    /// Sets the configuration, and adds and removes peers to match.
+    fn install_configuration(&mut self, configuration: Configuration) {
         let own = self.config.id;
-        0 < quorum::joint_reached(&self.configuration, |id| u64::from(id == own))
+        self.peers.retain(|id, _| configuration.members().any(|member| member == *id));
+        let next = self.log.last().index.next();
+        for id in configuration.members().filter(|id| *id != own) {
+            if !self.peers.contains_key(&id) {
+                let mut progress = self.new_progress(next);
+                // Otherwise check-quorum could depose the leader before the new member has had time
+                // to respond.
+                progress.is_recently_active = true;
+                self.peers.insert(id, progress);
+            }
+        }
+        self.configuration = configuration;
+        assert!(!self.peers.contains_key(&own));
+    }
+
+    /// On the leader, proposes leaving an automatic joint configuration once no other change is
+    /// pending.
+    fn maybe_leave_joint(&mut self) {
+        let is_due = self.role == Role::Leader
+            && self.configuration.is_joint()
+            && self.configuration.is_auto_leave
+            && self.pending_configuration <= self.log.applied();
+        if is_due {
+            assert!(Index(0) < self.pending_configuration);
+            self.append_change(Bytes::new());
+        }
     }
 }
-
-/// Whether `entries` follow `previous` without a gap, with terms that never decrease or exceed
-/// `term`.
-fn is_contiguous(previous: EntryId, entries: &[Entry], term: Term) -> bool {
-    let mut before = previous;
-    if INDEX_MAX < before.index || (before.index == Index(0)) != (before.term == Term(0)) {
-        return false;
-    }
-    for entry in entries {
-        let follows = entry.index.0 == before.index.0 + 1 && entry.index <= INDEX_MAX;
-        if !follows || entry.term < before.term || entry.term == Term(0) {
-            return false;
-        }
-        before = entry.id();
-    }
-    before.term <= term
-}
-
-/// Validates the recovered entries and builds the log from them.
-fn restore_log(
-    hard_state: &HardState,
-    log_base: EntryId,
-    applied: EntryId,
-    entries: Vec<Entry>,
-) -> Result<RaftLog, StartError> {
-    let keeps_applied = log_base.index < applied.index
-        && entries.first().is_some_and(|first| first.index == log_base.index.next())
-        && entries.iter().any(|entry| entry.id() == applied);
-    let base = if keeps_applied { log_base } else { applied };
-    let mut before = base;
-    if hard_state.term < applied.term || INDEX_MAX < applied.index {
-        return Err(StartError::TermOrder { index: applied.index });
-    }
-    let mut kept = VecDeque::new();
-    for entry in entries {
-        if entry.index <= base.index {
-            continue;
-        }
-        if entry.index.0 != before.index.0 + 1 || INDEX_MAX < entry.index {
-            let expected = Index(before.index.0 + 1);
-            return Err(StartError::LogGap { expected, found: entry.index });
-        }
-        if entry.term < before.term || hard_state.term < entry.term {
-            return Err(StartError::TermOrder { index: entry.index });
-        }
-        before = entry.id();
-        kept.push_back(entry);
-    }
-    // A leader proposes a change only after it has applied the previous one, so every change in a
-    // log except the last is committed. Without this rule, a replica that lost its commit index
-    // could win an election in a configuration that is two changes out of date.
-    let changes = kept.iter().rev().filter(|entry| entry.kind == EntryKind::ConfigChange);
-    let changes = changes.filter(|entry| applied.index < entry.index);
-    let change_committed = changes.map(|entry| entry.index).nth(1).unwrap_or_default();
-    let commit = hard_state.commit.max(change_committed).clamp(applied.index, before.index);
-    Ok(RaftLog::new(base, kept, applied.index, commit))
-}
-
-/// The largest term that is accepted from a peer. It is far from overflow: even at 2^20 elections
-/// per second, reaching it would take over 100,000 years.
-pub const TERM_MAX: Term = Term(1 << 62);
-/// The largest index that is accepted from a peer or from disk. See [`TERM_MAX`].
-pub const INDEX_MAX: Index = Index(1 << 62);

@@ -12,21 +12,14 @@
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice" (the Raft thesis), sections 3.4, 3.6,
 //! 3.10, 4.2.3 and 9.6; docs/design/replication.md.
 
-use crate::error::{CampaignError, StepError};
-use crate::leader_transfer::DiskMonitor;
+use super::RaftNode;
+use crate::disk_monitor::{self, DiskMonitor};
+use crate::error::{CampaignError, StepError, TransferError};
 use crate::message::{Body, CampaignCause, LeaseReads, Message, Verdict};
-use crate::node::RaftNode;
-use crate::quorum::{VoteResult, joint_reached, joint_vote};
+use crate::progress::ProgressState;
+use crate::quorum::{VoteResult, joint_vote};
+use crate::recovery::{RecoveryReport, RecoveryStage};
 use crate::types::{EntryId, EntryKind, Index, ReplicaId, Role, Term};
-use crate::unstable::Ballot;
-
-/// A word from outside that the leader is gone, and the pre-votes it starts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FailoverHint {
-    /// Ticks until the next pre-vote.
-    pub ticks_left: u32,
-    pub attempts_left: u32,
-}
 
 // The candidate's side.
 impl RaftNode {
@@ -78,45 +71,45 @@ impl RaftNode {
         self.set_leader(None);
         self.start_voting();
         let last = self.log.last();
-        let term = self.ballot.term.next();
+        let term = self.ballot.term().next();
         let committed = self.log.committed();
         self.send_to_voters(term, Body::PreVoteRequest { last, committed });
         self.count_votes();
     }
 
-    pub(crate) fn become_candidate(&mut self, cause: CampaignCause) {
+    fn become_candidate(&mut self, cause: CampaignCause) {
         assert!(self.role != Role::Leader);
         self.role = Role::Candidate;
-        self.disk_monitor = DiskMonitor::new(cause, self.ticks);
+        self.disk_monitor = DiskMonitor::new(cause, self.timers.now());
         self.set_leader(None);
-        self.ballot = Ballot { term: self.ballot.term.next(), vote: Some(self.config.id) };
+        self.ballot.advance_to(self.ballot.term().next());
+        self.ballot.vote_for(self.config.id);
         self.start_voting();
         let last = self.log.last();
         let committed = self.log.committed();
-        self.send_to_voters(self.ballot.term, Body::VoteRequest { last, committed, cause });
+        self.send_to_voters(self.ballot.term(), Body::VoteRequest { last, committed, cause });
         self.count_votes();
     }
 
     fn start_voting(&mut self) {
         self.votes.clear();
-        self.election_elapsed_ticks = 0;
-        self.draw_election_timeout();
+        self.timers.restart_election(&self.config);
     }
 
     fn send_to_voters(&mut self, term: Term, body: Body) {
         let voters: Vec<ReplicaId> =
             self.peers.keys().copied().filter(|id| self.is_voter(*id)).collect();
         for voter in voters {
-            self.send_after_persist_in(voter, term, body.clone());
+            self.outbox.send_after_persist(voter, term, body.clone());
         }
     }
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_pre_vote_response(&mut self, from: ReplicaId, term: Term, verdict: Verdict) {
+    pub(super) fn on_pre_vote_response(&mut self, from: ReplicaId, term: Term, verdict: Verdict) {
         let is_for_this_round = match verdict {
-            Verdict::Granted => term == self.ballot.term.next(),
-            Verdict::Refused => term <= self.ballot.term,
+            Verdict::Granted => term == self.ballot.term().next(),
+            Verdict::Refused => term <= self.ballot.term(),
         };
         if self.role == Role::PreCandidate && is_for_this_round {
             self.votes.entry(from).or_insert(verdict);
@@ -126,7 +119,7 @@ impl RaftNode {
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_vote_response(&mut self, from: ReplicaId, verdict: Verdict) {
+    pub(super) fn on_vote_response(&mut self, from: ReplicaId, verdict: Verdict) {
         if self.role == Role::Candidate {
             self.votes.entry(from).or_insert(verdict);
             self.count_votes();
@@ -137,15 +130,15 @@ impl RaftNode {
     /// durable.
     #[cold]
     #[inline(never)]
-    pub(crate) fn count_votes(&mut self) {
+    pub(super) fn count_votes(&mut self) {
         let own = self.config.id;
-        let is_durable = self.ballot_durable == self.ballot;
+        let is_durable = self.ballot.is_durable();
         let is_own_counted = match self.role {
             Role::PreCandidate => true,
             Role::Candidate => is_durable,
             Role::Follower | Role::Leader => return,
         };
-        let is_fit = self.is_sole_quorum() || self.is_complete_enough(self.log.last());
+        let is_fit = self.is_sole_quorum() || self.recovery.allows_vote(self.log.last());
         let own_verdict = if is_fit { Verdict::Granted } else { Verdict::Refused };
         let votes = &self.votes;
         let result = joint_vote(&self.configuration, |id| {
@@ -153,7 +146,7 @@ impl RaftNode {
         });
         match result {
             VoteResult::Pending => {}
-            VoteResult::Lost => self.become_follower(self.ballot.term, None),
+            VoteResult::Lost => self.become_follower(self.ballot.term(), None),
             VoteResult::Won if self.role == Role::PreCandidate => {
                 self.become_candidate(CampaignCause::Timeout);
             }
@@ -164,17 +157,16 @@ impl RaftNode {
 
     fn become_leader(&mut self) {
         assert!(self.role == Role::Candidate);
-        assert!(self.ballot_durable == self.ballot, "leading a term that is not durable");
+        assert!(self.ballot.is_durable(), "leading a term that is not durable");
         self.role = Role::Leader;
         self.set_leader(Some(self.config.id));
-        self.hint = None;
+        self.timers.cancel_hint();
         self.votes.clear();
-        self.election_elapsed_ticks = 0;
-        self.heartbeat_elapsed_ticks = 0;
+        self.timers.reset_election();
+        self.timers.reset_heartbeat();
         self.uncommitted_size_bytes = 0;
-        self.is_timeout_now_sent = false;
-        self.round = 0;
-        self.round_ticks.clear();
+        self.transfer.on_elected();
+        self.rounds.restart();
         self.reset_peers();
         // Older entries can commit only through an entry of this term (thesis, section 3.6.2). They
         // may include a configuration change, so no new change is allowed until this entry is
@@ -190,15 +182,15 @@ impl RaftNode {
 impl RaftNode {
     /// Compares the message's term with the current term and reacts to a difference. Returns false
     /// if the message needs no further processing.
-    pub(crate) fn check_term(&mut self, message: &Message) -> bool {
-        message.term == self.ballot.term || self.on_other_term(message)
+    pub(super) fn check_term(&mut self, message: &Message) -> bool {
+        message.term == self.ballot.term() || self.on_other_term(message)
     }
 
     #[cold]
     #[inline(never)]
     fn on_other_term(&mut self, message: &Message) -> bool {
         let from = message.from;
-        if self.ballot.term < message.term {
+        if self.ballot.term() < message.term {
             match message.body {
                 Body::PreVoteRequest { .. } => {}
                 Body::PreVoteResponse { verdict: Verdict::Granted, .. } => {}
@@ -218,7 +210,7 @@ impl RaftNode {
             }
             return true;
         }
-        if message.term < self.ballot.term {
+        if message.term < self.ballot.term() {
             match message.body {
                 // Make a leader or pre-candidate from an earlier term aware of the current one.
                 Body::Append { .. }
@@ -241,29 +233,33 @@ impl RaftNode {
     fn is_withholding_votes(&self) -> bool {
         let has_live_leader = self.config.is_check_quorum
             && self.leader.is_some()
-            && self.election_elapsed_ticks < self.config.election_timeout_ticks;
+            && !self.timers.has_base_timeout_elapsed(&self.config);
         has_live_leader || self.is_bound_by_lease()
     }
 
     /// Whether a leader may still be serving lease reads on the assumption that this replica
     /// neither votes nor campaigns. A new term alone does not end the lease.
     fn is_bound_by_lease(&self) -> bool {
-        self.ticks < self.promised_until_tick
+        self.lease_promise.is_binding(self.timers.now())
     }
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_pre_vote_request(&mut self, from: ReplicaId, term: Term, last: EntryId) {
-        assert!(self.ballot.term <= term);
-        let is_free = self.ballot.term < term || self.can_vote_for(from);
+    pub(super) fn on_pre_vote_request(&mut self, from: ReplicaId, term: Term, last: EntryId) {
+        assert!(self.ballot.term() <= term);
+        let is_free = self.ballot.term() < term || self.can_vote_for(from);
         let is_granted = is_free
             && !self.is_withholding_votes()
-            && self.is_complete_enough(last)
+            && self.recovery.allows_vote(last)
             && last.is_up_to_date_with(self.log.last());
         if is_granted {
-            self.postpone_hint();
+            self.timers.postpone_hint(&self.config);
             let (verdict, committed) = (Verdict::Granted, self.log.committed());
-            self.send_after_persist_in(from, term, Body::PreVoteResponse { verdict, committed });
+            self.outbox.send_after_persist(
+                from,
+                term,
+                Body::PreVoteResponse { verdict, committed },
+            );
         } else {
             self.refuse_pre_vote(from);
         }
@@ -280,7 +276,7 @@ impl RaftNode {
     /// Without this, a replica could be stuck in an old configuration in which it cannot win. For
     /// example, the only voter of the next configuration would keep requesting the vote of a
     /// removed replica whose log is longer.
-    pub(crate) fn learn_committed(&mut self, body: &Body) {
+    pub(super) fn learn_committed(&mut self, body: &Body) {
         let committed = match body {
             Body::PreVoteRequest { committed, .. }
             | Body::PreVoteResponse { committed, .. }
@@ -303,7 +299,7 @@ impl RaftNode {
         self.log.commit_to(committed.index);
         let is_candidate = self.role != Role::Follower;
         if is_candidate && self.first_unapplied_change().is_some() {
-            self.become_follower(self.ballot.term, None);
+            self.become_follower(self.ballot.term(), None);
         }
     }
 
@@ -313,17 +309,16 @@ impl RaftNode {
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
+    pub(super) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
         let is_granted = self.can_vote_for(from)
             && (cause == CampaignCause::Transfer || !self.is_bound_by_lease())
-            && self.is_complete_enough(last)
+            && self.recovery.allows_vote(last)
             && last.is_up_to_date_with(self.log.last());
         let verdict = if is_granted { Verdict::Granted } else { Verdict::Refused };
         if is_granted {
-            assert!(self.ballot.vote.is_none_or(|vote| vote == from));
-            self.ballot.vote = Some(from);
-            self.election_elapsed_ticks = 0;
-            self.postpone_hint();
+            self.ballot.vote_for(from);
+            self.timers.reset_election();
+            self.timers.postpone_hint(&self.config);
         }
         let committed = self.log.committed();
         self.send_after_persist(from, Body::VoteResponse { verdict, committed });
@@ -331,14 +326,14 @@ impl RaftNode {
 
     /// Whether this replica's vote in the current term is still available to `from`.
     fn can_vote_for(&self, from: ReplicaId) -> bool {
-        match self.ballot.vote {
+        match self.ballot.vote() {
             Some(vote) => vote == from,
             None => self.leader.is_none(),
         }
     }
 
     /// Accepts `from` as the leader of the current term, after a message that only a leader sends.
-    pub(crate) fn on_leader_message(
+    pub(super) fn on_leader_message(
         &mut self,
         from: ReplicaId,
         lease: LeaseReads,
@@ -348,38 +343,32 @@ impl RaftNode {
             return Err(StepError::TwoLeaders);
         }
         if self.role != Role::Follower {
-            self.become_follower(self.ballot.term, Some(from));
+            self.become_follower(self.ballot.term(), Some(from));
         }
         self.set_leader(Some(from));
-        self.election_elapsed_ticks = 0;
-        self.hint = None;
+        self.timers.reset_election();
+        self.timers.cancel_hint();
         if lease == LeaseReads::Served {
-            self.lease_term = Some(self.ballot.term);
-            let until = self.ticks + u64::from(self.config.election_timeout_ticks);
-            self.promised_until_tick = self.promised_until_tick.max(until);
+            self.lease_promise.renew(self.ballot.term(), self.timers.now(), &self.config);
         }
         Ok(())
     }
 
     #[cold]
     #[inline(never)]
-    pub(crate) fn become_follower(&mut self, term: Term, leader: Option<ReplicaId>) {
-        assert!(self.ballot.term <= term);
-        if self.ballot.term < term {
-            self.ballot = Ballot { term, vote: None };
-        }
+    pub(super) fn become_follower(&mut self, term: Term, leader: Option<ReplicaId>) {
+        self.ballot.advance_to(term);
         if self.role == Role::Leader {
-            self.transfer = None;
+            self.transfer.cancel();
             self.uncommitted_size_bytes = 0;
         }
         self.role = Role::Follower;
         self.set_leader(leader);
         self.votes.clear();
-        self.election_elapsed_ticks = 0;
-        self.draw_election_timeout();
+        self.timers.restart_election(&self.config);
     }
 
-    pub(crate) fn set_leader(&mut self, leader: Option<ReplicaId>) {
+    fn set_leader(&mut self, leader: Option<ReplicaId>) {
         if self.leader != leader {
             self.leader = leader;
             self.reads.lose_all();
@@ -389,7 +378,7 @@ impl RaftNode {
     /// Forgets the leader but keeps the term, so that this replica may vote again. The election
     /// timer keeps running. Does nothing if the leader's lease relies on this replica.
     pub fn forget_leader(&mut self) {
-        if self.role == Role::Follower && self.lease_term != Some(self.ballot.term) {
+        if self.role == Role::Follower && !self.lease_promise.was_made_in(self.ballot.term()) {
             self.set_leader(None);
         }
     }
@@ -397,19 +386,12 @@ impl RaftNode {
 
 // Timeouts and failover hints.
 impl RaftNode {
-    pub(crate) fn draw_election_timeout(&mut self) {
-        let spread = self.random.below(self.config.election_spread_ticks());
-        self.election_timeout_ticks = self.config.election_timeout_ticks + spread;
-    }
-
-    pub(crate) fn tick_follower(&mut self) {
-        self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(1);
-        self.heartbeat_elapsed_ticks = self.heartbeat_elapsed_ticks.saturating_add(1);
-        if self.config.heartbeat_interval_ticks <= self.heartbeat_elapsed_ticks {
-            self.heartbeat_elapsed_ticks = 0;
+    pub(super) fn tick_follower(&mut self) {
+        if self.timers.is_heartbeat_due(&self.config) {
+            self.timers.reset_heartbeat();
             self.reads.retry_forwarded();
         }
-        if self.election_timeout_ticks <= self.election_elapsed_ticks {
+        if self.timers.is_election_due() {
             // A replica that may not campaign retries on every tick. Its timer stays expired, so it
             // is free to vote.
             let _ = self.campaign();
@@ -418,18 +400,16 @@ impl RaftNode {
         }
     }
 
-    pub(crate) fn tick_leader(&mut self) {
-        self.election_elapsed_ticks += 1;
-        self.heartbeat_elapsed_ticks += 1;
-        if self.config.election_timeout_ticks <= self.election_elapsed_ticks {
-            self.election_elapsed_ticks = 0;
+    pub(super) fn tick_leader(&mut self) {
+        if self.timers.has_base_timeout_elapsed(&self.config) {
+            self.timers.reset_election();
             if self.config.is_check_quorum && !self.is_quorum_active() {
-                self.become_follower(self.ballot.term, None);
+                self.become_follower(self.ballot.term(), None);
                 return;
             }
         }
-        self.tick_transfer();
-        if self.config.heartbeat_interval_ticks <= self.heartbeat_elapsed_ticks {
+        self.transfer.tick(self.health.disk.is_stuck);
+        if self.timers.is_heartbeat_due(&self.config) {
             self.broadcast_heartbeat();
         }
         // Check on every tick, because a leader with a stuck disk refuses proposals until it has
@@ -439,12 +419,7 @@ impl RaftNode {
 
     /// Whether a quorum has been active since the last call. Starts the next check-quorum period.
     fn is_quorum_active(&mut self) -> bool {
-        let own = self.config.id;
-        let peers = &self.peers;
-        let active = joint_reached(&self.configuration, |id| {
-            let is_active = id == own || peers.get(&id).is_some_and(|p| p.is_recently_active);
-            u64::from(is_active)
-        });
+        let active = self.quorum_reached(1, |peer| u64::from(peer.is_recently_active));
         for progress in self.peers.values_mut() {
             progress.is_recently_active = false;
         }
@@ -459,17 +434,12 @@ impl RaftNode {
     /// timeout. A wrong hint is harmless.
     pub fn peer_unreachable_hint(&mut self, peer: ReplicaId) {
         self.report_unreachable(peer);
-        let has_lease = self.lease_term == Some(self.ballot.term);
+        let has_lease = self.lease_promise.was_made_in(self.ballot.term());
         if self.role != Role::Follower || self.leader != Some(peer) || has_lease {
             return;
         }
         self.set_leader(None);
-        if 0 < self.config.hint_attempts_count_max {
-            self.hint = Some(FailoverHint {
-                ticks_left: self.random.within(0, self.config.hint_delay_ticks_max),
-                attempts_left: self.config.hint_attempts_count_max,
-            });
-        }
+        self.timers.start_hint(&self.config);
     }
 
     fn tick_hint(&mut self) {
@@ -480,20 +450,9 @@ impl RaftNode {
         if self.role == Role::Candidate && !is_refused {
             return;
         }
-        let Some(hint) = &mut self.hint else {
-            return;
-        };
-        if 0 < hint.ticks_left {
-            hint.ticks_left -= 1;
+        if !self.timers.tick_hint(&self.config) {
             return;
         }
-        assert!(0 < hint.attempts_left);
-        hint.attempts_left -= 1;
-        let attempts_left = hint.attempts_left;
-        if attempts_left == 0 {
-            self.hint = None;
-        }
-        self.postpone_hint();
         // A hint always starts a pre-vote, even if pre-vote is disabled, so that a wrong hint
         // cannot raise the term.
         let may_campaign = self.check_may_campaign().is_ok() && !self.is_bound_by_lease();
@@ -501,12 +460,187 @@ impl RaftNode {
             self.become_pre_candidate();
         }
     }
+}
 
-    fn postpone_hint(&mut self) {
-        let low = self.config.hint_retry_ticks_min;
-        let high = self.config.hint_retry_ticks_max;
-        if let Some(hint) = &mut self.hint {
-            hint.ticks_left = self.random.within(low, high);
+// Leader transfer.
+impl RaftNode {
+    /// Starts transferring leadership to `target`, after bringing its log up to date. The transfer
+    /// is abandoned after one election timeout. A follower forwards the request to the leader.
+    ///
+    /// # Errors
+    /// [`TransferError`] if no transfer was started.
+    pub fn transfer_leader(&mut self, target: ReplicaId) -> Result<(), TransferError> {
+        if self.role != Role::Leader {
+            let leader = self.leader.ok_or(TransferError::NoLeader)?;
+            if leader == target {
+                return Err(TransferError::AlreadyLeader);
+            }
+            self.send_now(leader, Body::TransferRequest { target });
+            return Ok(());
         }
+        if target == self.config.id {
+            return Err(TransferError::AlreadyLeader);
+        }
+        if !self.is_transfer_candidate(target) {
+            return Err(TransferError::NotVoter);
+        }
+        if self.peers.get(&target).is_none_or(|progress| progress.disk.is_stuck) {
+            return Err(TransferError::TargetStuck);
+        }
+        if self.transfer.target() == Some(target) {
+            return Ok(());
+        }
+        self.transfer.start(target, self.config.election_timeout_ticks);
+        self.is_flush_due = true;
+        self.maybe_send_timeout_now(target);
+        Ok(())
+    }
+
+    /// Whether `id` is a voter and, in a joint configuration, remains one.
+    pub(super) fn is_transfer_candidate(&self, id: ReplicaId) -> bool {
+        self.configuration.voters.binary_search(&id).is_ok()
+    }
+
+    /// Handles a transfer request. A request that names the leader itself means that the sender
+    /// declines to be the target.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_transfer_request(&mut self, from: ReplicaId, target: ReplicaId) {
+        if self.role != Role::Leader {
+            return;
+        }
+        if target != self.config.id {
+            // An invalid request is dropped, as if the message had been lost.
+            let _ = self.transfer_leader(target);
+        } else if self.transfer.target() == Some(from) {
+            self.transfer.cancel();
+        }
+    }
+
+    /// Sends `TimeoutNow` if `peer` is the transfer's target and has the whole log.
+    pub(super) fn maybe_send_timeout_now(&mut self, peer: ReplicaId) {
+        if self.transfer.target() != Some(peer) {
+            return;
+        }
+        let last = self.log.last().index;
+        if self.peers.get(&peer).is_some_and(|progress| progress.matched == last) {
+            self.transfer.on_timeout_now_sent();
+            self.send_now(peer, Body::TimeoutNow);
+        }
+    }
+
+    /// Campaigns at the leader's request, without a pre-vote. A replica that may not campaign
+    /// declines explicitly, because the leader refuses proposals until the transfer ends.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_timeout_now(&mut self, from: ReplicaId) {
+        match self.check_may_campaign() {
+            Ok(()) => self.become_candidate(CampaignCause::Transfer),
+            Err(CampaignError::AlreadyLeader) => {}
+            Err(_) => self.send_now(from, Body::TransferRequest { target: from }),
+        }
+    }
+
+    /// Starts a transfer if the leader's disk is stuck or slow and that of an active, caught-up
+    /// voter is better.
+    fn maybe_transfer_for_disk(&mut self) {
+        let own = self.health.disk;
+        let followers = self.peers.values_mut().map(|peer| (peer.disk, &mut peer.disk_comparison));
+        self.disk_monitor.tick(own, followers, &self.config);
+        if self.transfer.is_active()
+            || self.disk_monitor.is_cooling_down(own, self.timers.now(), &self.config)
+        {
+            return;
+        }
+        let candidates = self.peers.iter().filter(|(id, peer)| {
+            self.is_transfer_candidate(**id)
+                && peer.is_recently_active
+                && peer.state == ProgressState::Replicate
+                && self.log.commit() <= peer.matched
+        });
+        let candidates = candidates.map(|(id, peer)| (*id, peer.disk, &peer.disk_comparison));
+        if let Some(target) = disk_monitor::choose_target(own, candidates) {
+            self.transfer_leader(target).expect("the target is a voter whose disk is not stuck");
+            if own.is_stuck {
+                self.transfer.cancel_if_disk_recovers();
+            }
+            let followers = self.peers.values_mut().map(|peer| &mut peer.disk_comparison);
+            self.disk_monitor.on_transfer_started(target, followers);
+        }
+    }
+
+    /// Returns the target of a transfer that this leader started because of its disk, once per
+    /// transfer, so that the caller can log it.
+    pub fn take_disk_transfer_target(&mut self) -> Option<ReplicaId> {
+        self.disk_monitor.take_started_target()
+    }
+}
+
+// Recovery after a possible loss of votes or entries.
+impl RaftNode {
+    /// Starts a recovery, because this replica may have lost votes or entries. The caller requests a
+    /// [`RaftNode::recovery_report`] from the other voters, and calls this again after each restart
+    /// until the stage is [`RecoveryStage::Done`].
+    #[cold]
+    pub fn begin_recovery(&mut self) {
+        if !self.recovery.is_collecting() {
+            self.recovery.begin();
+            self.become_follower(self.ballot.term(), None);
+        }
+    }
+
+    /// Sets the highest index that a connected replica knows to be committed. This replica then votes
+    /// for no shorter log, including its own. Such a log could win only if a majority was rolled back
+    /// to older copies, and this rule then makes the newest copy lead.
+    pub fn set_committed_elsewhere(&mut self, index: Index) {
+        self.recovery.set_committed_elsewhere(index);
+    }
+
+    /// Returns the report for the recovering replica `peer`. A leader also resets its record of what
+    /// `peer` has acknowledged.
+    pub fn recovery_report(&mut self, peer: ReplicaId) -> RecoveryReport {
+        if self.role == Role::Leader && self.peers.contains_key(&peer) {
+            let mut progress = self.new_progress(self.log.last().index.next());
+            progress.is_recently_active = true;
+            self.peers.insert(peer, progress);
+            self.is_flush_due = true;
+        }
+        RecoveryReport {
+            term: self.ballot.term(),
+            last: self.log.last(),
+            applied: self.log.applied(),
+            configuration: self.configuration.clone(),
+        }
+    }
+
+    /// Processes a report. `from` must have created it after this replica started.
+    pub fn on_recovery_report(&mut self, from: ReplicaId, report: RecoveryReport) {
+        self.recovery.record(from, report);
+        if !self.recovery.is_collecting() || !self.missing_reports().is_empty() {
+            return;
+        }
+        let term = self.recovery.begin_catching_up();
+        if self.ballot.term() < term {
+            self.become_follower(term, None);
+        }
+        // This replica may already have voted in this term. Recording a vote prevents a second one.
+        if self.ballot.vote().is_none() {
+            self.ballot.vote_for(self.config.id);
+        }
+    }
+
+    /// The voters that have not reported yet, according to the newest known configuration.
+    pub fn missing_reports(&self) -> Vec<ReplicaId> {
+        self.recovery.missing_reports(self.config.id, self.log.applied(), &self.configuration)
+    }
+
+    /// Returns the stage of the recovery. This call ends the recovery once the durable log has caught
+    /// up.
+    pub fn poll_recovery(&mut self) -> RecoveryStage {
+        self.recovery.poll(|| {
+            let index = self.log.unstable.persisted();
+            let term = self.log.term_of(index).filter(|_| self.ballot.is_durable())?;
+            Some(EntryId { index, term })
+        })
     }
 }

@@ -1,0 +1,150 @@
+//! Linearizable reads without a log entry, through the read-index protocol or the leader's lease.
+//!
+//! The leader takes its commit index as the read index and then confirms that it is still the
+//! leader. A follower requests a read index from the leader. The pending reads are kept in
+//! [`ReadQueue`](crate::read_index::ReadQueue).
+//!
+//! Invariants:
+//! - A read's index is taken after the read arrived.
+//! - A read is confirmed only by a valid lease, or by a quorum that acknowledges a heartbeat round
+//!   sent after the read arrived.
+//! - A leader confirms no read until an entry of its term is committed.
+//!
+//! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4;
+//! docs/design/replication.md.
+
+use super::RaftNode;
+use crate::error::ReadError;
+use crate::message::{Body, LeaseReads};
+use crate::read_index::{Origin, RemoteRead};
+use crate::types::{Index, ReplicaId, Role};
+
+impl RaftNode {
+    /// Requests the index that a linearizable read must wait for. A later Ready returns `context`
+    /// in either `read_states` or `reads_lost`.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the read was not queued.
+    pub fn read_index(&mut self, context: u64) -> Result<(), ReadError> {
+        if self.leader.is_none() {
+            return Err(ReadError::NoLeader);
+        }
+        if self.config.reads_count_max <= self.reads.count() {
+            return Err(ReadError::TooManyReads);
+        }
+        self.reads.push(Origin::Local(context));
+        Ok(())
+    }
+
+    /// Reports that the connection to `peer` closed. Its read-index requests are dropped, and it
+    /// repeats them after reconnecting. This includes [`RaftNode::report_unreachable`].
+    pub fn report_closed(&mut self, peer: ReplicaId) {
+        self.reads.forget(peer);
+        self.report_unreachable(peer);
+    }
+
+    /// Reports that the clock jumped, because the process or the machine was suspended. Call this
+    /// before any other input of the step: ticks did not count the time, so the lease may be over.
+    pub fn clock_jumped(&mut self) {
+        self.rounds.revoke_lease(self.timers.now());
+    }
+
+    pub(super) fn on_read_index_request(&mut self, from: ReplicaId, round: u64) {
+        // It is safe to drop the request: the follower repeats it or learns of another leader.
+        if self.role == Role::Leader && self.reads.count() < self.config.reads_count_max {
+            self.reads.push(Origin::Remote(from, round));
+        }
+    }
+
+    pub(super) fn on_read_index_response(&mut self, from: ReplicaId, round: u64, index: Index) {
+        if self.leader == Some(from) && self.role == Role::Follower {
+            self.reads.confirm_forwarded(round, index);
+        }
+    }
+
+    /// Confirms new reads, or sends the heartbeat round or the request that they need.
+    pub(super) fn flush_reads(&mut self) {
+        let work = self.reads.take_work();
+        match self.role {
+            Role::Leader if work.has_new_reads => self.flush_leader_reads(),
+            Role::Follower if work.has_new_reads || work.is_retry_due => self.forward_reads(),
+            _ => {}
+        }
+    }
+
+    #[inline(never)]
+    fn flush_leader_reads(&mut self) {
+        // Until then, the commit index may be behind writes that the previous leader acknowledged.
+        if !self.is_term_committed() {
+            return;
+        }
+        let index = self.log.commit();
+        if self.is_sole_quorum() || self.has_lease() {
+            self.reads.confirm_new(index);
+            self.respond_to_remote_reads();
+            return;
+        }
+        if self.config.read_rounds_count_max <= self.reads.rounds_in_flight() {
+            return;
+        }
+        self.rounds.start(self.timers.now(), &self.config);
+        let peers = std::mem::take(&mut self.peers);
+        for (id, progress) in &peers {
+            if self.is_voter(*id) {
+                self.send_heartbeat(*id, progress);
+            }
+        }
+        self.peers = peers;
+        self.reads.join_round(self.rounds.current(), index);
+    }
+
+    #[inline(never)]
+    fn forward_reads(&mut self) {
+        if let Some(leader) = self.leader {
+            let round = self.reads.forward();
+            self.send_now(leader, Body::ReadIndexRequest { round });
+        }
+    }
+
+    /// Whether an entry of the leader's own term is committed.
+    fn is_term_committed(&self) -> bool {
+        assert!(self.role == Role::Leader);
+        Index(0) < self.term_start && self.term_start <= self.log.commit()
+    }
+
+    /// Confirms the reads whose heartbeat round a quorum has acknowledged.
+    pub(super) fn confirm_reads(&mut self) {
+        assert!(self.role == Role::Leader);
+        if self.reads.has_waiting() {
+            let acknowledged = self.quorum_reached(self.rounds.current(), |peer| peer.round);
+            self.reads.confirm_rounds(acknowledged);
+            self.respond_to_remote_reads();
+        }
+    }
+
+    fn respond_to_remote_reads(&mut self) {
+        while let Some(RemoteRead { follower, round, index }) = self.reads.pop_confirmed_remote() {
+            self.send_now(follower, Body::ReadIndexResponse { round, index });
+            self.expedite_commit_of(follower, index);
+        }
+    }
+
+    /// What this leader announces about its lease in appends and heartbeats.
+    pub(super) fn lease_served(&self) -> LeaseReads {
+        if self.config.is_lease_reads && !self.transfer.has_forfeited_lease() {
+            LeaseReads::Served
+        } else {
+            LeaseReads::NotServed
+        }
+    }
+
+    /// Whether a quorum is still bound by its promise not to elect another leader.
+    fn has_lease(&self) -> bool {
+        if self.lease_served() == LeaseReads::NotServed {
+            return false;
+        }
+        let now = self.timers.now();
+        let sent_tick = self.quorum_reached(now, |peer| peer.round_tick);
+        self.rounds.supports_lease(sent_tick, now, &self.config)
+    }
+}
