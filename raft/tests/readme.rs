@@ -1,9 +1,13 @@
-//! The README maps every scenario and rule to its tests: this keeps the map true.
+//! Checks that README.md is current: the tests that it names exist, and it lists every module and
+//! test file.
 
-/// Each test file by the name under which the README knows it.
-const FILES: [(&str, &str); 14] = [
+const README: &str = include_str!("../README.md");
+
+/// The name and the source of each test file.
+const FILES: [(&str, &str); 12] = [
     ("contract", include_str!("contract.rs")),
     ("elections", include_str!("elections.rs")),
+    ("leader_transfer", include_str!("leader_transfer.rs")),
     ("membership", include_str!("membership.rs")),
     ("quorum", include_str!("quorum.rs")),
     ("reads", include_str!("reads.rs")),
@@ -12,52 +16,39 @@ const FILES: [(&str, &str); 14] = [
     ("safety", include_str!("safety.rs")),
     ("single_voter", include_str!("single_voter.rs")),
     ("snapshots", include_str!("snapshots.rs")),
-    ("leader_transfer", include_str!("leader_transfer.rs")),
-    ("src/log_test", include_str!("../src/log_test.rs")),
-    ("src/progress_test", include_str!("../src/progress_test.rs")),
-    ("src/unstable", include_str!("../src/unstable.rs")),
+    ("thrifty", include_str!("thrifty.rs")),
 ];
 
-const README: &str = include_str!("../README.md");
-
-/// Fewer would mean that the search below no longer finds the names.
-const NAMES_COUNT_MIN: usize = 160;
-
-/// Whether that file has a test of that name, or of that beginning if it ends in a star.
-fn has_test(file: &str, name: &str) -> bool {
-    let text = FILES.iter().find(|(known, _)| *known == file).map_or("", |(_, text)| text);
-    let wanted = match name.strip_suffix('*') {
-        Some(beginning) => format!("\nfn {beginning}"),
-        None => format!("\nfn {name}()"),
-    };
-    text.replace("\n    fn ", "\nfn ").contains(&wanted)
+/// The `file::test` names in the README.
+fn named_tests() -> Vec<(&'static str, &'static str)> {
+    README.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once("::")).collect()
 }
 
 #[test]
 fn every_test_named_in_the_readme_exists() {
-    let named = README.split('`').filter_map(|quoted| quoted.split_once("::"));
-    // Types and text between two names are no files.
-    let is_file = |file: &str| {
-        file.chars().all(|letter| "/_".contains(letter) || letter.is_ascii_lowercase())
-    };
-    let named: Vec<_> = named.filter(|(file, _)| is_file(file)).collect();
-    assert!(NAMES_COUNT_MIN <= named.len(), "only {} names were found", named.len());
-    for (file, name) in named {
-        assert!(has_test(file, name), "{file}::{name}");
+    for (file, name) in named_tests() {
+        let source = FILES.iter().find(|(known, _)| *known == file).map_or("", |(_, text)| text);
+        assert!(source.contains(&format!("#[test]\nfn {name}()")), "{file}::{name}");
     }
 }
 
 #[test]
-fn every_scenario_has_a_line_and_every_numbered_test_is_named() {
-    for number in 1..=102 {
-        let start = format!("\n| {number} | ");
-        assert!(README.contains(&start), "scenario {number}");
+fn the_readme_describes_every_test_file_and_names_a_test_from_it() {
+    let named = named_tests();
+    for (file, _) in FILES {
+        assert!(README.contains(&format!("`tests/{file}.rs`")), "{file} is not described");
+        assert!(named.iter().any(|(other, _)| *other == file), "no test from {file} is named");
     }
-    for (file, text) in FILES {
-        for line in text.lines().filter(|line| line.starts_with("fn s")) {
-            let name = line.trim_start_matches("fn ").split('(').next().unwrap_or_default();
-            let is_numbered = name.as_bytes().get(1).is_some_and(u8::is_ascii_digit);
-            assert!(!is_numbered || README.contains(&format!("`{file}::{name}`")), "{name}");
-        }
+}
+
+#[test]
+fn the_readme_lists_every_module() {
+    let modules: Vec<&str> = include_str!("../src/lib.rs")
+        .lines()
+        .filter_map(|line| line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';'))
+        .collect();
+    assert!(modules.contains(&"node"), "the search for modules no longer works");
+    for module in modules {
+        assert!(README.contains(&format!("`{module}`")), "{module} is not listed");
     }
 }
