@@ -1,6 +1,5 @@
-//! [`Client`], the handle through which a program makes requests, and its response types.
+//! [`Client`], the handle through which a program makes requests.
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use api::wire::{
@@ -16,67 +15,18 @@ use tokio::time::timeout;
 use crate::connection::Body;
 use crate::dial::Endpoint;
 use crate::error::Error;
-use crate::keeper::LeaseKeeper;
 use crate::options::Options;
-use crate::shared::Shared;
+use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
+use crate::shared::{Handle, Shared};
 use crate::tasks::maintain_connection;
 use crate::txn::Txn;
-use crate::watch::{WatchRequest, WatchStream};
-
-/// Metadata that accompanies every response.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ResponseHeader {
-    /// The ID of the cluster.
-    pub cluster_id: u64,
-    /// The ID of the member that sent the response.
-    pub member_id: u64,
-    /// The store's revision when the request was executed. It is 0 in responses about members,
-    /// leadership and versions.
-    pub revision: i64,
-    /// The Raft term of the member that sent the response.
-    pub raft_term: u64,
-}
-
-/// A successful response. It dereferences to its body, so `response.kvs` means `response.body.kvs`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Response<T> {
-    /// The responding member and the store's revision.
-    pub header: ResponseHeader,
-    /// The result of the request.
-    pub body: T,
-}
-
-impl<T> Deref for Response<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.body
-    }
-}
-
-/// A lease that was granted or renewed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Granted {
-    /// The ID of the lease.
-    pub id: i64,
-    /// The time to live in seconds. After a renewal, 0 or less means that the lease no longer
-    /// exists.
-    pub ttl_s: i64,
-}
-
-/// The result of [`Client::member_add`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberAdded {
-    /// The ID of the new member.
-    pub id: u64,
-    /// All members, including the new one.
-    pub members: Vec<Member>,
-}
+use crate::watch::WatchRequest;
+use crate::watch_stream::WatchStream;
 
 /// A client of a corestone cluster.
 ///
 /// Cloning is cheap, and all clones share one connection, which is reopened automatically when it
-/// fails. The connection closes when the last clone, [`WatchStream`] and [`LeaseKeeper`] have been
+/// fails. The connection closes when the last clone, [`WatchStream`] and [`LeaseKeeper`](crate::LeaseKeeper) have been
 /// dropped.
 ///
 /// # Errors
@@ -92,17 +42,7 @@ pub struct MemberAdded {
 /// may also take effect after its future has been dropped.
 #[derive(Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    shared: Arc<Shared>,
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        self.shared.close();
-    }
+    handle: Arc<Handle>,
 }
 
 /// Unwraps the response variant that matches the request. Any other variant is a protocol error.
@@ -135,7 +75,7 @@ impl Client {
     /// - [`Error::LoginRefused`] if the server rejects the credentials.
     pub async fn connect_with(options: Options) -> Result<Client, Error> {
         let client = Client::lazy(options)?;
-        client.inner.shared.wait_for_first_connection().await?;
+        client.handle.wait_for_first_connection().await?;
         Ok(client)
     }
 
@@ -158,7 +98,7 @@ impl Client {
         }
         let shared = Arc::new(Shared::new(options, addresses));
         tokio::spawn(maintain_connection(Arc::clone(&shared)));
-        Ok(Client { inner: Arc::new(Inner { shared }) })
+        Ok(Client { handle: Arc::new(Handle::new(shared)) })
     }
 
     /// Sets `key` to `value` and detaches it from any lease.
@@ -264,11 +204,11 @@ impl Client {
     /// [`Error::Timeout`] if it is not created within [`Options::request_timeout`]. See also
     /// [`Client`](Client#errors).
     pub async fn watch(&self, request: WatchRequest) -> Result<WatchStream, Error> {
-        let shared = &self.inner.shared;
+        let shared = &self.handle;
         let (key, messages, created) = shared.open_watch(request);
         // Create the stream first: dropping it cancels the watch if this future is dropped while it
         // waits.
-        let mut stream = WatchStream::new(self.clone(), Arc::clone(shared), key, messages);
+        let mut stream = WatchStream::new(Arc::clone(shared), key, messages);
         match timeout(shared.options.request_timeout, created).await {
             Ok(Ok(Ok(header))) => {
                 stream.on_created(header);
@@ -315,17 +255,6 @@ impl Client {
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseKeepAlive { id }).await;
         expect_response!(outcome, Answer::LeaseKeepAlive { id, ttl_s } => Granted { id, ttl_s })
-    }
-
-    /// Renews a lease in a background task until the returned [`LeaseKeeper`] is dropped.
-    ///
-    /// The task renews the lease immediately and then after each third of its time to live. Pass
-    /// the `id` and `ttl_s` that [`Client::lease_grant`] returned.
-    ///
-    /// # Panics
-    /// If called outside a tokio runtime.
-    pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
-        LeaseKeeper::start(self.clone(), id, ttl_s)
     }
 
     /// Returns the remaining time of a lease.
@@ -470,6 +399,6 @@ impl Client {
         &self,
         request: impl ClientRequest + Sync,
     ) -> Result<(ResponseHeader, Body), Error> {
-        self.inner.shared.call(&request).await
+        self.handle.call(&request).await
     }
 }

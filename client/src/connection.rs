@@ -17,10 +17,10 @@ use api::wire::{
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::client::ResponseHeader;
 use crate::dial::Endpoint;
 use crate::error::Error;
-use crate::watch::WatchTable;
+use crate::response::ResponseHeader;
+use crate::watch_table::WatchTable;
 
 /// The result of one attempt at a call.
 pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
@@ -142,12 +142,28 @@ impl Connection {
 
     /// Queues the creation of a watch and returns the watch's ID on this connection, or `None` if
     /// the request is too large.
-    pub(crate) fn open_watch(&mut self, request: &Request<'_>, key: u64) -> Option<u64> {
+    fn open_watch(&mut self, request: &Request<'_>, key: u64) -> Option<u64> {
         let id = self.session.request(request).ok()?;
         self.opened_id_last = id;
         self.watch_keys.insert(id, key);
         self.outgoing.notify_one();
         Some(id)
+    }
+
+    /// Creates every detached watch on this connection.
+    pub(crate) fn attach_watches(&mut self, watches: &mut WatchTable, window_bytes: i64) {
+        watches.attach_all(self.generation, window_bytes, |request, key| {
+            self.open_watch(request, key)
+        });
+    }
+
+    /// Cancels this connection's watches, so that they can be created on another connection.
+    pub(crate) fn detach_watches(&mut self, watches: &mut WatchTable) {
+        for (id, key) in std::mem::take(&mut self.watch_keys) {
+            self.session.watch_cancel(id);
+            watches.detach(key, self.generation, id);
+        }
+        self.outgoing.notify_one();
     }
 
     pub(crate) fn ping(&mut self, now: Instant) {
@@ -177,6 +193,7 @@ impl Connection {
         self.received_at = Instant::now();
         self.pinged_at = None;
         let mut executed_id_last = None;
+        let generation = self.generation;
         let (waiters, watch_keys) = (&mut self.waiters, &mut self.watch_keys);
         let (cluster_id, member_id, has_login) = (self.cluster_id, self.member_id, self.has_login);
         let header_of = |header: WireResponseHeader| ResponseHeader {
@@ -229,7 +246,7 @@ impl Connection {
             Message::WatchCanceled { watch_id, canceled, .. } => {
                 let Some(key) = watch_keys.remove(&watch_id) else { return };
                 if has_login && is_login_expired(canceled.reason) {
-                    watches.detach(key);
+                    watches.detach(key, generation, watch_id);
                     notices.push(Notice::LoginExpired);
                 } else {
                     watches.on_canceled(key, canceled.compact_revision, canceled.reason);

@@ -89,7 +89,12 @@ impl Error {
     }
 }
 
-/// gRPC status codes.
+/// The error that the server would return for an oversized request.
+pub(crate) fn request_too_large() -> Error {
+    Error::Status { code: 3, message: "etcdserver: request is too large".to_owned() }
+}
+
+// gRPC status codes.
 const CANCELED: u32 = 1;
 const UNKNOWN: u32 = 2;
 pub(crate) const DEADLINE_EXCEEDED: u32 = 4;

@@ -36,8 +36,21 @@ pub struct LeaseKeeper {
     id: i64,
 }
 
+impl Client {
+    /// Renews a lease in a background task until the returned [`LeaseKeeper`] is dropped.
+    ///
+    /// The task renews the lease immediately and then after each third of its time to live. Pass
+    /// the `id` and `ttl_s` that [`Client::lease_grant`] returned.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
+        LeaseKeeper::start(self.clone(), id, ttl_s)
+    }
+}
+
 impl LeaseKeeper {
-    pub(crate) fn start(client: Client, id: i64, ttl_s: i64) -> LeaseKeeper {
+    fn start(client: Client, id: i64, ttl_s: i64) -> LeaseKeeper {
         let (sender, state) = watch::channel(LeaseState::Alive { ttl_s });
         let task = tokio::spawn(renew_until_expired(client, id, ttl_s, sender));
         LeaseKeeper { task, state, id }

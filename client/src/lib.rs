@@ -57,10 +57,13 @@ mod error;
 mod keeper;
 mod options;
 mod pipeline;
+mod response;
 mod shared;
 mod tasks;
 mod txn;
 mod watch;
+mod watch_stream;
+mod watch_table;
 
 // The request and response types are re-exported so that users need no other corestone crate.
 /// One comparison of a transaction, as plain fields. [`Compare`] builds the common ones.
@@ -75,10 +78,12 @@ pub use api::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
     TxnResponse,
 };
-pub use client::{Client, Granted, MemberAdded, Response, ResponseHeader};
+pub use client::Client;
 pub use error::Error;
 pub use keeper::{LeaseKeeper, LeaseState};
 pub use options::{Credentials, Options};
 pub use pipeline::{Completion, Pipeline, SubmitError};
+pub use response::{Granted, MemberAdded, Response, ResponseHeader};
 pub use txn::{Compare, CompareColumn, Txn, prefix_end};
-pub use watch::{WatchMessage, WatchRequest, WatchStream};
+pub use watch::{WatchMessage, WatchRequest};
+pub use watch_stream::WatchStream;

@@ -13,10 +13,10 @@ use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::client::ResponseHeader;
 use crate::dial::{Endpoint, dial_plain};
 use crate::error::Error;
 use crate::options::Options;
+use crate::response::ResponseHeader;
 
 /// The outcome of one request in a [`Pipeline`].
 #[derive(Clone, Copy, Debug)]

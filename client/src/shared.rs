@@ -8,6 +8,7 @@
 //! - One mutex guards the state, and it is never held across an await.
 //! - At most one connection is current. Retired connections only finish their calls.
 
+use std::ops::Deref;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,14 +17,15 @@ use api::wire::{ClientRequest, ClientSession, Malformed};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::ResponseHeader;
 use crate::connection::{
     Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired,
 };
 use crate::dial::Endpoint;
-use crate::error::Error;
+use crate::error::{Error, request_too_large};
 use crate::options::Options;
-use crate::watch::{OpenedWatch, WatchRequest, WatchTable};
+use crate::response::ResponseHeader;
+use crate::watch::WatchRequest;
+use crate::watch_table::{OpenedWatch, WatchTable};
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
@@ -36,6 +38,30 @@ pub(crate) struct Shared {
     connect_needed: Notify,
     /// One permit per request that may be in flight.
     permits: Semaphore,
+}
+
+/// A user's reference to the shared state. Dropping it closes the client, which ends the background
+/// tasks.
+pub(crate) struct Handle(Arc<Shared>);
+
+impl Handle {
+    pub(crate) fn new(shared: Arc<Shared>) -> Handle {
+        Handle(shared)
+    }
+}
+
+impl Deref for Handle {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 struct State {
@@ -288,10 +314,10 @@ impl Shared {
         let before = state.current.take();
         for mut retired in before.into_iter().chain(std::mem::take(&mut state.retired)) {
             retired.retired = true;
-            state.watches.detach_all(&mut retired);
+            retired.detach_watches(&mut state.watches);
             state.retired.push(retired);
         }
-        state.watches.attach_all(&mut connection, self.watch_window_bytes());
+        connection.attach_watches(&mut state.watches, self.watch_window_bytes());
         let handles = (connection.generation, Arc::clone(&connection.outgoing));
         state.current = Some(connection);
         state.error_last = None;
@@ -412,7 +438,7 @@ impl Shared {
                 slot.map(|slot| state.retired.swap_remove(slot))
             };
         if let Some(mut connection) = lost {
-            state.watches.detach_all(&mut connection);
+            connection.detach_watches(&mut state.watches);
             connection.fail_waiters(&self.permits);
             self.attach_watches(state);
         }
@@ -421,7 +447,7 @@ impl Shared {
     }
 
     /// Shuts the client down after its last handle was dropped.
-    pub(crate) fn close(&self) {
+    fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         self.permits.close();
@@ -475,7 +501,7 @@ impl Shared {
 
     fn attach_watches(&self, state: &mut State) {
         if let Some(connection) = &mut state.current {
-            state.watches.attach_all(connection, self.watch_window_bytes());
+            connection.attach_watches(&mut state.watches, self.watch_window_bytes());
         }
     }
 
@@ -489,9 +515,4 @@ impl State {
         let mut connections = self.current.iter_mut().chain(&mut self.retired);
         connections.find(|connection| connection.generation == generation)
     }
-}
-
-/// The error that the server would return for an oversized request.
-pub(crate) fn request_too_large() -> Error {
-    Error::Status { code: 3, message: "etcdserver: request is too large".to_owned() }
 }

@@ -1,0 +1,68 @@
+//! [`WatchStream`], from which a user reads the messages of a watch. Reading a message returns its
+//! flow-control credit to the server.
+
+use std::sync::Arc;
+
+use api::wire::events_cost_bytes;
+use tokio::sync::mpsc;
+
+use crate::error::Error;
+use crate::response::ResponseHeader;
+use crate::shared::Handle;
+use crate::watch::WatchMessage;
+
+/// The messages of one watch. Created by [`Client::watch`](crate::Client::watch). Dropping the
+/// stream cancels the watch.
+pub struct WatchStream {
+    /// Keeps the client's connection open while the stream exists.
+    shared: Arc<Handle>,
+    key: u64,
+    header: ResponseHeader,
+    messages: mpsc::UnboundedReceiver<Result<WatchMessage, Error>>,
+}
+
+impl WatchStream {
+    pub(crate) fn new(
+        shared: Arc<Handle>,
+        key: u64,
+        messages: mpsc::UnboundedReceiver<Result<WatchMessage, Error>>,
+    ) -> WatchStream {
+        let header = ResponseHeader::default();
+        WatchStream { shared, key, header, messages }
+    }
+
+    pub(crate) fn on_created(&mut self, header: ResponseHeader) {
+        self.header = header;
+    }
+
+    /// The header of the response that created the watch. A watch without a start revision reports
+    /// the events after this header's revision.
+    pub fn header(&self) -> ResponseHeader {
+        self.header
+    }
+
+    /// Waits for the next message. This method is cancel safe.
+    ///
+    /// An error, such as [`Error::Compacted`], ends the watch. Later calls return `None`.
+    pub async fn next(&mut self) -> Option<Result<WatchMessage, Error>> {
+        let message = self.messages.recv().await;
+        if let Some(Ok(message)) = &message
+            && !message.is_progress()
+        {
+            self.shared.on_watch_read(self.key, events_cost_bytes(&message.events));
+        }
+        message
+    }
+
+    /// Requests a progress notification, which arrives through [`WatchStream::next`] once the watch
+    /// has caught up. The request is lost if the client is disconnected.
+    pub fn request_progress(&self) {
+        self.shared.request_watch_progress(self.key);
+    }
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        self.shared.close_watch(self.key);
+    }
+}
