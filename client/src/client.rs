@@ -26,8 +26,8 @@ use crate::watch_stream::WatchStream;
 /// A client of a corestone cluster.
 ///
 /// Cloning is cheap, and all clones share one connection, which is reopened automatically when it
-/// fails. The connection closes when the last clone, [`WatchStream`] and [`LeaseKeeper`](crate::LeaseKeeper) have been
-/// dropped.
+/// fails. The connection closes when the last clone, [`WatchStream`] and
+/// [`LeaseKeeper`](crate::LeaseKeeper) have been dropped.
 ///
 /// # Errors
 /// Every request can fail with these errors:

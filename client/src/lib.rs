@@ -87,3 +87,8 @@ pub use response::{Granted, MemberAdded, Response, ResponseHeader};
 pub use txn::{Compare, CompareColumn, Txn, prefix_end};
 pub use watch::{WatchMessage, WatchRequest};
 pub use watch_stream::WatchStream;
+
+/// Compiles the examples in the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust-client.md")]
+struct Manual;

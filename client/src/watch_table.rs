@@ -65,8 +65,8 @@ impl WatchTable {
         (self.key_last, messages_receiver, created_receiver)
     }
 
-    /// Creates every detached watch on the connection with this generation. `open` queues the request
-    /// for a watch's key and returns its ID, or `None` if it is too large.
+    /// Creates every detached watch on the connection with this generation. `open` queues the
+    /// request for a watch's key and returns its ID, or `None` if it is too large.
     pub(crate) fn attach_all(
         &mut self,
         generation: u64,
@@ -97,8 +97,8 @@ impl WatchTable {
         }
     }
 
-    /// Marks a watch as detached from the connection with this generation, where it had the ID `id`.
-    /// The next `attach_all` creates it again.
+    /// Marks a watch as detached from the connection with this generation, where it had the ID
+    /// `id`. The next `attach_all` creates it again.
     pub(crate) fn detach(&mut self, key: u64, generation: u64, id: u64) {
         if let Some(entry) = self.entries.get_mut(&key) {
             assert_eq!(entry.attachment, Some((generation, id)));

@@ -70,7 +70,7 @@ impl FakeServer {
         let address = listener.local_addr().unwrap().to_string();
         let state = Arc::new(Mutex::new(ServerState::default()));
         let (changed, _) = watch::channel(0);
-        let server = FakeServer { address, state: state, changed, activity: Arc::default() };
+        let server = FakeServer { address, state, changed, activity: Arc::default() };
         let (state, changed) = (Arc::clone(&server.state), server.changed.clone());
         let activity = Arc::clone(&server.activity);
         tokio::spawn(async move {
