@@ -1,7 +1,7 @@
 //! The cluster version: which log entries and stored records a Raft group may use.
 //!
-//! The version is replicated state. It only rises, and only through a log entry, so all members change
-//! their behaviour at the same log index. Source: `docs/format/cluster-version.md`.
+//! The version is replicated state. It only rises, and only through a log entry, so all members
+//! change their behaviour at the same log index. Source: `docs/format/cluster-version.md`.
 
 use std::fmt;
 
@@ -11,7 +11,8 @@ pub enum ClusterVersion {
     /// The format of release 0.1. A group has this version until it applies a switch.
     #[default]
     V1 = 1,
-    /// Adds replicated lease time, values over 2 MiB, and forcing a new cluster from a removed member.
+    /// Adds replicated lease time, values over 2 MiB, and forcing a new cluster from a removed
+    /// member.
     V2 = 2,
 }
 

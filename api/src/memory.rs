@@ -113,8 +113,8 @@ impl MemoryBudget {
 
     /// Resizes the charge of a read's response to `size`, if the budget allows it.
     ///
-    /// A list must fit below the limit. A response that a client cannot split, because it is small or
-    /// holds one item, needs only some free memory, so a value of any size can be read.
+    /// A list must fit below the limit. A response that a client cannot split, because it is small
+    /// or holds one item, needs only some free memory, so a value of any size can be read.
     ///
     /// # Errors
     /// The response may not have that size. The charge is unchanged.

@@ -144,7 +144,8 @@ pub(crate) fn include_all(peers: &mut Peers) {
 }
 
 /// Chooses the quorum that gets entries immediately. The configuration must not be joint, and the
-/// leader must be one of its voters. If `is_leader_late`, the quorum prefers followers to the leader.
+/// leader must be one of its voters. If `is_leader_late`, the quorum prefers followers to the
+/// leader.
 pub(crate) fn choose_quorum(
     peers: &mut Peers,
     configuration: &Configuration,

@@ -1,5 +1,5 @@
-//! Validates the input that a replica cannot trust: messages from peers, and the log that the caller
-//! recovered from disk.
+//! Validates the input that a replica cannot trust: messages from peers, and the log that the
+//! caller recovered from disk.
 //!
 //! Invariants:
 //! - Validation happens before any state changes, so refused input has no effect.

@@ -578,9 +578,9 @@ impl RaftNode {
 
 // Recovery after a possible loss of votes or entries.
 impl RaftNode {
-    /// Starts a recovery, because this replica may have lost votes or entries. The caller requests a
-    /// [`RaftNode::recovery_report`] from the other voters, and calls this again after each restart
-    /// until the stage is [`RecoveryStage::Done`].
+    /// Starts a recovery, because this replica may have lost votes or entries. The caller requests
+    /// a [`RaftNode::recovery_report`] from the other voters, and calls this again after each
+    /// restart until the stage is [`RecoveryStage::Done`].
     #[cold]
     pub fn begin_recovery(&mut self) {
         if !self.recovery.is_collecting() {
@@ -589,15 +589,15 @@ impl RaftNode {
         }
     }
 
-    /// Sets the highest index that a connected replica knows to be committed. This replica then votes
-    /// for no shorter log, including its own. Such a log could win only if a majority was rolled back
-    /// to older copies, and this rule then makes the newest copy lead.
+    /// Sets the highest index that a connected replica knows to be committed. This replica then
+    /// votes for no shorter log, including its own. Such a log could win only if a majority was
+    /// rolled back to older copies, and this rule then makes the newest copy lead.
     pub fn set_committed_elsewhere(&mut self, index: Index) {
         self.recovery.set_committed_elsewhere(index);
     }
 
-    /// Returns the report for the recovering replica `peer`. A leader also resets its record of what
-    /// `peer` has acknowledged.
+    /// Returns the report for the recovering replica `peer`. A leader also resets its record of
+    /// what `peer` has acknowledged.
     pub fn recovery_report(&mut self, peer: ReplicaId) -> RecoveryReport {
         if self.role == Role::Leader && self.peers.contains_key(&peer) {
             let mut progress = self.new_progress(self.log.last().index.next());
@@ -634,8 +634,8 @@ impl RaftNode {
         self.recovery.missing_reports(self.config.id, self.log.applied(), &self.configuration)
     }
 
-    /// Returns the stage of the recovery. This call ends the recovery once the durable log has caught
-    /// up.
+    /// Returns the stage of the recovery. This call ends the recovery once the durable log has
+    /// caught up.
     pub fn poll_recovery(&mut self) -> RecoveryStage {
         self.recovery.poll(|| {
             let index = self.log.unstable.persisted();
