@@ -45,7 +45,7 @@ pub struct Granted {
     pub ttl_s: i64,
 }
 
-/// The result of [`Client::member_add`].
+/// The result of [`Client::member_add`](crate::Client::member_add).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberAdded {
     /// The ID of the new member.
