@@ -1,7 +1,10 @@
-//! The log: JSON lines in the shape of etcd's, through a bounded queue to one writer thread.
+//! The process log: formats lines like etcd's, as JSON or console text, and writes them on a
+//! dedicated thread.
 //!
-//! Invariant: a full pipe or a slow disk under the log never stops a core: when the queue is full a
-//! line is dropped and counted, and the count is logged when there is room again.
+//! Invariants:
+//! - Logging never blocks a core. If the bounded queue is full, the line is dropped and counted,
+//!   and the count is logged before the next line that fits.
+//! - Credentials in URLs are redacted from every line.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -24,11 +27,11 @@ pub type Fields<'a> = &'a [(&'static str, serde_json::Value)];
 
 enum Line {
     Text(String),
-    /// Answered when everything before it is written.
+    /// The writer signals this channel once all earlier lines are written.
     Flush(Sender<()>),
 }
 
-/// What a line says.
+/// A log line before formatting.
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     caller: &'a Location<'a>,
@@ -37,24 +40,24 @@ struct Entry<'a> {
     fields: Fields<'a>,
 }
 
-/// A handle on the log; clones write to the same one.
+/// A handle to the log. Clones write to the same outputs.
 #[derive(Clone)]
 pub struct Logger {
     level: LogLevel,
     is_json: bool,
-    /// Of which keyspace the lines speak, if not of the default one or of the member.
+    /// The keyspace to name in each line; `None` for the default keyspace and the member itself.
     keyspace: Option<Arc<str>>,
     lines: Sender<Line>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Logger {
-    /// Starts the writer thread. `outputs` are etcd's: default, stderr, stdout, or paths.
+    /// Starts the writer thread. Each output is `default`, `stderr`, `stdout` or a file path.
     pub fn start(level: &str, is_json: bool, outputs: &[String]) -> io::Result<Logger> {
         Self::start_rotating(level, is_json, outputs, None)
     }
 
-    /// The same with files that are put aside when they are full.
+    /// Starts the writer thread, and rotates output files according to `rotation`.
     pub fn start_rotating(
         level: &str,
         is_json: bool,
@@ -94,19 +97,19 @@ impl Logger {
         Ok(Logger { level, is_json, keyspace: None, lines, dropped })
     }
 
-    /// The same log for what happens in a keyspace: its lines name it.
+    /// Returns a logger that adds a `keyspace` field to each line.
     #[must_use]
     pub fn for_keyspace(&self, name: &str) -> Logger {
         Logger { keyspace: Some(name.into()), ..self.clone() }
     }
 
-    /// Writes one line, or counts it as dropped.
+    /// Queues one line, or counts it as dropped if the queue is full.
     #[track_caller]
     pub fn log(&self, level: LogLevel, message: &str, fields: Fields<'_>) {
         self.log_from(Location::caller(), level, message, fields);
     }
 
-    /// Writes a line that another one of the source had to say.
+    /// Queues one line, attributed to the source location `caller`.
     pub fn log_from(
         &self,
         caller: &Location<'_>,
@@ -144,23 +147,23 @@ impl Logger {
         }
     }
 
-    /// Info.
+    /// Logs at the info level.
     #[track_caller]
     pub fn info(&self, message: &str, fields: Fields<'_>) {
         self.log(LogLevel::Info, message, fields);
     }
 
-    /// Warning.
+    /// Logs at the warning level.
     #[track_caller]
     pub fn warn(&self, message: &str, fields: Fields<'_>) {
         self.log(LogLevel::Warn, message, fields);
     }
 
-    /// Waits until all earlier lines are written, but never longer than a second.
+    /// Waits until all earlier lines are written, for a limited time.
     pub fn flush(&self) {
         let (done, written) = bounded(1);
         if self.lines.send_timeout(Line::Flush(done), FLUSH_WAIT_MAX).is_ok() {
-            // A writer that hangs must not keep the process.
+            // A blocked output must not prevent the process from exiting.
             let _ = written.recv_timeout(FLUSH_WAIT_MAX);
         }
     }
@@ -171,7 +174,7 @@ fn write_lines(queue: &Receiver<Line>, mut targets: Vec<Box<dyn Write + Send>>) 
         match line {
             Line::Text(text) => {
                 for target in &mut targets {
-                    // A log that cannot be written has nowhere to say so.
+                    // There is nowhere to report a failure to write the log.
                     let _ = target.write_all(text.as_bytes());
                 }
             }
@@ -220,14 +223,13 @@ impl Entry<'_> {
     }
 }
 
-/// The file and the folder that it is in, as etcd's log names them.
+/// Shortens a path to the file name and its parent directory, as etcd's log does.
 fn short_path(path: &str) -> &str {
     let mut slashes = path.rmatch_indices('/');
     slashes.nth(1).map_or(path, |(at, _)| &path[at + 1..])
 }
 
-/// RFC 3339 in UTC, to the microsecond. The days are counted from the first of March of year 0, so
-/// that the leap day is the last of a year.
+/// Formats a time as RFC 3339 in UTC, with microseconds.
 pub(crate) fn timestamp(since_epoch: Duration) -> String {
     let seconds = since_epoch.as_secs();
     let days = i64::try_from(seconds / 86_400).unwrap_or(0) + 719_468;

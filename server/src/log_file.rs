@@ -1,8 +1,11 @@
-//! A log file that is put aside when it is full, under the names that etcd gives.
+//! A log file that is rotated by size. Rotated files are named as etcd names them.
 //!
-//! Invariants: a line lies in one file; a file that cannot be put aside is written on, since a log that is too
-//! long is better than none.
-//! Source: fact sheet of etcd's command line, section on logging; its names are those of lumberjack.
+//! Invariants:
+//! - A line is never split between two files.
+//! - If rotation fails, writing continues in the current file: an oversized log is better than
+//!   none.
+//!
+//! Source: etcd's `server/embed/config_logging.go`, which uses the lumberjack library.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -11,18 +14,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::log::timestamp;
 
-/// When a file is put aside, and what becomes of it.
+/// When to rotate a log file, and which rotated files to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// A file gets no longer than this.
+    /// The file is rotated before a write would make it larger than this.
     pub size_bytes_max: u64,
-    /// As many of those put aside are kept, the newest; 0: all.
+    /// How many of the newest rotated files to keep; 0 keeps all.
     pub backups_max: usize,
-    /// And those that are no older; zero: of any age.
+    /// Rotated files older than this are deleted; zero means no limit.
     pub age_max: Duration,
 }
 
-/// See the file's head.
+/// A log file that rotates itself as it is written.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
@@ -32,10 +35,10 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Goes on with the file at `path`, or makes one.
+    /// Opens the file at `path` for appending, and creates it if needed.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be opened for writing.
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<LogFile> {
         let file = open(path)?;
         let size_bytes = file.metadata()?.len();
@@ -44,12 +47,12 @@ impl LogFile {
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
         let aside = self.rotated_path(now);
-        // One of the same millisecond is not to be lost.
+        // Do not overwrite a file that was rotated in the same millisecond.
         if aside.exists() {
             return Ok(());
         }
         match std::fs::rename(&self.path, aside) {
-            // It was put aside before, and a new one could not be made then.
+            // An earlier rotation renamed the file but failed to create a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -58,7 +61,7 @@ impl LogFile {
         self.delete_old(now)
     }
 
-    /// `name-2026-12-22T17-00-00.000.log`, beside the file itself.
+    /// Returns the path of a file rotated at `now`, such as `name-2026-12-22T17-00-00.000.log`.
     fn rotated_path(&self, now: SystemTime) -> PathBuf {
         let (stem, suffix) = self.name_parts();
         let time = timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
@@ -88,7 +91,7 @@ impl LogFile {
                 backups.push((name, entry));
             }
         }
-        // By their times, the newest first.
+        // The names differ only in their timestamps, so this puts the newest first.
         backups.sort_by(|(one, _), (other, _)| other.cmp(one));
         let Rotation { backups_max, age_max, .. } = self.rotation;
         for (place, (_, entry)) in backups.iter().enumerate() {
@@ -109,11 +112,11 @@ impl Write for LogFile {
         Ok(size)
     }
 
-    /// A line, or several.
+    /// Writes whole lines, and first rotates the file if they would not fit.
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let size_bytes = bytes.len() as u64;
         if 0 < self.size_bytes && self.rotation.size_bytes_max < self.size_bytes + size_bytes {
-            // What is wrong with it has nowhere to be told.
+            // There is nowhere to report a failed rotation.
             let _ = self.rotate(SystemTime::now());
         }
         self.file.write_all(bytes)?;
@@ -130,7 +133,8 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// Whether it has the form of the times in names, so that nobody else's file is deleted.
+/// Whether `text` has the form of a rotated file's timestamp. This protects unrelated files from
+/// deletion.
 fn is_time(text: &str) -> bool {
     let form = "0000-00-00T00-00-00.000";
     let is_fit = |(found, wanted): (char, char)| {
@@ -167,7 +171,7 @@ mod tests {
             log.write_all(b"eight b\n").unwrap();
             log.rotate(UNIX_EPOCH + Duration::from_secs(second)).unwrap();
         }
-        // Of the same moment: it is written on.
+        // A second rotation in the same millisecond is skipped.
         log.write_all(b"a line longer than the file may be\n").unwrap();
         log.rotate(UNIX_EPOCH + Duration::from_secs(4)).unwrap();
         assert_eq!(
@@ -181,7 +185,7 @@ mod tests {
             ]
         );
         drop(log);
-        // One that was there is gone on with, until it is full.
+        // The size of an existing file counts toward the limit.
         let mut log = LogFile::open(&path, rotation).unwrap();
         log.write_all(b"next\n").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "next\n");

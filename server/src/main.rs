@@ -1,5 +1,5 @@
-//! The binary `corestone`: reads the command line and runs a member, `ctl`,
-//! `inspect` or `snapshot`.
+//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `inspect` and
+//! `snapshot`.
 
 use std::process::ExitCode;
 
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Tools read the first line and want a version of etcd there.
+/// Prints the versions. The first line has an etcd version, because tools parse it.
 fn print_version() {
     println!("etcd Version: {ETCD_VERSION}");
     println!("corestone Version: {}", env!("CARGO_PKG_VERSION"));
@@ -55,7 +55,8 @@ fn fail(error: &ConfigError) -> ! {
     std::process::exit(error.exit_code());
 }
 
-/// Runs a member; returns the exit code, unless the process dies by the signal that ended it.
+/// Runs a member and returns the exit code. After a clean stop on a signal, re-raises that signal
+/// instead.
 fn run(settings: &Settings) -> i32 {
     let (level, outputs) = (&settings.log_level, &settings.log_outputs);
     let started =
@@ -70,7 +71,7 @@ fn run(settings: &Settings) -> i32 {
     match member::run(settings, &logger) {
         Ended::Start(StartError::Config(error)) => fail(&error),
         Ended::Start(error) => end_with(&logger, "the member cannot start", &error.to_string()),
-        // As etcd ends: nothing failed.
+        // As in etcd, removal from the cluster is not a failure.
         Ended::Removed => {
             logger.flush();
             0
@@ -78,9 +79,9 @@ fn run(settings: &Settings) -> i32 {
         Ended::Fault(fault) => end_with(&logger, "the member ends", &fault.to_string()),
         Ended::Signal(number) => {
             logger.flush();
-            // As process 1 of a container the kernel would ignore the signal's default action.
+            // The kernel ignores a signal's default action for PID 1, as in a container.
             if std::process::id() != 1 {
-                // It returns only when the signal has no such action.
+                // Returns only if the signal's default action is not to terminate.
                 let _ = signal_hook::low_level::emulate_default_handler(number);
             }
             0

@@ -1,6 +1,7 @@
-//! The birth of a member, on the real binary: what it refuses, what it keeps, what it ignores later.
+//! Starts the real binary to test a member's first start and its restarts: which flags are refused,
+//! what is stored, and what is ignored later.
 //!
-//! The texts and exit codes are those of etcd 3.7 with the same flags.
+//! Where etcd 3.7 rejects the same flags, the error texts and exit codes must be etcd's.
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
@@ -9,7 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
-/// Two ports that nobody has: for clients and for peers.
+/// Returns two free ports: one for clients and one for peers.
 fn ports() -> [u16; 2] {
     let listeners = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
     listeners.map(|listener| listener.local_addr().unwrap().port())
@@ -19,7 +20,7 @@ fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// A member called `a` in a directory, with further flags.
+/// Builds the command for a member named `a` with this data directory and extra flags.
 fn command(directory: &Path, [client, peer]: [u16; 2], flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corestone"));
     command
@@ -39,11 +40,11 @@ fn command(directory: &Path, [client, peer]: [u16; 2], flags: &[&str]) -> Comman
     command
 }
 
-/// A member that serves; stopped when dropped.
+/// A member that is serving clients. It is killed when dropped.
 struct Serving {
     child: Child,
     stderr: BufReader<ChildStderr>,
-    /// What it has logged so far.
+    /// The log output read so far.
     log: String,
 }
 
@@ -75,7 +76,7 @@ impl Drop for Serving {
     }
 }
 
-/// Exit code and standard error of a member that ends by itself.
+/// Runs a member until it exits by itself. Returns its exit code and standard error.
 fn run_to_exit(directory: &Path, ports: [u16; 2], flags: &[&str]) -> (i32, String) {
     let output = command(directory, ports, flags).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -160,7 +161,7 @@ fn a_restart_does_not_read_the_initial_cluster() {
     assert_eq!(identity(base.path()), born);
 }
 
-/// As etcd, which looks for a cluster only where it has none.
+/// Like etcd, a member needs discovery only while it has no data.
 #[test]
 fn discovery_is_refused_at_bootstrap_and_ignored_later() {
     let base = tempfile::tempdir().unwrap();
@@ -179,7 +180,7 @@ fn discovery_is_refused_at_bootstrap_and_ignored_later() {
 fn a_forced_cluster_has_a_new_epoch_each_time() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
-    // On a new directory there is nothing to force.
+    // The flag has no effect on a new directory, so the first epoch is 0.
     for epoch in 0..3 {
         drop(Serving::start(base.path(), ports, &["--force-new-cluster"]));
         assert_eq!(identity(base.path())["epoch"], epoch);
@@ -198,7 +199,7 @@ fn an_explicit_peer_port_that_is_in_use_is_an_error() {
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{}", ports[1])), "{log}");
 }
 
-/// What a start was told wrongly counts for nobody when that start is refused.
+/// Wrong flags in a start that fails must leave no trace in the identity file.
 #[test]
 fn a_failed_start_does_not_change_the_identity() {
     let base = tempfile::tempdir().unwrap();
@@ -223,7 +224,7 @@ fn a_failed_start_does_not_change_the_identity() {
     refused(&["--force-new-cluster", &named("evnets")]);
     assert_eq!(identity(base.path()), born);
     drop(taken);
-    // Nor does it count when the files are not whole.
+    // A start that fails on a corrupt page file does not change the identity either.
     let pages = base.path().join("default.pages");
     std::fs::rename(&pages, base.path().join("kept")).unwrap();
     std::fs::write(&pages, [7; 65536]).unwrap();
@@ -236,7 +237,7 @@ fn a_failed_start_does_not_change_the_identity() {
     assert_eq!((&now["epoch"], &now["keyspaces"][0]), (&1.into(), &"events".into()));
 }
 
-/// The whole way by which another member is asked: this one is killed in the middle of its answer.
+/// The fake peer reads the request and closes the connection without responding.
 #[test]
 fn joining_fails_if_the_peer_dies_before_responding() {
     let base = tempfile::tempdir().unwrap();
@@ -254,7 +255,7 @@ fn joining_fails_if_the_peer_dies_before_responding() {
     assert_eq!(child.wait().unwrap().code(), Some(1));
 }
 
-/// What lies in the directory of another member's WAL is left alone, while that one runs and afterwards.
+/// A member must not use another member's WAL directory, whether or not that member is running.
 #[test]
 fn a_wal_directory_has_one_member() {
     let base = tempfile::tempdir().unwrap();
@@ -266,13 +267,13 @@ fn a_wal_directory_has_one_member() {
     assert!(log.contains("holds the log of another member"), "{log}");
     drop(serving);
     assert_eq!(run_to_exit(&second, ports(), &[&wal]).0, 1);
-    // One that has a log of its own elsewhere is no better.
+    // A member that already has its own WAL elsewhere is refused too.
     drop(Serving::start(&second, ports(), &[]));
     assert_eq!(run_to_exit(&second, ports(), &[&wal]).0, 1);
     drop(Serving::start(&first, ports(), &[&wal]));
 }
 
-/// Whoever connects as often as the system lets them takes no file that the member needs itself.
+/// Clients that open as many connections as they can must leave the member enough file descriptors.
 #[test]
 fn clients_cannot_exhaust_the_file_descriptors() {
     let base = tempfile::tempdir().unwrap();
@@ -294,7 +295,7 @@ fn clients_cannot_exhaust_the_file_descriptors() {
     assert!(!serving.log.contains("no file descriptors left"), "{}", serving.log);
 }
 
-/// Needs a disk of its own, so root; where it cannot be mounted a line says so.
+/// Mounts a small file system, which needs root. Without it, the test prints that it was skipped.
 #[test]
 fn a_member_starts_on_a_disk_without_a_free_byte() {
     let base = tempfile::tempdir().unwrap();
@@ -318,7 +319,7 @@ struct Mounted<'a>(&'a Path);
 
 impl Drop for Mounted<'_> {
     fn drop(&mut self) {
-        // Lazily: the process that used it may be on its way out.
+        // Unmount lazily, because the member may still be exiting.
         let _ = Command::new("umount").arg("--lazy").arg(self.0).status();
     }
 }

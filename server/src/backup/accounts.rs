@@ -1,7 +1,9 @@
-//! Restores users, roles and the auth revision.
+//! Restores users, roles and the auth revision from a backup.
 //!
-//! Invariants: no user gains access that the backup did not grant; a token that was revoked before
-//! the backup stays revoked; no message contains a password hash.
+//! Invariants:
+//! - No user gains access that the backup did not grant.
+//! - A token that was revoked before the backup stays revoked.
+//! - No message contains a password hash.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +30,7 @@ pub(super) struct Accounts {
     users: Vec<User>,
 }
 
-/// A user or role, as messages name it.
+/// The user or role that an error or warning is about.
 #[derive(Clone, Copy, Debug)]
 struct Subject<'a> {
     backup: &'a BackupFile,
@@ -66,7 +68,8 @@ impl Accounts {
         Ok(accounts)
     }
 
-    /// Adds them to `store`. Call it last: with authentication on, every later command needs a caller.
+    /// Adds the accounts to `store`. Call it last: with authentication on, every later command
+    /// needs a caller.
     pub(super) fn restore(
         &self,
         backup: &BackupFile,
@@ -97,12 +100,12 @@ fn restore_role(
 ) -> Result<(), SnapshotError> {
     let role = subject.text()?;
     subject.change(store, AuthChange::RoleAdd { role })?;
-    // etcd may keep several permissions for one range, and all of them count.
+    // etcd may store several permissions for one range, and grants their union.
     let mut merged: BTreeMap<(&[u8], &[u8]), Access> = BTreeMap::new();
     for permission in &record.key_permission {
         let (key, range_end) = (&permission.key[..], &permission.range_end[..]);
         let access = u8::try_from(permission.perm_type).ok().and_then(Access::from_number);
-        // Older versions of etcd stored these unchecked.
+        // Older versions of etcd stored permissions without validating them.
         let Some(access) = access.filter(|_| is_valid_range(key, range_end)) else {
             let (key, range_end) = (Quoted(key), Quoted(range_end));
             warnings.push(format!(

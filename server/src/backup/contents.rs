@@ -1,4 +1,5 @@
-//! What a backup says beside its versions of keys.
+//! Reads a backup's metadata: its revisions, leases and accounts, and the summary for `snapshot
+//! status`.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -11,31 +12,33 @@ use super::accounts::Accounts;
 use super::file::BackupFile;
 use super::quoted::Quoted;
 
-/// Largest revision or version of a key that is restored. The rest of the range is room for new writes.
+/// The largest revision or key version that can be restored. The values above it are left for new
+/// writes.
 pub(super) const REVISION_MAX: i64 = i64::MAX - (1 << 48);
 
-/// The figures that `etcdutl snapshot status` shows.
+/// The values that `etcdutl snapshot status` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// CRC-32C over names of buckets, keys and values.
+    /// CRC-32C of all bucket names, keys and values.
     pub hash: u32,
-    /// Of the newest version.
+    /// The revision of the newest version.
     pub revision: i64,
-    /// Live ones.
+    /// The number of keys that are not deleted.
     pub keys: usize,
     pub version: String,
 }
 
-/// What a new store needs to know before the versions.
+/// Everything in a backup except the versions of its keys.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Contents {
-    /// The store's.
+    /// The store's revision.
     pub revision: i64,
-    /// Versions below were compacted, or were to be.
+    /// The revision of the last compaction, finished or scheduled.
     pub compact_revision: i64,
-    /// The file may lack deletions of the compact revision, so no watch may start there.
+    /// Whether the file may lack the deletions at the compact revision. If so, no watch may start
+    /// there.
     pub may_lack_deletions: bool,
-    /// Id and time to live.
+    /// The ID and TTL of each lease.
     pub leases: Vec<(i64, i64)>,
     pub accounts: Accounts,
 }
@@ -69,7 +72,7 @@ pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
 }
 
 impl Contents {
-    /// Reads and checks everything but the keys and values, of which only the revisions count here.
+    /// Reads and validates the metadata. Of the keys' versions, only the revisions are read.
     pub(super) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
         let (mut compact_revision, mut keeps_deletions) = (0, false);
         backup.for_each(record::META, |key, value| {
@@ -85,11 +88,11 @@ impl Contents {
             }
             Ok(())
         })?;
-        // A fresh store has revision 1 and no version.
+        // An empty store has revision 1.
         let mut revision = compact_revision.max(1);
         let mut has_unnamed_deletion = false;
         let has_keys = backup.for_each(record::KEYS, |key, value| {
-            // Records that are not valid are refused with their key when they are loaded.
+            // Skip invalid records here; loading them later fails with an error that names the key.
             if let Some((place, is_deletion)) = RevisionKey::decode(key) {
                 revision = revision.max(place.main.min(REVISION_MAX));
                 has_unnamed_deletion |=
@@ -102,8 +105,9 @@ impl Contents {
                 backup.refuse("this bbolt file is no etcd backup: it has no bucket \"key\"")
             );
         }
-        // Earlier releases left out the deletions of their backup's revision. Such a file is known by
-        // its transaction number or, once etcd has written to it, by the record that replaced them.
+        // Release 0.1 left out the deletions at the backup's revision. Such a file is recognised by
+        // its bbolt transaction number or, once etcd has written to it, by the empty record that
+        // stands for the deletions.
         let is_from_corestone = backup.reader().is_written_in_one_pass() || has_unnamed_deletion;
         Ok(Contents {
             revision,
@@ -130,7 +134,7 @@ fn read_leases(backup: &BackupFile) -> Result<Vec<(i64, i64)>, SnapshotError> {
         if LEASE_TTL_S_MAX < ttl_s {
             return Err(refuse("its TTL is too large"));
         }
-        // etcd raises a shorter TTL when it loads a lease, too.
+        // etcd also raises a TTL that is too short when it loads a lease.
         leases.push((id, ttl_s.max(1)));
         Ok(())
     })?;

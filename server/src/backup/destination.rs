@@ -1,8 +1,12 @@
-//! Where a member is made out of a backup: in a folder of its data directory, so on the same disk where one is
-//! mounted there. What was made moves up when all of it is durable.
+//! Prepares the directories that a restore writes to, and commits or rolls back the result.
 //!
-//! Invariants: what lay there before is left alone; the identity moves last, and without it nobody starts there; a
-//! try that failed or was cut short is not in the way of the next.
+//! The member is built in a staging subdirectory of the data directory, which is on the same file
+//! system even if the data directory is a mount point. Its files move up once they are all durable.
+//!
+//! Invariants:
+//! - Files that a restore did not create are never changed or removed.
+//! - The identity file moves last, and no member starts on the restored files without it.
+//! - A failed or interrupted restore does not block the next one.
 
 use std::fs::File;
 use std::io;
@@ -17,21 +21,22 @@ use crate::data_directory::{
 use crate::error::StartError;
 use crate::wal_base;
 
-/// See the file's head.
+/// The directories of the member that is being restored.
 pub(super) struct Destination<'a> {
     data: &'a Path,
-    /// Where the WAL lies, if elsewhere.
+    /// The WAL directory, if it is not the data directory.
     pub wal: Option<&'a Path>,
-    /// The folder.
+    /// The subdirectory in which the member is built.
     pub staging: PathBuf,
-    /// The data directory was there before.
+    /// Whether the data directory existed before the restore.
     existed_before: bool,
-    /// Held while a member is made: neither another one nor a start comes in between.
+    /// The data directory's lock, which keeps out other restores and starting members.
     lock: Option<File>,
 }
 
 impl Destination<'_> {
-    /// Refuses directories with anything in them but a disk's own and what an earlier try left; writes nothing.
+    /// Checks that the directories are empty, apart from [`IGNORED_NAMES`] and the leftovers of an
+    /// earlier attempt. Writes nothing.
     pub fn check(settings: &Settings) -> Result<Destination<'_>, SnapshotError> {
         let data = settings.data_directory.as_path();
         let wal = settings.wal_directory.as_deref().filter(|wal| *wal != data);
@@ -44,7 +49,7 @@ impl Destination<'_> {
             let reason = format!("data-dir \"{}\" not empty or could not be read", data.display());
             return Err(SnapshotError::Usage(reason));
         }
-        // A log that lay there before would be taken for the new member's.
+        // An existing WAL would be mistaken for the new member's.
         if let Some(wal) = wal.filter(|wal| !is_empty_except(wal, &site.created_wal_names(wal))) {
             let reason = format!("wal-dir \"{}\" exists and is not empty", wal.display());
             return Err(SnapshotError::Usage(reason));
@@ -52,20 +57,21 @@ impl Destination<'_> {
         Ok(site)
     }
 
-    /// Makes the data directory where there is none, takes it, and removes what an earlier try left.
+    /// Creates the data directory if needed, locks it, and removes the leftovers of an earlier
+    /// attempt.
     pub fn prepare(mut self, settings: &Settings) -> Result<Self, SnapshotError> {
         make_directory(self.data).map_err(StartError::Directory)?;
         let lock = take_lock(self.data, "data directory").map_err(StartError::Directory)?;
         self.lock = Some(lock);
-        // Somebody may have been quicker.
+        // Another process may have written here before the lock was taken.
         Destination::check(settings)?;
         self.clear().map_err(system("remove what an earlier try left"))?;
         Ok(self)
     }
 
-    /// Takes back all that was made.
+    /// Removes everything that this restore created.
     pub fn roll_back(&self) {
-        // Why it failed is told already, and the next try removes what is left now.
+        // The caller reports the original error, and the next attempt removes any leftovers.
         let _ = self.clear();
         if !self.existed_before {
             let _ = std::fs::remove_file(self.data.join(LOCK_NAME));
@@ -73,7 +79,7 @@ impl Destination<'_> {
         }
     }
 
-    /// Makes what was made the data directory's own.
+    /// Moves the member's files from the staging directory into the data directory.
     pub fn finish(&self) -> Result<(), SnapshotError> {
         let move_up = |name: &str| std::fs::rename(self.staging.join(name), self.data.join(name));
         let finish = || {
@@ -86,34 +92,36 @@ impl Destination<'_> {
             sync_directory(self.data)
         };
         finish().map_err(system("move the member to its place"))?;
-        // The member is whole, and does not look at it.
+        // The member is complete, and it ignores a leftover staging directory.
         let _ = std::fs::remove_dir_all(&self.staging);
         Ok(())
     }
 
-    /// Only where the folder is, since that began in an empty directory, and nobody was born yet.
+    /// Removes an unfinished restore's files. The staging directory proves that a restore began in
+    /// an empty directory, and the missing identity file proves that it did not finish.
     fn clear(&self) -> io::Result<()> {
         if !self.staging.exists() || self.data.join(IDENTITY_NAME).exists() {
             return Ok(());
         }
-        // The folder says whose the others are.
+        // The staging directory marks the other files as leftovers, so it goes last.
         if let Some(wal) = self.wal {
             self.created_wal_names(wal).iter().try_for_each(|name| remove(&wal.join(name)))?;
         }
         self.created_names().iter().try_for_each(|name| remove(&self.data.join(name)))
     }
 
-    /// Names of what is made in the data directory, the folder last.
+    /// Returns the names that a restore creates in the data directory, the staging directory last.
     fn created_names(&self) -> Vec<String> {
         let log = self.wal.is_none().then(|| wal_name(DEFAULT_KEYSPACE));
         let pages = [page_file_name(DEFAULT_KEYSPACE), STAGING_NAME.to_owned()];
         log.into_iter().chain(pages).collect()
     }
 
-    /// Where the WAL lies inside of the data directory: the name there that leads to it, and to nothing else.
+    /// If the WAL directory is inside the data directory, returns the data directory's entry that
+    /// leads to it, provided that the directories in between contain nothing else.
     fn entry_leading_to_wal(&self) -> Option<String> {
         let (data, wal) = (self.data.canonicalize().ok()?, self.wal?);
-        // A try may have ended before all folders on the way were made.
+        // An earlier attempt may have created only part of the path.
         let end = wal.ancestors().find_map(|folder| folder.canonicalize().ok())?;
         if !end.starts_with(&data) || end == data || !(wal.exists() || is_empty_except(&end, &[])) {
             return None;
@@ -131,7 +139,7 @@ impl Destination<'_> {
         }
     }
 
-    /// Names of what an earlier try made in the WAL's own directory.
+    /// Returns the names that an earlier attempt created in the separate WAL directory.
     fn created_wal_names(&self, wal: &Path) -> Vec<String> {
         let identity = read_identity(&self.staging.join(IDENTITY_NAME)).ok().flatten();
         let is_own = identity.is_some_and(|made| wal_base::is_owned_by(wal, made.birth_id));
@@ -140,7 +148,7 @@ impl Destination<'_> {
     }
 }
 
-/// Whether a directory is not there, or holds nothing but these and what lies in every one.
+/// Whether a directory is absent, or contains only `names` and [`IGNORED_NAMES`].
 fn is_empty_except(path: &Path, names: &[String]) -> bool {
     let is_known = |entry: io::Result<std::fs::DirEntry>| {
         let name = entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -165,7 +173,8 @@ pub(super) fn system(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotEr
     move |error| StartError::System { what, error }.into()
 }
 
-/// The folder.
+/// The name of the staging directory.
 const STAGING_NAME: &str = "restoring";
-/// A new disk has the one, whoever looked for a log here before left the others.
+/// Entries that an empty directory may have: `lost+found` on a new file system, and the files that
+/// an attempt to claim the directory leaves.
 const IGNORED_NAMES: &[&str] = &["lost+found", "lock", "owner.tmp"];

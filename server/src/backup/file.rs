@@ -1,4 +1,4 @@
-//! The file of a backup, with the checksum at its end.
+//! Opens a backup file, verifies the SHA-256 checksum at its end, and reads its records.
 
 use std::fs::File;
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Checksum, Reader, Sour
 
 use super::SnapshotError;
 
-/// An open backup. Its errors name its path.
+/// An open backup file. Its errors include its path.
 #[derive(Debug)]
 pub(super) struct BackupFile {
     path: PathBuf,
@@ -32,12 +32,13 @@ impl Source for FileSource {
 }
 
 impl BackupFile {
-    /// Opens a backup and compares its checksum, which has to be right unless `skips_checksum`.
+    /// Opens a backup and verifies its checksum, unless `skips_checksum` is set.
     pub(super) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
         let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
         let unreadable = |error: io::Error| refused(error.to_string());
         let file = File::open(path).map_err(unreadable)?;
-        // First, so that a file of another kind is not blamed for its checksum.
+        // Check the format first, so that a file of another kind is not reported as a checksum
+        // mismatch.
         let reader = Reader::open(FileSource(file.try_clone().map_err(unreadable)?));
         let reader = reader.map_err(|error| match (&error, compression_of(&file)) {
             (BackupError::NoMeta | BackupError::Source(_), Some(format)) => {
@@ -55,7 +56,7 @@ impl BackupFile {
         &self.reader
     }
 
-    /// The error that refuses this file.
+    /// Returns an error that rejects this file for `reason`.
     pub(super) fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
         SnapshotError::File(self.path.clone(), reason.to_string())
     }
@@ -76,10 +77,10 @@ impl BackupFile {
     }
 }
 
-/// What is wrong with the checksum, in the words of `etcdutl`.
+/// Verifies the checksum. Returns etcdutl's message if it is missing or wrong.
 fn checksum_fault(file: &File) -> io::Result<Option<String>> {
     let size_bytes = file.metadata()?.len();
-    // Pages are whole sectors, so what is over is a checksum.
+    // The database is a whole number of sectors, so the remainder is the checksum.
     if size_bytes % SECTOR_SIZE_BYTES != CHECKSUM_SIZE_BYTES as u64 {
         return Ok(Some("snapshot missing hash but --skip-hash-check=false".to_owned()));
     }
@@ -103,7 +104,8 @@ fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {
     Ok(checksum.finish())
 }
 
-/// Backups are often archived compressed; recognises the usual formats by their first bytes.
+/// Recognises common compression formats by their magic bytes, because backups are often archived
+/// compressed.
 fn compression_of(file: &File) -> Option<&'static str> {
     let mut magic = [0; 4];
     file.read_exact_at(&mut magic, 0).ok()?;

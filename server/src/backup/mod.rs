@@ -1,9 +1,16 @@
-//! `corestone snapshot`: what a backup holds, a new member out of one, and one out of a stopped
-//! member. etcd's word for a backup is snapshot; a running member hands one to `etcdctl snapshot save`.
+//! `corestone snapshot`: summarises a backup, restores a member from one, or salvages one from a
+//! stopped member.
 //!
-//! Invariants: the backup is opened for reading alone; its checksum is compared before anything of it
-//! is used; a data directory gets its identity when all of it is durable, so one that has it is whole.
-//! Source: fact sheet of etcd's command line, etcdutl; its flags mean the same here.
+//! etcd calls a backup a snapshot. A running member serves one to `etcdctl snapshot save`. The
+//! flags of `restore` mean the same as those of `etcdutl snapshot restore`.
+//!
+//! Invariants:
+//! - The backup is opened read-only.
+//! - A restore verifies the checksum before it loads any record, unless `--skip-hash-check` is
+//!   given.
+//! - The identity file appears last, so a data directory that has one is complete and durable.
+//!
+//! Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
 mod accounts;
 mod contents;
@@ -34,7 +41,7 @@ use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::ctl::human_size;
 use crate::error::{Fault, StartError};
 
-/// Examines a backup, restores one, or makes one from a stopped member.
+/// Examine a backup, restore a member from one, or salvage one from a stopped member.
 #[derive(Debug, Parser)]
 #[command(name = "corestone snapshot", subcommand_required = true, arg_required_else_help = true)]
 struct SnapshotArguments {
@@ -44,14 +51,14 @@ struct SnapshotArguments {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Prints hash, revision, number of keys, size and version of a backup
+    /// Print a backup's hash, revision, number of keys, size and storage version
     Status {
-        /// A file that `etcdctl snapshot save` wrote, from corestone or etcd
+        /// A backup of corestone or etcd, as written by `etcdctl snapshot save`
         file: PathBuf,
     },
-    /// Makes the data directory of a new member out of a backup; do it for each member of the new cluster
+    /// Create a member's data directory from a backup; run it once per member of the new cluster
     Restore(RestoreArguments),
-    /// Writes a backup of everything that is readable from a stopped member, and lists what is lost
+    /// Write a backup of everything readable in a stopped member's files, and list what is lost
     #[command(after_help = "Exit status: 0 nothing is lost, 1 data is missing from the backup, \
                             2 no backup was written")]
     Salvage(salvage::SalvageArguments),
@@ -59,48 +66,50 @@ enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 struct RestoreArguments {
-    /// A file that `etcdctl snapshot save` wrote, from corestone or etcd
+    /// A backup of corestone or etcd, as written by `etcdctl snapshot save`
     file: PathBuf,
-    /// Where the member's data is to lie; nothing may be there yet
+    /// The data directory to create; it must be empty or absent [default: NAME.corestone, or
+    /// corestone.data without --name]
     #[arg(long)]
     data_dir: Option<String>,
-    /// Where its WAL is to lie, if elsewhere
+    /// A separate directory for the WAL, if the member will run with --wal-dir
     #[arg(long)]
     wal_dir: Option<String>,
-    /// The member's name
+    /// The name of the restored member
     #[arg(long, default_value = "default")]
     name: String,
-    /// All members of the new cluster
+    /// All members of the new cluster, as NAME=PEER_URL,... [default: this member alone]
     #[arg(long)]
     initial_cluster: Option<String>,
-    /// Tells the new cluster from others
+    /// An input to the new cluster's ID; change it to get a different ID than the old cluster's
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Where the other members reach this one
+    /// The URLs at which the other members reach this one [default: http://localhost:2380]
     #[arg(long)]
     initial_advertise_peer_urls: Option<String>,
-    /// Further keyspaces of the new cluster, as the member is started with them; they begin empty
+    /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty
     #[arg(long)]
     listen_keyspace_urls: Option<String>,
-    /// Take a file without a checksum, as copied out of a data directory of etcd
+    /// Do not verify the checksum; needed for a file copied from an etcd data directory
     #[arg(long)]
     skip_hash_check: bool,
-    /// Raise the revision by so much, so that clients see none again that they saw before
+    /// Raise the revision by this much, so that it does not go back for clients of the old cluster;
+    /// requires --mark-compacted
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
-    /// Compact up to the raised revision: clients that watch from before it hear that
+    /// Compact at the raised revision, so that watchers must list again; requires --bump-revision
     #[arg(long)]
     mark_compacted: bool,
 }
 
-/// Why nothing came of it.
+/// Why a `snapshot` command failed.
 #[derive(Debug)]
 enum SnapshotError {
-    /// What was asked makes no sense.
+    /// The arguments are invalid, or name directories that cannot be used.
     Usage(String),
-    /// The backup cannot be used.
+    /// A file cannot be read or written, or its contents are invalid.
     File(PathBuf, String),
-    /// The member cannot be made.
+    /// The member's data directory cannot be created.
     Start(StartError),
     /// A command cannot be applied to the new store.
     Store(ApplyError),
@@ -147,14 +156,14 @@ impl From<Corruption> for SnapshotError {
     }
 }
 
-/// Parses the words after `corestone snapshot` and does what they ask.
+/// Parses the arguments after `corestone snapshot` and runs the command.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = OsString::from("corestone snapshot");
     let words: Vec<OsString> = std::iter::once(name).chain(words).collect();
     let arguments = match SnapshotArguments::try_parse_from(&words) {
         Ok(arguments) => arguments,
         Err(error) => {
-            // When nobody reads the explanation, the exit code still tells.
+            // If the message cannot be written, the exit code still reports the failure.
             let _ = error.print();
             let is_salvage = words.get(1).is_some_and(|word| word == "salvage");
             let failure = if is_salvage { salvage::EXIT_NO_BACKUP } else { 1 };
@@ -166,7 +175,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         SnapshotCommand::Restore(arguments) => restore(arguments),
         SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
-    // As above.
+    // If the output cannot be written, the exit code still reports the outcome.
     match done {
         Ok(line) => {
             let _ = writeln!(io::stdout(), "{line}");
@@ -179,7 +188,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// The line that `etcdutl snapshot status` prints.
+/// Returns the line that `etcdutl snapshot status` prints.
 fn status(path: &Path) -> Result<String, SnapshotError> {
     let backup = BackupFile::open(path, true)?;
     let contents = contents::summary(&backup)?;
@@ -214,7 +223,7 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     Ok(format!("restored member {name} at revision {revision} in {path}"))
 }
 
-/// The settings of the member to come: those that count for a birth.
+/// Builds the settings that bootstrap needs from the restore's arguments.
 fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> {
     let RestoreArguments { data_dir, wal_dir, initial_cluster, .. } = arguments;
     let flags = [
@@ -227,7 +236,8 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
         ("listen-keyspace-urls", arguments.listen_keyspace_urls.as_ref()),
     ];
     let stated = flags.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", (*value)?)));
-    // Nobody is called from here: what certificates there will be is for the first start to know.
+    // A restore contacts no peer and needs no certificates. This flag only lets https peer URLs
+    // pass validation.
     let stated = stated.chain(["--peer-auto-tls".to_owned()]);
     match config::read(&stated.collect::<Vec<_>>(), &[])? {
         Invocation::Run(values) => Ok(Settings::check(values)?),
@@ -240,7 +250,7 @@ mod tests {
     use super::*;
     use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
 
-    /// To restore a file that is not there.
+    /// Returns the arguments for restoring a file that does not exist.
     fn restore_arguments(data: &Path, flags: &[&str]) -> RestoreArguments {
         let words = ["x", "restore", "no-such-file", "--data-dir", data.to_str().unwrap()];
         let words = words.into_iter().chain(flags.iter().copied());
@@ -259,7 +269,7 @@ mod tests {
             "--initial-advertise-peer-urls=https://10.0.0.1:2380",
         ];
         let settings = settings_of(&restore_arguments(&base.path().join("data"), &flags)).unwrap();
-        // Nobody is asked, or this would take its time: the addresses are somebody else's.
+        // This must not contact the peers: their addresses are not on this machine.
         let identity = crate::bootstrap::create_identity_offline(&settings, 1).unwrap();
         assert_eq!(identity.name, "a");
         assert!(!base.path().join("data").exists());
@@ -272,7 +282,7 @@ mod tests {
         member.wal_directory(DEFAULT_KEYSPACE).unwrap();
     }
 
-    /// One that was killed: the next takes away what it left, and nothing else.
+    /// The next restore removes what a killed one left, and nothing else.
     #[test]
     fn a_killed_restore_does_not_block_the_next() {
         let base = tempfile::tempdir().unwrap();
@@ -308,7 +318,7 @@ mod tests {
             let data = tempfile::tempdir().unwrap();
             let flag = format!("--wal-dir={}/member/wal", data.path().display());
             let settings = settings_of(&restore_arguments(data.path(), &[&flag])).unwrap();
-            // The first one got no further than this.
+            // The first attempt was killed after creating this directory.
             std::fs::create_dir(data.path().join("member")).unwrap();
             for is_killed in [true, false, false] {
                 let site =

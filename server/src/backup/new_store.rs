@@ -1,4 +1,5 @@
-//! A store in a new page file that is filled without a log.
+//! A store in a new page file, to which restore and salvage apply commands directly, without Raft
+//! or a WAL.
 
 use std::path::Path;
 
@@ -14,23 +15,23 @@ use crate::driver::pages::page_file;
 use crate::driver::pages::page_file::{PageFileMap, PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
-/// The term of everything that a backup brings: every leader has a higher one.
+/// The Raft term of everything restored from a backup. Every elected leader has a higher term.
 pub(super) const TERM: u64 = 1;
 
-/// A store that is being filled.
+/// A store that is being filled, and the worker that writes its pages synchronously.
 pub(super) struct NewStore {
     pub engine: Engine<PageFileMap>,
     worker: PageWorker,
 }
 
 impl NewStore {
-    /// An empty store whose pages go to `path`.
+    /// Creates an empty store with its page file at `path`.
     pub(super) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
         let (map, worker, _) = page_file::open(path, None).map_err(system("make the page file"))?;
         Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
     }
 
-    /// Applies a command as the next entry.
+    /// Applies a command as the next log entry.
     pub(super) fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
         let mut entry = Vec::new();
         command::encode(command, ProposalId::default(), &mut entry);
@@ -41,7 +42,7 @@ impl NewStore {
         }
     }
 
-    /// Compacts at `revision` and removes everything before it.
+    /// Compacts at `revision` and runs the compaction to completion.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
         if revision <= 0 {
             return Ok(());
@@ -53,7 +54,7 @@ impl NewStore {
         Ok(())
     }
 
-    /// Writes pages to the file before there are too many in memory.
+    /// Writes a checkpoint if the modified pages in memory have reached their limit.
     pub(super) fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
         if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
     }

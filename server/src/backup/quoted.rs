@@ -1,9 +1,9 @@
-//! Keys and names as they are printed.
+//! Formats keys and names from a backup so that they are safe to print.
 
 use std::fmt;
 
-/// Bytes in double quotes, with everything but printable ASCII escaped, so that a key cannot forge
-/// a line or control the terminal. A long one is cut and followed by its size.
+/// Displays bytes in double quotes and escapes everything but printable ASCII, so that a key cannot
+/// forge a line or control the terminal. Long input is truncated and followed by its size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quoted<'a>(pub &'a [u8]);
 

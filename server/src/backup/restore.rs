@@ -1,9 +1,10 @@
-//! A data directory out of a backup: the page file, filled version by version, and a log that begins
-//! behind it.
+//! Builds a member's data directory from a backup: a page file with the backup's contents, and an
+//! empty WAL that continues from it.
 //!
-//! Every member of the new cluster is made from the same file with the same flags, and does the same
-//! with it: their pages are equal, as if they had applied one log.
-//! Invariant: both checkpoints of the page file are those of the log's beginning.
+//! Invariants:
+//! - Restoring is deterministic. All members restored from the same file with the same cluster
+//!   flags have identical pages, as if they had applied the same log.
+//! - Both checkpoints in the page file are at the index where the WAL begins.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -30,16 +31,16 @@ use crate::error::{Fault, StartError};
 use crate::machine::Cpus;
 use crate::member::shard_config;
 
-/// What a restore made.
+/// The result of a restore.
 #[derive(Debug)]
 pub(super) struct Restored {
     /// The new store's revision.
     pub revision: i64,
-    /// Where the store differs from the backup, and why.
+    /// How and why the store differs from the backup.
     pub warnings: Vec<String>,
 }
 
-/// Makes a member at `site`, with the store at `revision` or above.
+/// Builds a member in the destination's staging directory. Its store is at `revision` or above.
 pub(super) fn build_member(
     settings: &Settings,
     site: &Destination<'_>,
@@ -64,7 +65,8 @@ pub(super) fn build_member(
     store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
     store.apply(&shard::bootstrap::members(members))?;
     let restored = fill(&mut store, backup, contents, revision)?;
-    // The one before would need a log that there is not.
+    // Overwrite both meta pages: falling back to an older checkpoint would need log entries that do
+    // not exist.
     store.checkpoint()?;
     store.checkpoint()?;
     let last = EntryId { index: store.engine.applied_index(), term: TERM };
@@ -102,7 +104,7 @@ pub(super) fn fill(
     Ok(Restored { revision: store.engine.revision(), warnings })
 }
 
-/// Writes a log that says one thing: all up to `last` is in the page file.
+/// Writes a WAL that only records that everything up to `last` is in the page file.
 fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     let directory = WalDirectory::open(path, None).map_err(system("open the WAL directory"))?;
     let log_id = LogId(random_u64().map_err(system("read /dev/urandom"))?);
@@ -116,7 +118,7 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     writer.append_hard_state(group, HardState { term: last.term, vote: 0, commit: last.index });
     writer.append_checkpoint(group, last);
     let fault = |error| Fault::WalSegment { segment: segment.0, error };
-    // The last frame covers the one before it.
+    // End with an empty frame, which proves to recovery that the previous frame was synced.
     while !writer.is_empty() || writer.needs_sync_marker() {
         let write =
             if writer.is_empty() { writer.finish_empty_frame() } else { writer.finish_frame() };

@@ -1,4 +1,5 @@
-//! Restores of files that are built record by record: odd, invalid and mutated ones.
+//! Tests restores of backup files that are built record by record, including unusual, invalid and
+//! mutated ones.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::file::BackupFile;
 use super::new_store::NewStore;
 use super::restore::{Restored, fill};
 
-/// The buckets of a backup.
+/// The records of a backup, by bucket.
 #[derive(Clone, Debug, Default)]
 struct Backup(BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>);
 
@@ -98,7 +99,7 @@ fn created(key: &[u8], main: i64) -> KeyValue<'_> {
     KeyValue { key, create_revision: main, mod_revision: main, version: 1, ..KeyValue::default() }
 }
 
-/// A length-delimited field of protobuf.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let (mut out, mut size) = (vec![number << 3 | 2], bytes.len());
     while 0x80 <= size {
@@ -108,9 +109,9 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&out[..], &[size as u8], bytes].concat()
 }
 
-/// Restores a file into a store whose invariants are then verified.
+/// Restores a file and verifies the invariants of the resulting store.
 fn restore(bytes: &[u8]) -> Result<(NewStore, Restored), String> {
-    // In memory where possible: creating a page file syncs it.
+    // Use a RAM disk if there is one, because creating a page file syncs it.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let path = folder.path().join("backup.db");
     std::fs::write(&path, bytes).unwrap();
@@ -133,7 +134,7 @@ fn restore(bytes: &[u8]) -> Result<(NewStore, Restored), String> {
     Ok((store, restored))
 }
 
-/// What a watch from `revision` sees.
+/// Returns the events that a watch from `revision` receives.
 fn events_from(store: &NewStore, revision: i64) -> Result<Vec<String>, Reject> {
     let mut events = Vec::new();
     let mut sink = |event: Event<'_>| {
@@ -163,7 +164,7 @@ fn deletions_at_the_compact_revision_are_events_until_the_next_compaction() {
 #[test]
 fn no_watch_starts_at_the_revision_of_a_backup_from_an_earlier_release() {
     let only_deleted = Backup::default().put(2, 0, b"a", b"").delete(5, 0, b"");
-    // A transaction may have deleted after this put; the file does not show it.
+    // A transaction may have deleted keys after this put; the file cannot show it.
     let ends_with_put = Backup::default().put(5, 0, b"a", b"");
     for backup in [only_deleted, ends_with_put] {
         let (store, restored) = backup.compacted(5).restore().unwrap();
@@ -291,14 +292,14 @@ fn files_of_other_kinds_are_named_as_such() {
     }
 }
 
-/// Every byte that is in use is changed in two ways. The file is refused or gives a consistent store.
+/// Changes each used byte in two ways. The file must be refused or give a consistent store.
 #[test]
 fn no_mutated_file_panics() {
     let leased = KeyValue { value: b"v", lease: 7, ..created(b"b", 3) };
     let backup = Backup::new().lease(7, 60).put(2, 0, b"a", b"1").compacted(4);
     let backup =
         backup.version(&RevisionKey { main: 3, sub: 0 }.encode(), leased).delete(4, 0, b"a");
-    // A value that fills a leaf gives the bucket a branch.
+    // A value that fills a leaf page makes the bucket use a branch page.
     let backup = backup.put(4, 1, b"c", &[0; 4_000]).delete(5, 0, b"b");
     let backup = backup.role(b"r", &[(2, b"a", b"b")]).user(b"root", b"h", &["r", "root"]);
     let mut file = backup.enabled(9).bytes();

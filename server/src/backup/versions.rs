@@ -1,7 +1,8 @@
-//! Restores the versions of keys.
+//! Loads the versions of keys from a backup into a new store.
 //!
-//! Invariant: every condition that `Engine::load` asserts is checked here first, and a record that
-//! fails is refused with its key.
+//! Invariants:
+//! - Every condition that `Engine::load` asserts is checked here first, so an invalid record causes
+//!   an error that names its key, never a panic.
 
 use api::KeyValue;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
@@ -15,7 +16,8 @@ use super::file::BackupFile;
 use super::new_store::NewStore;
 use super::quoted::Quoted;
 
-/// Changes in one revision; compaction counts past the last one.
+/// The limit on changes in one revision. It is well below `u32::MAX`, because compaction counts
+/// past the last change.
 const CHANGES_MAX: u32 = 1 << 31;
 
 /// Loads every version of `backup` into `store`.
@@ -30,7 +32,7 @@ pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), S
             return Err(backup.refuse(format_args!("key {key} has a corrupt revision")));
         };
         if value.is_empty() && place.main <= REVISION_MAX {
-            // A revision without a change, as `etcdutl snapshot restore --bump-revision` leaves one.
+            // A revision without a change, which `etcdutl snapshot restore --bump-revision` writes.
             return Ok(());
         }
         let at = check(place, &kv, is_deletion, previous).map_err(|reason| {
@@ -46,7 +48,7 @@ pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), S
     Ok(())
 }
 
-/// The position at which a version is loaded, or why it cannot be.
+/// Validates a version. Returns the position to load it at, or why it is invalid.
 fn check(
     place: RevisionKey,
     kv: &KeyValue<'_>,

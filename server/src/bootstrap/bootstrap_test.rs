@@ -1,4 +1,5 @@
-//! Births among other members, which are played by threads that answer as etcd does.
+//! Tests bootstrapping and joining a cluster against fake peers, which are threads that serve `GET
+//! /members`.
 
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
@@ -8,7 +9,7 @@ use super::members::FetchError;
 use super::*;
 use crate::config::{Invocation, read};
 
-/// Answers this many requests with these bytes, one connection each.
+/// Starts a peer that sends this response to each of `requests` connections. Returns its URL.
 fn fake_member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -26,7 +27,7 @@ fn respond(listener: TcpListener, answer: String, requests: usize) -> JoinHandle
                 request.push(byte[0]);
             }
             assert!(request.starts_with(b"GET /members HTTP/1.1\r\n"));
-            // In two pieces, which is what a network may do.
+            // Send the response in two pieces, as a network may deliver it.
             let (head, tail) = answer.as_bytes().split_at(answer.len() / 2);
             stream.write_all(head).unwrap();
             stream.flush().unwrap();
@@ -57,7 +58,7 @@ fn logger() -> Logger {
 
 const B: &str = "http://127.0.0.1:33390";
 
-/// A URL at which nobody listens.
+/// Returns a URL on which nothing listens.
 fn unused_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", listener.local_addr().unwrap())
@@ -153,16 +154,16 @@ fn a_joining_member_takes_the_id_its_cluster_assigned() {
              \"peerURLs\":[\"{B}\"],\"isLearner\":true}},{{\"id\":7,\"peerURLs\":[\"{down}\"]}}]"
         )
     };
-    // Its own URL goes into the answer, so it is bound before that is known.
+    // The response contains member a's URL, so choose that before the fake peer starts.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let a = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
     let (b, thread) = fake_member(http_response(&json(&a)), 1);
-    // The first in the order of names does not answer; the second does.
+    // The joining member lists all three members.
     let joiner = joining(&format!("a={a},b={B},c={down}"));
     let mut cluster = joiner.initial_cluster().unwrap();
     assert_eq!(cluster.count(), 3);
-    // The member that answers is asked at another URL than it advertises.
+    // The fake peer listens on a different URL than the one it advertises.
     let remote = fetch(&b, FETCH_WAIT_MAX, None).unwrap();
     thread.join().unwrap();
     let (own_id, others) = match_members("b", &cluster, &remote).unwrap();
@@ -172,7 +173,7 @@ fn a_joining_member_takes_the_id_its_cluster_assigned() {
     assert_eq!(format!("{:x}", remote.id), "536f0188ef2075ac");
     assert!(remote.members[1].is_learner);
 
-    // What etcd finds unequal is unequal.
+    // Member lists that etcd rejects as different are rejected here too.
     cluster = InitialCluster::parse(&format!("a={a},b={B}")).unwrap();
     let text = match_members("b", &cluster, &remote).unwrap_err();
     assert!(text.contains("member count is unequal"), "{text}");
@@ -183,7 +184,7 @@ fn a_joining_member_takes_the_id_its_cluster_assigned() {
     assert!(text.contains(part), "{text}");
 }
 
-/// A whole birth by joining: the member asked advertises the URL it is asked at.
+/// A complete join, through a peer that listens on the URL it advertises.
 #[test]
 fn a_joining_member_retries_and_records_its_peers() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -193,7 +194,7 @@ fn a_joining_member_retries_and_records_its_peers() {
          {{\"id\":9,\"peerURLs\":[\"{B}\"]}}]"
     );
     let thread = std::thread::spawn(move || {
-        // The first is broken off: asked again, it answers.
+        // Drop the first connection and respond on the second.
         drop(listener.accept().unwrap());
         let (mut stream, _) = listener.accept().unwrap();
         stream.write_all(http_response(&json).as_bytes()).unwrap();
@@ -244,7 +245,7 @@ fn invalid_responses_are_errors() {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = [0; 512];
             assert!(0 < stream.read(&mut request).unwrap());
-            // One who has heard enough hangs up.
+            // The client may close the connection before it has read everything.
             let _ = stream.write_all(bytes.as_bytes());
         });
         let error = fetch(&url, Duration::from_secs(20), None).unwrap_err().to_string();
@@ -263,7 +264,7 @@ fn a_silent_peer_times_out() {
 
 #[test]
 fn a_stalled_tls_handshake_times_out() {
-    // A relay in front of a member that is not up yet does this.
+    // A proxy in front of a member that has not started behaves like this.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     let flags = ["--peer-auto-tls", "--listen-peer-urls=https://127.0.0.1:2380"];

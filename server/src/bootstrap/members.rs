@@ -1,8 +1,10 @@
-//! Asks a member of a living cluster who its members are: GET /members at a peer URL.
+//! Fetches a running cluster's member list with `GET /members` on a peer URL.
 //!
-//! Invariants: an answer is bounded in size and time; whatever comes back is an error or a list of
-//! members with distinct ids.
-//! Source: RFC 9112 sections 4 to 6 for the answer's form; the JSON is that of etcd 3.7.
+//! Invariants:
+//! - The response is limited in size, and the exchange is limited in time.
+//! - A returned member list has distinct, non-zero IDs.
+//!
+//! Source: RFC 9112 for the response's framing; the JSON body is that of etcd 3.7.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -19,41 +21,41 @@ use crate::driver::net::dialer;
 /// A cluster as one of its members describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCluster {
-    /// Cluster id.
+    /// The cluster ID.
     pub id: u64,
-    /// How often it was forced to begin anew: only members of one epoch talk to each other.
+    /// How many times `--force-new-cluster` was used. Only members with the same epoch communicate.
     pub epoch: u64,
-    /// It refuses peers whose certificates do not match their addresses.
+    /// Whether the cluster refuses peers whose certificates do not match their addresses.
     pub checks_peer_addresses: bool,
-    /// All members, the ones that have not started too.
+    /// All members, including those that have not started yet.
     pub members: Vec<RemoteMember>,
 }
 
-/// One of its members.
+/// One member of a [`RemoteCluster`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RemoteMember {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Where its peers find it.
+    /// The advertised peer URLs.
     #[serde(rename = "peerURLs", default)]
     pub peer_urls: Vec<String>,
-    /// Empty until it has started.
+    /// The name; empty until the member has started.
     #[serde(default)]
     pub name: String,
-    /// Empty until it has started.
+    /// The advertised client URLs; empty until the member has started.
     #[serde(rename = "clientURLs", default)]
     pub client_urls: Vec<String>,
-    /// It has no vote.
+    /// Whether the member is a learner, which does not vote.
     #[serde(rename = "isLearner", default)]
     pub is_learner: bool,
 }
 
-/// Why there is no answer.
+/// Why the member list could not be fetched.
 #[derive(Debug)]
 pub enum FetchError {
-    /// The URL leads nowhere, or nobody answers there.
+    /// The connection failed, timed out or ended early.
     Io(io::Error),
-    /// Something else than a list of members came back.
+    /// The response is not a valid member list, or the URL needs TLS that is not configured.
     Invalid(String),
 }
 
@@ -74,7 +76,8 @@ impl From<io::Error> for FetchError {
     }
 }
 
-/// Asks at a peer URL, for at most `wait` once its name is resolved; `tls` is what https URLs need.
+/// Fetches the member list from a peer URL. The `wait` limit cannot interrupt name resolution. An
+/// https URL requires `tls`.
 pub fn fetch(
     url: &str,
     wait: Duration,
@@ -110,13 +113,13 @@ pub fn fetch(
     }
 }
 
-/// A connection, sealed or not.
+/// A plaintext or TLS connection.
 trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
-/// A socket of which nothing takes longer than until a moment. A handshake reads where its user only
-/// writes, so the time is looked at here, in each call.
+/// A socket whose operations all fail after a deadline. The deadline is enforced here, below TLS,
+/// because a TLS write may read from the socket during the handshake.
 struct TimedSocket {
     socket: Socket,
     deadline: Instant,
@@ -140,7 +143,7 @@ impl Write for TimedSocket {
     }
 }
 
-/// How the kernel says that the time is over.
+/// Converts `WouldBlock`, which is how the kernel reports a socket timeout, to `TimedOut`.
 fn timed_out(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
@@ -148,7 +151,7 @@ fn timed_out(error: io::Error) -> io::Error {
     }
 }
 
-/// Connects to the first address of a URL that takes a connection.
+/// Connects to the first of the URL's addresses that accepts.
 fn connect(url: &str, until: Instant) -> io::Result<TimedSocket> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in dialer::resolve(url) {
@@ -225,6 +228,6 @@ fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluste
     Ok(RemoteCluster { id, epoch, checks_peer_addresses, members })
 }
 
-/// Far above what any cluster needs: a hundred members with long names.
+/// Far more than any cluster's member list needs.
 const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 20;
 const STATUS_CHARS_SHOWN: usize = 60;

@@ -1,11 +1,16 @@
-//! A member's birth: from the flags, and from what the other members say, to its identity.
+//! Determines a new member's identity (its member and cluster IDs) from its flags and its peers.
 //!
-//! Runs before anything else of the member does, and may wait: for the others, for a bounded time.
-//! Invariants: a founder gets the ids that every other founder computes from the same flags; one
-//! that joins gets the id which its cluster gave it, and none when the flags and the cluster do not
-//! name the same members; a member that lives is never born twice where the others can tell.
-//! Source: fact sheet of etcd's command line, start-up checks, and of its semantics, Membership;
-//! the texts are those of etcd 3.7.
+//! This runs once, on an empty data directory, before the member serves anything. It may block on
+//! the peers for a limited time. The error texts are those of etcd 3.7.
+//!
+//! Invariants:
+//! - All initial members of a new cluster compute the same IDs from the same flags.
+//! - A joining member takes the ID that the cluster assigned to it, and fails if
+//!   `--initial-cluster` does not match the cluster's member list.
+//! - A member that has already run cannot bootstrap again, if the first peer that responds knows of
+//!   it.
+//!
+//! Source: etcd's `server/etcdserver/bootstrap.go`.
 
 pub mod members;
 
@@ -22,7 +27,7 @@ use crate::identity::{FORMAT_VERSION, Identity, KnownMember, StoredOrigin};
 use crate::log::Logger;
 use crate::tls::TlsFiles;
 
-/// Makes the identity of a new member.
+/// Creates the identity of a new member, which bootstraps a cluster or joins one.
 pub fn create_identity(
     settings: &Settings,
     cores: u16,
@@ -36,18 +41,18 @@ pub fn create_identity(
     identity(settings, cores, born)
 }
 
-/// Makes the identity of a new member of a new cluster, without asking anybody: the others are made
-/// elsewhere, and who listens at their addresses may be the cluster that is to be replaced.
+/// Creates the identity of an initial member without contacting its peers. A restore uses this,
+/// because the old cluster may still be listening on the peer URLs.
 pub fn create_identity_offline(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
     let (_, born) = initial_membership(settings, &settings.initial_cluster()?)?;
     identity(settings, cores, (Inherited::NEW_CLUSTER, born))
 }
 
-/// What a new member takes over from its cluster.
+/// The settings that a new member takes from its cluster.
 #[derive(Clone, Copy, Debug)]
 struct Inherited {
     epoch: u64,
-    /// A member that enforced the check in a cluster without it could refuse all its peers.
+    /// Inherited because a member that enforced the check alone could refuse all its peers.
     checks_peer_addresses: bool,
 }
 
@@ -77,10 +82,10 @@ fn identity(
     })
 }
 
-/// Ids of cluster and member, and among whom it is born.
+/// The cluster ID, the member ID, and the members that are known at bootstrap.
 type Membership = (u64, u64, StoredOrigin);
 
-/// A founder by the flags, and where the others are.
+/// Computes an initial member's IDs from the flags. Also returns the other members' peer URLs.
 fn initial_membership(
     settings: &Settings,
     cluster: &InitialCluster,
@@ -105,7 +110,7 @@ fn bootstrap_cluster(
 ) -> Result<(Inherited, Membership), StartError> {
     let (urls, born) = initial_membership(settings, cluster)?;
     let (cluster_id, own_id, _) = born;
-    // The first that answers tells; those that are not up yet cannot know of an earlier life.
+    // Use the first peer that responds. Peers that are not up cannot know that this member has run.
     let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
     let remote = urls.iter().find_map(|url| fetch(url, FETCH_WAIT_MAX, tls.as_ref()).ok());
     let is_known = |remote: &RemoteCluster| {
@@ -118,7 +123,7 @@ fn bootstrap_cluster(
             settings.data_directory.display()
         )));
     }
-    // A founder that starts late follows the others.
+    // An initial member that starts late adopts the running cluster's setting.
     let running = remote.filter(|remote| remote.id == cluster_id);
     let checks_peer_addresses = running.is_none_or(|remote| remote.checks_peer_addresses);
     Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, born))
@@ -150,7 +155,7 @@ fn join(
                         let inherited = Inherited { epoch, checks_peer_addresses };
                         return Ok((inherited, (remote.id, own_id, StoredOrigin::Joiner(others))));
                     }
-                    // Another one may have heard of more changes.
+                    // Another peer may have a newer member list.
                     Err(mismatch) => reason = format!("error validating peerURLs: {mismatch}"),
                 },
                 Err(error) if is_first => {
@@ -175,7 +180,8 @@ fn join(
     }
 }
 
-/// Finds the ids of the named members by their URLs: the own one's, and all the others.
+/// Matches `--initial-cluster` with the cluster's members by peer URL. Returns this member's ID and
+/// the other members.
 fn match_members(
     name: &str,
     cluster: &InitialCluster,
@@ -218,12 +224,12 @@ fn match_members(
     Ok((own_id, others))
 }
 
-/// For one answer.
+/// The time limit for one request.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Between two rounds over all URLs.
+/// The pause between two rounds over all peer URLs.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long one that joins asks again: a member may lag behind the change that added it, and the
-/// whole cluster may be on its way up.
+/// How long a joining member retries. A peer may not have applied the change that added the member
+/// yet, or the whole cluster may still be starting.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! The flag `--auth-token`: simple tokens, or such as members sign (JWT).
+//! Parses `--auth-token`, which selects simple tokens or signed JSON Web Tokens (JWT).
 //!
-//! Source: fact sheet of etcd's command line, section 1.
+//! Source: etcd's `server/auth/store.go`, `NewTokenProvider`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,23 +9,23 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily};
 
 use super::{ConfigError, duration};
 
-/// Where the keys are, and how they are used.
+/// The key files and parameters for signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenFiles {
-    /// What a signature is made with.
+    /// The signature algorithm.
     pub method: Algorithm,
-    /// Signatures are checked with it; without it, with what belongs to `private`.
+    /// The key that verifies signatures. If absent, it is derived from `private`.
     pub public: Option<PathBuf>,
-    /// Signs. One of the two is there.
+    /// The key that signs tokens. At least one of the two keys is present.
     pub private: Option<PathBuf>,
-    /// For how many seconds a token is good.
+    /// How long a token is valid, in seconds.
     pub ttl_s: u64,
 }
 
 impl TokenFiles {
-    /// Reads the flag; `None` for the tokens that are not signed.
+    /// Parses the flag's value. Returns `None` for simple tokens.
     pub fn check(text: &str) -> Result<Option<TokenFiles>, ConfigError> {
-        // The options are not shown: a key may have been written in place of its path.
+        // Errors never quote the options, which may hold a key instead of its path.
         let invalid = |reason: &str| Err(ConfigError::Invalid(format!("--auth-token: {reason}")));
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
@@ -64,7 +64,7 @@ impl TokenFiles {
     }
 }
 
-/// etcd's.
+/// etcd's default lifetime of a signed token.
 const TTL_US_DEFAULT: u64 = 300_000_000;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Checks of single flags, or of few that belong together: what a value may be, and etcd's text for one that
-//! it may not be.
+//! Validates individual flags and small groups of related flags.
 //!
-//! Source: fact sheet of etcd's command line, section 1.
+//! Where etcd rejects the same value, the error has etcd's text.
+//!
+//! Source: etcd's `server/embed/config.go`, `Config.Validate`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +16,9 @@ use super::values::{Values, parse_switch};
 use super::{ClusterState, ConfigError, duration, url};
 use crate::driver::wal::faults::WalFaults;
 
-/// Answers why nobody can be born with these flags, if so.
+/// Warns about each ignored flag that is set, and fails on a refused one.
+///
+/// Returns the error for a flag that is refused only at bootstrap, if one is set.
 pub(super) fn check_support(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -49,7 +52,8 @@ fn is_equal_duration(one: &str, other: &str) -> bool {
     duration::parse_us(one).is_some_and(|us| Some(us) == duration::parse_us(other))
 }
 
-/// Whether the store is to be compared before it serves; no other gate changes anything.
+/// Validates the feature gates and returns whether `InitialCorruptCheck` is on. No other gate
+/// changes the member's behaviour.
 pub(super) fn check_gates(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -65,7 +69,7 @@ pub(super) fn check_gates(
     for (gate, is_on) in gates {
         match gate.as_str() {
             "InitialCorruptCheck" => is_compared_first = is_on,
-            // Every checkpoint is compared, whether asked for or not.
+            // Members always compare their stores at every checkpoint.
             "CompactHashCheck" => {}
             other if flags::IGNORED_GATES.contains(&other) => {
                 warnings.push(format!("feature gate {gate}={is_on} has no effect in corestone"));
@@ -149,7 +153,7 @@ pub(super) fn check_auto_compaction(values: &Values) -> Result<AutoCompaction, C
     }
 }
 
-/// Streams, and pings, theirs and ours; 0 leaves gRPC's own values, as in etcd.
+/// Reads the stream limit and the keep-alive settings. As in etcd, 0 selects gRPC's own default.
 pub(super) fn check_http2(values: &Values) -> Result<Limits, ConfigError> {
     let limits = Limits::default();
     let ms = |name: &str, default_ms: u64| match parse_duration(values, name)? {
@@ -169,7 +173,7 @@ pub(super) fn check_http2(values: &Values) -> Result<Limits, ConfigError> {
     })
 }
 
-/// Of gRPC itself, five minutes.
+/// gRPC's default for the minimum interval between client pings.
 const CLIENT_PING_MS_MIN_DEFAULT: u64 = 300_000;
 
 pub(super) fn check_progress_interval(values: &Values) -> Result<u64, ConfigError> {
@@ -196,7 +200,8 @@ pub(super) fn check_one_of(
     Err(ConfigError::Invalid(format!("--{name}={text} must be one of {}", choices.join(", "))))
 }
 
-/// etcd's flag and its warning. Unlike in etcd, a request is never larger than a log entry can hold.
+/// Reads `--max-request-bytes` and warns above 10 MiB, as etcd does. Unlike etcd, caps the value at
+/// what fits in a log entry.
 pub(super) fn max_request_bytes(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -214,10 +219,10 @@ pub(super) fn max_request_bytes(
     Ok(stated.min(REQUEST_BYTES_MAX))
 }
 
-/// Half of the largest entry of the log: what a request becomes in it is no larger than twice that.
+/// Half the largest log entry, because encoding a request as an entry at most doubles its size.
 const REQUEST_BYTES_MAX: usize = ENTRY_DATA_BYTES_MAX / 2;
 
-/// A flag's duration, in microseconds.
+/// Parses a flag's value as a duration, in microseconds.
 pub(super) fn parse_duration(values: &Values, name: &str) -> Result<u64, ConfigError> {
     let text = values.text(name);
     duration::parse_us(text).ok_or_else(|| parse_error(text, name))

@@ -1,6 +1,6 @@
-//! Durations as Go writes them: `1h30m`, `100ms`, `1.5s`; a bare `0` has no unit.
+//! Parses durations in Go's syntax, such as `1h30m`, `100ms` or `1.5s`. Only `0` may omit the unit.
 
-/// Microseconds of a duration; `None` when it is not one.
+/// Parses a duration into microseconds. Returns `None` if it is invalid, negative or too large.
 pub fn parse_us(text: &str) -> Option<u64> {
     if text == "0" {
         return Some(0);

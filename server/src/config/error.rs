@@ -1,20 +1,20 @@
-//! Why a member is not started: what it says, and the exit code that goes with it.
+//! The error for an invalid configuration, and the exit code that goes with it.
 
 use std::fmt;
 
 use super::{flags, secrets};
 
-/// Why a member is not started.
+/// An invalid configuration. Its `Display` output has URL credentials redacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigError {
-    /// The command line cannot be read: exit code 2.
+    /// The command line cannot be parsed. The exit code is 2.
     Usage(String),
-    /// What it says is wrong or refused: exit code 1.
+    /// A value is invalid or refused. The exit code is 1.
     Invalid(String),
 }
 
 impl ConfigError {
-    /// A flag that promises safety which is not built.
+    /// Returns the error for a setting that corestone does not implement and cannot safely ignore.
     pub fn refused(flag: &str, value: &str) -> Self {
         let dashes = if flags::find(flag).is_some() { "--" } else { "" };
         let value = secrets::shown_value(flag, value);
@@ -24,7 +24,7 @@ impl ConfigError {
         ))
     }
 
-    /// etcd's exit code.
+    /// Returns the exit code that etcd uses for this kind of error.
     pub fn exit_code(&self) -> i32 {
         match self {
             ConfigError::Usage(_) => 2,

@@ -1,10 +1,10 @@
-//! Member and cluster ids, computed as etcd computes them, so that tools see the same numbers.
+//! Computes member and cluster IDs with etcd's algorithm, so that the same flags give the same IDs.
 //!
-//! Source: fact sheet of etcd's semantics, section on membership.
+//! Source: etcd's `server/etcdserver/api/membership/member.go` and `cluster.go`.
 
 use sha1::{Digest, Sha1};
 
-/// Id of a member of the first cluster: from its peer URLs, sorted, and the cluster's token.
+/// Computes the ID of an initial member from its sorted peer URLs and the cluster token.
 pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     let mut urls = peer_urls.to_vec();
     urls.sort();
@@ -16,7 +16,7 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     first_eight(&hash.finalize())
 }
 
-/// Id of the cluster: from the ids of its first members, ascending.
+/// Computes the cluster ID from the sorted IDs of the initial members.
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn the_ids_of_a_default_member_are_etcds() {
-        // `etcd` without flags prints these two in its first log lines.
+        // etcd logs these two IDs when it starts without flags.
         let member = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");
         assert_eq!(format!("{member:x}"), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", cluster_id(&[member])), "cdf818194e3a8c32");

@@ -1,9 +1,13 @@
-//! `--initial-cluster`: the members a cluster begins with, or those it has when one joins it.
+//! Parses and validates `--initial-cluster`, the member list that a new member starts with.
 //!
-//! It counts for a member's birth alone: once a data directory has its identity the flag is not
-//! even read. Invariant: a name stands once, its URLs ascending; no URL belongs to two members of a
-//! cluster that was checked.
-//! Source: fact sheet of etcd's command line, start-up checks; the texts are those of etcd 3.7.
+//! The flag matters only at bootstrap: once the data directory has an identity file, it is not
+//! parsed. The error texts are those of etcd 3.7.
+//!
+//! Invariants:
+//! - Each name appears once, and its URLs are sorted.
+//! - After validation, no URL belongs to two members.
+//!
+//! Source: etcd's `server/config/config.go`, `VerifyBootstrap` and `VerifyJoinExisting`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +17,14 @@ use shard::config::InitialMember;
 
 use super::{ConfigError, member_id};
 
-/// The members by name.
+/// The peer URLs of each member, by member name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
     members: BTreeMap<String, Vec<String>>,
 }
 
 impl InitialCluster {
-    /// Reads `name=url,name=url`; a name may stand several times, once for each of its URLs.
+    /// Parses `name=url,name=url`. A name is repeated for each of its URLs.
     pub fn parse(text: &str) -> Result<InitialCluster, ConfigError> {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -32,14 +36,14 @@ impl InitialCluster {
         Ok(InitialCluster { members })
     }
 
-    /// The cluster of one member, for which nothing was named.
+    /// Returns the one-member cluster that is used when the flag is not set.
     pub fn single_member(name: &str, peer_urls: &[String]) -> InitialCluster {
         let mut urls = peer_urls.to_vec();
         urls.sort();
         InitialCluster { members: BTreeMap::from([(name.to_owned(), urls)]) }
     }
 
-    /// Checks it for a member that founds a cluster with the others.
+    /// Validates the list for an initial member of a new cluster.
     pub fn check_bootstrapping(
         &self,
         name: &str,
@@ -50,8 +54,8 @@ impl InitialCluster {
         self.check_duplicates()
     }
 
-    /// Checks it for a member that joins. Its own URLs are known to the cluster already, so they
-    /// are not compared with the other flag here.
+    /// Validates the list for a member that joins an existing cluster. The cluster already knows
+    /// the member's URLs, so they are not compared with `--initial-advertise-peer-urls`.
     pub fn check_joining(&self, name: &str) -> Result<(), ConfigError> {
         self.urls_of(name)?;
         self.check_duplicates()
@@ -74,7 +78,7 @@ impl InitialCluster {
         Ok(())
     }
 
-    /// The founders with their ids, ascending by id.
+    /// Returns the members with their computed IDs, sorted by ID.
     pub fn initial_members(&self, cluster_token: &str) -> Vec<InitialMember> {
         let mut founders: Vec<_> = self
             .members
@@ -89,12 +93,12 @@ impl InitialCluster {
         founders
     }
 
-    /// Names and URLs.
+    /// Iterates over the member names and their peer URLs.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[String])> {
         self.members.iter().map(|(name, urls)| (name.as_str(), urls.as_slice()))
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn count(&self) -> usize {
         self.members.len()
     }
@@ -132,7 +136,7 @@ fn check_url(url: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The URLs a member is to be found at must be those that the others will look for it at.
+/// Checks that the member advertises exactly the peer URLs that `--initial-cluster` lists for it.
 fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result<(), ConfigError> {
     let mut told = advertised.to_vec();
     told.sort();
@@ -154,7 +158,8 @@ fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result
     )))
 }
 
-/// Compares two ascending lists of URLs, by what their hosts resolve to where the texts differ.
+/// Compares two sorted URL lists. If the texts differ, compares the addresses that the hosts
+/// resolve to.
 pub fn check_same_urls(one: &[String], other: &[String]) -> Result<(), String> {
     if one.len() != other.len() {
         return Err(format!("len({}) != len({})", go_list(one), go_list(other)));
@@ -174,14 +179,14 @@ pub fn check_same_urls(one: &[String], other: &[String]) -> Result<(), String> {
     }
 }
 
-/// A list of texts as Go prints it.
+/// Formats a list as Go's `%q` does.
 fn go_list(urls: &[String]) -> String {
     let quoted: Vec<_> = urls.iter().map(|url| format!("{url:?}")).collect();
     format!("[{}]", quoted.join(" "))
 }
 
-/// The URL with its host's address; as it is where there is none. `localhost` stays: it is the
-/// same for nobody else.
+/// Replaces the URL's host with its address, if it resolves. `localhost` is kept, because it means
+/// a different machine to each member.
 fn resolved(url: &str) -> String {
     let Some((scheme @ ("http" | "https"), address)) = url.split_once("://") else {
         return url.to_owned();
@@ -213,7 +218,7 @@ mod tests {
         let text = "b=http://127.0.0.1:33390,a=http://127.0.0.1:33380";
         let founders = initial_members_of(text, A).unwrap();
         let ids: Vec<_> = founders.iter().map(|m| (format!("{:x}", m.id), &m.name[..])).collect();
-        // As `etcd` logs them for these flags.
+        // etcd logs these IDs for the same flags.
         assert_eq!(
             ids,
             [("5c76a90ae78bcee7".to_owned(), "a"), ("822d9a7f5cf739ec".to_owned(), "b")]
@@ -283,7 +288,7 @@ mod tests {
         assert!(text.contains("missing from --initial-cluster=a=http://127.0.0.1:33380"), "{text}");
     }
 
-    /// Names of one host, the same wherever this runs: an address can be written in several ways.
+    /// Uses two spellings of one address instead of host names, so that the test needs no DNS.
     #[test]
     fn hosts_are_compared_by_address_under_either_scheme() {
         for scheme in ["http", "https"] {

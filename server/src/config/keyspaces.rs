@@ -1,8 +1,10 @@
-//! The keyspaces that a member has besides the default one, from flags whose values are pairs like those
-//! of --initial-cluster: `name=URL,name=URL`.
+//! Parses the flags that declare keyspaces other than the default one.
 //!
-//! Invariant: they are in the order of their names, each once; whoever is named anywhere has a URL to
-//! listen on for clients.
+//! Their values have the form `name=URL,name=URL`, like `--initial-cluster`.
+//!
+//! Invariants:
+//! - The result is sorted by name, and each name appears once.
+//! - Every keyspace that any flag names has a client listen URL.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +14,18 @@ use super::ConfigError;
 use super::url::{self, ListenAddress};
 use super::values::Values;
 
-/// Where a member's clients find one of its keyspaces.
+/// The addresses of one keyspace on this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceSettings {
-    /// Its name.
+    /// The keyspace's name.
     pub name: String,
-    /// gRPC and HTTP.
+    /// Listen addresses for gRPC and HTTP clients.
     pub listen_client: Vec<ListenAddress>,
-    /// The binary protocol.
+    /// Listen addresses for the binary protocol.
     pub listen_binary: Vec<ListenAddress>,
-    /// Advertised.
+    /// The advertised client URLs.
     pub client_urls: Vec<String>,
-    /// Advertised for the binary protocol.
+    /// The advertised URLs of the binary protocol.
     pub binary_urls: Vec<String>,
 }
 
@@ -31,8 +33,8 @@ const LISTEN: &str = "listen-keyspace-urls";
 const LISTEN_BINARY: &str = "listen-keyspace-binary-urls";
 const ADVERTISE: &str = "advertise-keyspace-urls";
 
-/// Reads the flags. `default_urls` are those that the default keyspace advertises: their host is told for
-/// what is listened on everywhere.
+/// Parses the keyspace flags. `default_urls` are the default keyspace's advertised client URLs;
+/// their host is advertised for wildcard listen addresses.
 pub fn check(
     values: &Values,
     default_urls: &[String],
@@ -61,7 +63,7 @@ pub fn check(
     keyspaces.collect()
 }
 
-/// The URLs of each name, as a comma list.
+/// Groups `name=URL` pairs into one comma-separated URL list per name.
 fn pairs(flag: &str, text: &str) -> Result<BTreeMap<String, String>, ConfigError> {
     let mut named: BTreeMap<String, String> = BTreeMap::new();
     for pair in url::split(text) {

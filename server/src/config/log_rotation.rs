@@ -1,4 +1,4 @@
-//! `--enable-log-rotation` and its settings, with etcd's texts.
+//! Parses `--enable-log-rotation` and `--log-rotation-config-json`, with etcd's error texts.
 
 use std::time::Duration;
 
@@ -7,20 +7,22 @@ use serde::Deserialize;
 use super::{ConfigError, Values, parse_switch};
 use crate::log_file::Rotation;
 
-/// `--log-rotation-config-json`; what is not named counts as 0, and what is not known as nothing.
+/// The value of `--log-rotation-config-json`. Missing keys are 0 or false; unknown keys are
+/// ignored.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct RotationJson {
-    /// MiB; 0 is the default.
+    /// Largest file size in MiB; 0 selects the default.
     maxsize: u32,
-    /// Days.
+    /// Days to keep a rotated file; 0 means no limit.
     maxage: u32,
     maxbackups: u32,
     localtime: bool,
     compress: bool,
 }
 
-/// How the one file among the log's outputs is rotated, if it is to be.
+/// Returns the rotation settings, or `None` if rotation is off. Rotation requires exactly one file
+/// among `outputs`.
 pub(super) fn check(
     values: &Values,
     outputs: &[String],
@@ -50,7 +52,7 @@ pub(super) fn check(
     }))
 }
 
-/// Outputs that are no files.
+/// Values of `--log-outputs` that are not file paths.
 const STREAM_OUTPUTS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 const SIZE_MIB_DEFAULT: u32 = 100;
 

@@ -1,7 +1,11 @@
-//! From flags to what a member is started with: every relation is checked here, before anything is
-//! touched, with etcd's texts where etcd has one.
+//! Turns flags, environment variables and the configuration file into validated [`Settings`].
 //!
-//! Source: fact sheet of etcd's command line, section 1; ids after the section on membership.
+//! [`flags`] is the table of all flags, [`read`] collects their raw values, and [`Settings::check`]
+//! validates them. Where etcd reports the same error, the text is etcd's.
+//!
+//! Invariants:
+//! - Validation writes no file and binds no port.
+//! - A flag that requests an unimplemented protection is refused, never ignored.
 
 pub mod auth_token;
 mod checks;
@@ -40,135 +44,135 @@ use crate::driver::wal::faults::WalFaults;
 use crate::log_file::Rotation;
 use crate::tls::TlsFiles;
 
-/// Which driver runs the shards.
+/// The I/O driver that runs the shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoDriver {
-    /// io_uring where it works.
+    /// io_uring if it is available, otherwise the portable driver.
     Auto,
-    /// io_uring or an error.
+    /// io_uring; the member fails to start without it.
     Uring,
-    /// Threads, epoll, pwrite.
+    /// epoll for sockets, and threads with `pwrite` for files.
     Portable,
 }
 
-/// Whether a new member founds a cluster or joins one.
+/// Whether a new member bootstraps a cluster or joins one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
-    /// It is one of those the cluster begins with.
+    /// The member is an initial member of a new cluster.
     New,
-    /// It was added to one that lives.
+    /// The member has been added to a running cluster.
     Existing,
 }
 
-/// Everything a member is started with.
+/// The validated configuration of a member.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Member name.
+    /// The member's name.
     pub name: String,
-    /// Data directory.
+    /// The data directory.
     pub data_directory: PathBuf,
-    /// Directory of the WALs, when it is another one.
+    /// The directory for the WALs, if it is not the data directory.
     pub wal_directory: Option<PathBuf>,
-    /// Milliseconds.
+    /// The interval between Raft heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// Milliseconds.
+    /// The Raft election timeout.
     pub election_timeout_ms: u64,
-    /// gRPC and HTTP.
+    /// Listen addresses for gRPC and HTTP clients.
     pub listen_client: Vec<ListenAddress>,
-    /// /metrics, /health.
+    /// Listen addresses that serve only metrics and health checks.
     pub listen_metrics: Vec<ListenAddress>,
-    /// What clients' connections are sealed with, where their URL says https.
+    /// TLS files for client connections; `None` if no client-facing URL is https.
     pub tls: Option<TlsFiles>,
-    /// The same between peers.
+    /// TLS files for peer connections; `None` if no peer URL is https.
     pub peer_tls: Option<TlsFiles>,
-    /// The peer protocol.
+    /// Listen addresses for peers.
     pub listen_peer: Vec<ListenAddress>,
-    /// The peer URLs were named, so that a taken port is an error.
+    /// Whether `--listen-peer-urls` was set. If so, a port that is in use is an error.
     pub is_peer_explicit: bool,
-    /// The binary protocol.
+    /// Listen addresses for the binary protocol.
     pub listen_binary: Vec<ListenAddress>,
-    /// The binary URLs were named, so that a taken port is an error.
+    /// Whether `--listen-binary-urls` was set. If so, a port that is in use is an error.
     pub is_binary_explicit: bool,
-    /// Advertised.
+    /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// Advertised.
+    /// The advertised client URLs.
     pub client_urls: Vec<String>,
-    /// Where other machines speak the binary protocol with this one.
+    /// The advertised URLs of the binary protocol.
     pub binary_urls: Vec<String>,
-    /// Keyspaces besides the default one, in the order of their names.
+    /// The keyspaces other than the default one, sorted by name.
     pub keyspaces: Vec<KeyspaceSettings>,
-    /// Learners of the cluster at one time.
+    /// The most learners that the cluster may have at once.
     pub learners_max: usize,
-    /// As named, or empty; read at a member's birth only.
+    /// The unparsed `--initial-cluster`, possibly empty. Used only at bootstrap.
     pub initial_cluster: String,
-    /// Counts at a member's birth only.
+    /// Whether to bootstrap a cluster or join one. Used only at bootstrap.
     pub cluster_state: ClusterState,
-    /// Goes into the ids.
+    /// An input to the IDs of the initial members and of the cluster.
     pub cluster_token: String,
-    /// Refuse changes of members that would lose the quorum.
+    /// Whether to refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
-    /// Ask for an election before raising the term.
+    /// Whether to run Raft's pre-vote phase before an election.
     pub is_pre_vote: bool,
-    /// Compare the store with the others' before serving.
+    /// Whether to compare the store with the other members' before serving clients.
     pub has_initial_corrupt_check: bool,
-    /// Leave all other members behind.
+    /// Whether to restart as a one-member cluster, dropping all other members.
     pub is_force_new_cluster: bool,
-    /// Drop no entry of the log.
+    /// Whether to keep every log entry instead of releasing old WAL segments.
     pub is_log_retained: bool,
-    /// Space held back on the disk; `None` is the usual size, 0 is none.
+    /// Disk space to reserve for when the disk fills. `None` selects the default; 0 disables it.
     pub space_reserve_bytes: Option<u64>,
     /// Memory for responses and watch events; `None` is an eighth of the process's memory limit.
     pub response_memory_bytes: Option<usize>,
-    /// Bytes, as etcd: 0 is the default, negative none.
+    /// The store's size quota. As in etcd, 0 selects the default and a negative value disables it.
     pub quota_backend_bytes: i64,
-    /// Operations of one transaction list.
+    /// The most guards or operations in one list of a transaction.
     pub max_txn_ops: usize,
-    /// Bytes.
+    /// The largest write request.
     pub max_request_bytes: usize,
-    /// Automatic compaction.
+    /// The automatic compaction policy.
     pub auto_compaction: AutoCompaction,
-    /// What clients' HTTP/2 connections are held to.
+    /// Limits on HTTP/2 client connections.
     pub http2: Limits,
-    /// The log hears of calls that take as long.
+    /// Calls that take at least this long are logged.
     pub slow_call_us: u64,
-    /// Serve the JSON gateway.
+    /// Whether to serve the JSON gateway.
     pub has_gateway: bool,
-    /// Microseconds.
+    /// The interval between progress notifications on idle watches.
     pub watch_progress_interval_us: u64,
-    /// Cost of a password's hash, as bcrypt counts.
+    /// The bcrypt cost of password hashes.
     pub password_cost: u32,
-    /// What tokens are signed with, if they are.
+    /// The keys for signed tokens; `None` selects simple tokens.
     pub token_files: Option<TokenFiles>,
-    /// How long a token is good after its last use.
+    /// How long a simple token stays valid after its last use.
     pub auth_token_ttl_s: u32,
-    /// SO_REUSEPORT, SO_REUSEADDR.
+    /// Whether to set `SO_REUSEPORT` on listeners.
     pub reuse_port: bool,
-    /// SO_REUSEADDR.
+    /// Whether to set `SO_REUSEADDR` on listeners.
     pub reuse_address: bool,
-    /// Log level by name.
+    /// The name of the lowest log level that is written.
     pub log_level: String,
-    /// JSON lines, else text.
+    /// Whether log lines are JSON instead of console text.
     pub is_log_json: bool,
-    /// default, stderr, stdout or a path.
+    /// Where to log: `default`, `stderr`, `stdout` or file paths.
     pub log_outputs: Vec<String>,
-    /// The one file among them is put aside when it is full.
+    /// How to rotate the log file, if rotation is on.
     pub log_rotation: Option<Rotation>,
-    /// The driver asked for.
+    /// The requested I/O driver.
     pub io_driver: IoDriver,
-    /// 0: as many as allowed, at most 4.
+    /// The number of cores; 0 means one per available CPU, at most 4.
     pub cores: u16,
-    /// Pin each core's thread.
+    /// Whether to pin each core's thread to a CPU.
     pub is_pinned: bool,
-    /// What a test wants to be wrong with the WAL's disk.
+    /// Faults to inject into WAL writes, for tests.
     pub wal_faults: Option<WalFaults>,
-    /// Why nobody can be born with what was set; who lives is not concerned.
+    /// An error to report if the member has to bootstrap. A member that has data ignores it.
     pub bootstrap_refusal: Option<ConfigError>,
-    /// Lines to be logged as warnings at the start.
+    /// Warnings to log at startup.
     pub warnings: Vec<String>,
 }
 
 impl Settings {
-    /// Checks everything that was set.
+    /// Validates all values and the relations between them.
     pub fn check(values: Values) -> Result<Settings, ConfigError> {
         let mut warnings = values.warnings.clone();
         let birth_refusal = check_support(&values, &mut warnings)?;
@@ -189,7 +193,7 @@ impl Settings {
         let mut listen_client = listen("listen-client-urls")?;
         listen_client.extend(listen("listen-client-http-urls")?);
         let listen_client = url::merge_duplicates(listen_client);
-        // As in etcd, a configuration file may leave it at the default.
+        // As in etcd, a configuration file may leave the advertised URL at its default.
         let is_stated =
             values.is_set("listen-client-urls") && !values.is_from_file("listen-client-urls");
         if is_stated && !values.is_set("advertise-client-urls") {
@@ -208,7 +212,7 @@ impl Settings {
         let are_clients_sealed = !listen_client.is_empty()
             && listen_client.iter().all(|address| matches!(address, ListenAddress::Tls(_)));
         if are_clients_sealed && !values.is_set("listen-binary-urls") {
-            // A door that nobody named has the lock of those beside it.
+            // If all client ports require TLS, so does the default binary port.
             listen_binary = listen_binary.into_iter().map(ListenAddress::with_tls).collect();
         }
         let of_keyspaces = keyspaces
@@ -226,7 +230,7 @@ impl Settings {
         let tls = check_tls(Side::Clients, (&listened, is_sealed))?;
         let is_guarded = tls.as_ref().is_some_and(TlsFiles::needs_certificates);
         if is_guarded && !are_clients_sealed && !values.is_set("listen-binary-urls") {
-            // Nor is there one without a lock beside others that ask for certificates.
+            // Do not open a default plaintext port beside ports that require client certificates.
             listen_binary.clear();
         }
         let binary_urls = match values.text("advertise-binary-urls") {
@@ -283,7 +287,7 @@ impl Settings {
             watch_progress_interval_us: check_progress_interval(&values)?,
             password_cost: match number(&values, "bcrypt-cost", 0, u32::MAX.into())? as u32 {
                 cost @ 4..=31 => cost,
-                // As etcd does with a cost that bcrypt does not know.
+                // Like etcd, fall back to the default if the cost is outside bcrypt's range.
                 _ => PASSWORD_COST_DEFAULT,
             },
             token_files: TokenFiles::check(values.text("auth-token"))?,
@@ -324,8 +328,8 @@ impl Settings {
         })
     }
 
-    /// The members named, or this one alone; to be asked for at a member's birth only, because
-    /// nothing of it counts later.
+    /// Parses `--initial-cluster`, which defaults to this member alone. Call it only at bootstrap:
+    /// a restart must succeed whatever the flag holds.
     pub fn initial_cluster(&self) -> Result<InitialCluster, ConfigError> {
         match self.initial_cluster.as_str() {
             "" => Ok(InitialCluster::single_member(&self.name, &self.peer_urls)),
@@ -344,7 +348,7 @@ fn default_directory(stated: &str, values: &Values) -> String {
     }
 }
 
-/// bcrypt's own.
+/// bcrypt's default cost.
 const PASSWORD_COST_DEFAULT: u32 = 10;
 const AUTH_TOKEN_TTL_S_DEFAULT: u32 = 300;
 const CORES_MAX: i64 = 64;

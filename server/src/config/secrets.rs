@@ -6,20 +6,20 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-/// Stands in for a secret.
+/// The text that replaces a secret.
 pub const REDACTED: &str = "[redacted]";
 
 /// Flags whose values are never shown.
 const SECRET_FLAGS: [&str; 4] =
     ["auth-token", "discovery-password", "discovery-token", "discovery-user"];
 
-/// A flag's value as a message may show it.
+/// Returns a flag's value in a form that is safe to print.
 pub fn shown_value<'a>(flag: &str, value: &'a str) -> &'a str {
     if SECRET_FLAGS.contains(&flag) { REDACTED } else { value }
 }
 
-/// The path of a key or certificate file as a message may show it. A flag is sometimes given the
-/// file's content instead, as PEM or as base64 of PEM.
+/// Returns the path of a key or certificate file in a form that is safe to print. Such a flag is
+/// sometimes given the file's content by mistake, as PEM or as base64 of PEM.
 pub fn shown_path(path: &Path) -> Cow<'_, str> {
     let text = path.to_string_lossy();
     if text.contains("-----BEGIN") || text.starts_with("LS0tLS1CRUdJTi") {

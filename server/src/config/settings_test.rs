@@ -1,4 +1,4 @@
-//! What a member makes of its flags, all of them together.
+//! Tests how complete command lines become [`Settings`]: defaults, warnings and errors.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn unsupported_security_settings_are_refused() {
         let value = if flag.default == "true" { "false" } else { "true" };
         let text = refusal(&[&format!("--{}={value}", flag.name)]);
         assert!(text.contains(flag.name), "{text}");
-        // What equals the default promises nothing.
+        // A refused flag is accepted at its default value.
         settings(&[&format!("--{}={}", flag.name, flag.default)]).unwrap();
     }
     for flag in FLAGS.iter().filter(|flag| flag.support == Support::RefusedAtBootstrap) {
@@ -119,7 +119,7 @@ fn the_initial_cluster_is_parsed_lazily() {
     let found = settings(&["--name=m", two]).unwrap();
     assert_eq!(found.initial_cluster().unwrap().count(), 2);
     assert_eq!(found.cluster_state, ClusterState::New);
-    // A restart does not care what is in it.
+    // An invalid value must not prevent a restart, which never parses it.
     let odd = settings(&["--name=m", "--initial-cluster=n=nonsense"]).unwrap();
     assert!(odd.initial_cluster().is_err());
     let alone = settings(&["--name=m"]).unwrap().initial_cluster().unwrap();

@@ -1,7 +1,7 @@
-//! The flags of TLS: one set for clients, one for peers.
+//! Validates the TLS flags. There is one set for client connections and one for peer connections.
 //!
-//! Invariant: who asks for TLS gets it, or the member does not start. Source: fact sheet of etcd's
-//! command line, section 1.
+//! Invariants:
+//! - If a URL is https, the member serves TLS there or does not start.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -13,14 +13,14 @@ use super::{ConfigError, Values, parse_switch};
 use crate::data_directory::CERTIFICATES_NAME;
 use crate::tls::{AddressPolicy, KeyFiles, Protocols, RequirementFlags, SelfSigned, TlsFiles};
 
-/// Whose connections.
+/// Which set of TLS flags to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Clients,
     Peers,
 }
 
-/// Reads which versions and ciphers are spoken, with clients and peers alike.
+/// Reads the allowed TLS versions and cipher suites, which apply to both clients and peers.
 pub(super) fn check_choice(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -29,7 +29,8 @@ pub(super) fn check_choice(
     Protocols::check(versions, split(values.text("cipher-suites")), warnings)
 }
 
-/// Sealed metrics beside plain clients need the clients' certificates, and etcd says so in its own words.
+/// Checks that an https metrics URL has a certificate even if no client URL is https. etcd has a
+/// separate error text for this case.
 pub(super) fn check_metrics(
     values: &Values,
     listen_client: &[ListenAddress],
@@ -49,8 +50,8 @@ pub(super) fn check_metrics(
 }
 
 impl TlsFiles {
-    /// Reads the flags of one side, whose listeners are given; `is_sealed` says that some URL of it is
-    /// https.
+    /// Reads the TLS flags of one side, given its listen addresses and whether any of its URLs is
+    /// https. Returns `None` if none is.
     pub(super) fn from_flags(
         values: &Values,
         side: Side,
@@ -100,7 +101,7 @@ impl TlsFiles {
                 path("client-key-file"),
             )?,
             self_signed: is_self_made.then(|| self_made(values, listened)).transpose()?,
-            // As in etcd, authorities alone ask for certificates as well.
+            // As in etcd, setting a CA file is enough to require certificates.
             authorities: path("trusted-ca-file"),
             requirements: demand_files(values, side)?,
             protocols: choice.clone(),
@@ -114,7 +115,8 @@ impl TlsFiles {
     }
 }
 
-/// Nobody's signature is asked for: whatever needs it is refused.
+/// Handles a side without a CA file: refuses the flags that need one, and warns that peers are not
+/// authenticated.
 fn check_without_ca(
     files: &TlsFiles,
     asks_for_certificates: bool,
@@ -200,5 +202,5 @@ fn demand_files(values: &Values, side: Side) -> Result<RequirementFlags, ConfigE
     })
 }
 
-/// As long as a certificate can be said to be good.
+/// The longest validity of a self-signed certificate.
 const YEARS_MAX: u32 = 1_000;

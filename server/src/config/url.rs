@@ -1,7 +1,8 @@
-//! Listen and advertise URLs, read as strictly as etcd does.
+//! Parses and validates listen URLs and advertised URLs, as strictly as etcd does.
 //!
-//! Invariant: a listen address names an IP address, `localhost` or a socket path; a domain name is
-//! refused, because what it resolves to may change under a running member.
+//! Invariants:
+//! - A listen URL names an IP address, `localhost` or a socket path. Other host names are refused,
+//!   because their addresses can change while the member runs.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,21 +10,21 @@ use std::path::PathBuf;
 
 use super::ConfigError;
 
-/// Where a listener is bound.
+/// An address that a listener binds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenAddress {
-    /// A TCP address.
+    /// A plaintext TCP address.
     Tcp(SocketAddr),
-    /// A TCP address that speaks TLS.
+    /// A TCP address that requires TLS.
     Tls(SocketAddr),
-    /// One that speaks both: the first byte tells.
+    /// A TCP address that accepts both plaintext and TLS, distinguished by the first byte.
     Either(SocketAddr),
     /// A Unix socket at this path.
     Unix(PathBuf),
 }
 
 impl ListenAddress {
-    /// Its socket address, if it is of TCP.
+    /// Returns the socket address, or `None` for a Unix socket.
     pub fn socket(&self) -> Option<SocketAddr> {
         match self {
             ListenAddress::Tcp(address)
@@ -33,7 +34,7 @@ impl ListenAddress {
         }
     }
 
-    /// The same address with TLS, if it can have it.
+    /// Turns a plaintext TCP address into a TLS one; other addresses are unchanged.
     pub fn with_tls(self) -> ListenAddress {
         match self {
             ListenAddress::Tcp(address) => ListenAddress::Tls(address),
@@ -41,17 +42,17 @@ impl ListenAddress {
         }
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the address accepts TLS connections.
     pub fn accepts_tls(&self) -> bool {
         matches!(self, ListenAddress::Tls(_) | ListenAddress::Either(_))
     }
 }
 
-/// One address where the same one was named for http and for https, or twice.
+/// Removes duplicates. An address listed for both http and https becomes [`ListenAddress::Either`].
 pub fn merge_duplicates(addresses: Vec<ListenAddress>) -> Vec<ListenAddress> {
     let mut joined: Vec<ListenAddress> = Vec::new();
     for address in addresses {
-        // A port that the kernel chooses is another one each time.
+        // Port 0 is never a duplicate: the kernel picks a different port for each.
         let socket = address.socket().filter(|socket| socket.port() != 0);
         let same = |it: &ListenAddress| *it == address || socket.is_some() && it.socket() == socket;
         match (joined.iter().position(same), socket) {
@@ -76,12 +77,12 @@ impl fmt::Display for ListenAddress {
     }
 }
 
-/// The URLs of a comma list; none for an empty text.
+/// Splits a comma-separated list, dropping empty items.
 pub fn split(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
-/// Checks a comma list of URLs to be bound.
+/// Parses a comma-separated list of listen URLs.
 pub fn check_listen(flag: &str, list: &str) -> Result<Vec<ListenAddress>, ConfigError> {
     split(list).iter().map(|url| check_listen_one(flag, url)).collect()
 }
@@ -104,7 +105,7 @@ fn check_listen_one(flag: &str, url: &str) -> Result<ListenAddress, ConfigError>
     Ok(if is_sealed { ListenAddress::Tls(address) } else { ListenAddress::Tcp(address) })
 }
 
-/// Checks a comma list of URLs that are told to others.
+/// Validates a comma-separated list of advertised URLs.
 pub fn check_advertised(flag: &str, list: &str) -> Result<Vec<String>, ConfigError> {
     let urls = split(list);
     for url in &urls {
@@ -116,8 +117,10 @@ pub fn check_advertised(flag: &str, list: &str) -> Result<Vec<String>, ConfigErr
     Ok(urls)
 }
 
-/// The URLs of `listened` that somebody who knows the client URLs can dial: what is bound on every
-/// address is told by the clients' host, and a loopback address only if theirs is one as well.
+/// Derives the URLs to advertise for `listened` when no flag names them.
+///
+/// A wildcard address takes the host of the first client URL. A loopback address is advertised only
+/// if that host is loopback too.
 pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) -> Vec<String> {
     let client_host = client_urls.iter().find_map(|url| {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
@@ -129,7 +132,7 @@ pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) ->
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     });
     let told = listened.iter().filter_map(|listened| {
-        // A path means nothing elsewhere, nor does a port that nobody knows before the kernel chose it.
+        // Skip Unix sockets, which are local, and port 0, which is not known until it is bound.
         let address = listened.socket().filter(|address| address.port() != 0)?;
         let scheme = if listened.accepts_tls() { "https" } else { "http" };
         if address.ip().is_unspecified() {

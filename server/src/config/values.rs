@@ -1,9 +1,13 @@
-//! From the world to one value a flag: command line over environment over default, or a
-//! configuration file alone.
+//! Collects the raw value of each flag from the command line, the environment or a configuration
+//! file.
 //!
-//! Invariant: every key of the result is a flag of the table. The command line is read as Go's flag
-//! package reads it: one dash or two, `-name=x` or `-name x`, a switch alone is true, the last of
-//! several wins.
+//! The command line overrides the environment, which overrides the defaults. A configuration file
+//! replaces both the command line and the environment. The command line follows the rules of Go's
+//! `flag` package: one dash or two, `-name=x` or `-name x`, a bare switch means true, and the last
+//! occurrence wins.
+//!
+//! Invariants:
+//! - Every name in [`Values`] is in the flag table; aliases are resolved on the way in.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +18,7 @@ use clap::{Arg, ArgAction, Command};
 use super::ConfigError;
 use super::flags::{self, ALIASES, FLAGS, HIDDEN_PREFIX, Syntax};
 
-/// Who set a value.
+/// Where a value came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// `--flag`.
@@ -25,41 +29,41 @@ pub enum Origin {
     File,
 }
 
-/// What was set, and the warnings that reading it drew.
+/// The flags that were set, with their unparsed values.
 #[derive(Debug, Default)]
 pub struct Values {
     set: BTreeMap<&'static str, (String, Origin)>,
-    /// Gates named by old switches or by `--feature-gates`.
+    /// Feature gates that were set through their old `--experimental-*` switches.
     pub gates: Vec<(String, bool)>,
-    /// Why nobody can be born with what the configuration file says.
+    /// Set if the configuration file has a setting that is refused at bootstrap.
     pub bootstrap_refusal: Option<ConfigError>,
-    /// One line each, for the log.
+    /// Warnings to log at startup, one line each.
     pub warnings: Vec<String>,
 }
 
 impl Values {
-    /// The value of a flag, its default when it is not set.
+    /// Returns the value of a flag, or its default if it is not set.
     pub fn text(&self, name: &str) -> &str {
         let flag = flags::find(name).expect("only flags of the table are asked for");
         self.set.get(flag.name).map_or(flag.default, |(value, _)| value.as_str())
     }
 
-    /// Whether anything set the flag.
+    /// Whether the flag was set explicitly.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
     }
 
-    /// Whether it was the configuration file that set this.
+    /// Whether the flag was set by the configuration file.
     pub fn is_from_file(&self, name: &str) -> bool {
         self.set.get(name).is_some_and(|(_, origin)| *origin == Origin::File)
     }
 
-    /// What is set, in the order of names.
+    /// Iterates over the flags that are set, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &str, Origin)> {
         self.set.iter().map(|(name, (value, origin))| (*name, value.as_str(), *origin))
     }
 
-    /// Takes one value; a value that is already there wins when it has a higher origin.
+    /// Records one value. An environment variable does not replace a value that is already set.
     fn put(&mut self, name: &str, value: &str, origin: Origin) -> Result<(), ConfigError> {
         let target = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
         if let Some(gate) = target.strip_prefix("feature-gates:") {
@@ -80,18 +84,18 @@ impl Values {
     }
 }
 
-/// What the command line asks for besides running.
+/// What the command line requests.
 #[derive(Debug)]
 pub enum Invocation {
-    /// Run with these values.
+    /// Run a member with these values.
     Run(Values),
-    /// `--version`.
+    /// Print the version.
     Version,
-    /// `--help`, rendered.
+    /// Print this help text.
     Help(String),
 }
 
-/// Reads arguments (without the program's name) and the environment.
+/// Parses the arguments (without the program name), the environment and the configuration file.
 pub fn read(
     arguments: &[String],
     environment: &[(String, String)],
@@ -131,7 +135,8 @@ pub fn read(
     Ok(Invocation::Run(values))
 }
 
-/// A stray word is named by its position: it may be a secret that a space separated from its flag.
+/// Converts a clap error. An unexpected argument is identified by position only, because it may be
+/// a secret that a space separated from its flag.
 fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
     let stray = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(word)) if !word.starts_with('-') => {
@@ -153,7 +158,7 @@ fn all_names() -> impl Iterator<Item = &'static str> {
     FLAGS.iter().map(|flag| flag.name).chain(ALIASES.iter().map(|(old, _)| *old))
 }
 
-/// Go's flag package takes `-name` and `--name` alike; clap only the latter.
+/// Rewrites `-name` to `--name`: Go's `flag` package accepts both, clap only the second.
 fn normalize_dashes(arguments: &[String]) -> Vec<String> {
     let mut out = vec!["corestone".to_owned()];
     let mut value_follows = false;
@@ -236,7 +241,7 @@ fn read_environment(
     Ok(())
 }
 
-/// Sections of the configuration file and what their keys are called as flags.
+/// The nested sections of the configuration file, each with the flag that each key maps to.
 const SECTIONS: &[(&str, &[(&str, &str)])] = &[
     (
         "client-transport-security",
@@ -319,7 +324,7 @@ fn read_section(
         let key = key.as_str().unwrap_or_default();
         match keys.iter().find(|(known, _)| *known == key) {
             Some((_, name)) => read_key(values, name, value)?,
-            // What a section on security does not let us understand, it may have promised.
+            // An unknown key in a security section may request a protection that would be missing.
             None if section != "socket-options" && !is_empty_value(value) => {
                 return Err(ConfigError::refused(&format!("{section}.{key}"), "set"));
             }
@@ -365,7 +370,7 @@ fn read_key(
     values.put(name, &text, Origin::File)
 }
 
-/// A truth value as Go's strconv.ParseBool takes it.
+/// Parses a boolean with the spellings that Go's `strconv.ParseBool` accepts.
 pub fn parse_switch(name: &str, value: &str) -> Result<bool, ConfigError> {
     match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),

@@ -1,4 +1,7 @@
-//! The words of the command line. What etcdctl checks after parsing is checked in `commands`.
+//! The command-line syntax of `corestone ctl`, declared with clap.
+//!
+//! Doc comments on the fields and variants are the `--help` text. Positional arguments are
+//! collected unchecked and validated by each command, so that the errors match etcdctl's.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -7,29 +10,29 @@ use clap::{Args, Parser, Subcommand};
 
 use super::security::SecurityArguments;
 
-/// A command line client, in etcdctl's words.
+/// A command-line client for the binary protocol, with etcdctl's commands, flags and output.
 #[derive(Debug, Parser)]
 #[command(name = "corestone ctl", subcommand_required = true, arg_required_else_help = true)]
 pub struct CtlArguments {
-    /// Addresses of the binary port, separated by commas
+    /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]
     pub(super) endpoints: Vec<String>,
-    /// Output format: simple, json, fields, or table for members and endpoints
+    /// Output format: simple, json or fields; also table for member lists and endpoint commands
     #[arg(long, short = 'w', global = true, default_value = "simple")]
     pub(super) write_out: String,
-    /// Print byte strings as hex
+    /// Print keys, values and IDs in hexadecimal
     #[arg(long, global = true)]
     pub(super) hex: bool,
-    /// How long one attempt to connect may take
+    /// Time limit for one connection attempt
     #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
     pub(super) dial_timeout: Duration,
-    /// How long a command may take; a watch or keep-alive goes on
+    /// Time limit for a request; a watch or lease keep-alive runs until it is stopped
     #[arg(long, global = true, default_value = "5s", value_parser = go_duration)]
     pub(super) command_timeout: Duration,
-    /// After how long a silence to ask whether the server is there
+    /// Idle time after which the client pings the server
     #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
     pub(super) keepalive_time: Duration,
-    /// How long the answer to that may take
+    /// Time limit for the response to a ping
     #[arg(long, global = true, default_value = "6s", value_parser = go_duration)]
     pub(super) keepalive_timeout: Duration,
     #[command(flatten)]
@@ -40,211 +43,216 @@ pub struct CtlArguments {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CtlCommand {
-    /// Puts the given key into the store; without a value, reads it from standard input
+    /// Store a value under a key
     Put(PutArguments),
-    /// Gets the key or a range of keys
+    /// Read a key or a range of keys
     Get(GetArguments),
-    /// Removes the specified key or range of keys [key, range_end)
+    /// Delete a key or a range of keys
     Del(DelArguments),
-    /// Processes all the requests read from standard input in one transaction
+    /// Run a transaction that is read from standard input
+    ///
+    /// The input has three sections, each ended by an empty line: comparisons such as mod("key") >
+    /// "0", the requests to run if all comparisons hold, and the requests to run otherwise. A
+    /// request is a get, put or del command.
     Txn(TxnArguments),
-    /// Watches events stream on keys or prefixes
+    /// Print changes to a key or a range of keys as they happen
     Watch(WatchArguments),
-    /// Lease related commands
+    /// Grant, renew, examine and revoke leases
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Compacts the event history
+    /// Discard the history before a revision
     #[command(alias = "compact")]
     Compaction(CompactionArguments),
-    /// Prints out the status of the endpoints
+    /// Print the status of each endpoint (short for `endpoint status`)
     Status,
-    /// Endpoint related commands
+    /// Check the status or health of individual members
     Endpoint(EndpointArguments),
-    /// Membership related commands
+    /// List and change the members of the cluster
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Transfers leadership to another member
+    /// Make another member the leader; --endpoints must include the current leader
     MoveLeader {
-        /// ID of that member, in hexadecimal
+        /// ID of the new leader, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
     },
-    /// Commands for the whole cluster
+    /// Manage the cluster version
     #[command(subcommand)]
     Cluster(ClusterCommand),
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Switches to the newest cluster version once all members support it. This cannot be undone
+    /// Switch to the newest cluster version once all members support it; this cannot be undone
     Upgrade,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct PutArguments {
-    /// Key, then value
+    /// The key and its value; without a value, it is read from standard input
     #[arg(num_args = 0.., value_name = "KEY VALUE")]
     pub(super) words: Vec<OsString>,
-    /// Lease ID (in hexadecimal) to attach to the key
+    /// Attach the key to this lease (ID in hexadecimal)
     #[arg(long, default_value = "0")]
     pub(super) lease: String,
-    /// Return the previous key-value pair before modification
+    /// Also print the key-value pair that the put replaces
     #[arg(long)]
     pub(super) prev_kv: bool,
-    /// Updates the key using its current value
+    /// Keep the key's current value
     #[arg(long)]
     pub(super) ignore_value: bool,
-    /// Updates the key using its current lease
+    /// Keep the key's current lease
     #[arg(long)]
     pub(super) ignore_lease: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct GetArguments {
-    /// Key, then optionally range end
+    /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
     pub(super) words: Vec<OsString>,
-    /// Linearizable(l) or Serializable(s)
+    /// Read consistency: l (linearizable) or s (serializable, which may be stale)
     #[arg(long, default_value = "l")]
     pub(super) consistency: String,
-    /// Order of results; ASCEND or DESCEND
+    /// Sort direction: ASCEND or DESCEND
     #[arg(long, default_value = "")]
     pub(super) order: String,
-    /// Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION
+    /// Field to sort by: KEY, VALUE, VERSION, CREATE or MODIFY
     #[arg(long, default_value = "")]
     pub(super) sort_by: String,
-    /// Maximum number of results
+    /// Return at most this many keys; 0 means no limit
     #[arg(long, default_value_t = 0)]
     pub(super) limit: i64,
-    /// Get keys with matching prefix
+    /// Read all keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
-    /// Get keys that are greater than or equal to the given key using byte compare
+    /// Read all keys from KEY onward, in byte order
     #[arg(long)]
     pub(super) from_key: bool,
-    /// Specify the kv revision
+    /// Read as of this revision; 0 means the newest
     #[arg(long, default_value_t = 0)]
     pub(super) rev: i64,
-    /// Get only the keys
+    /// Leave out the values
     #[arg(long)]
     pub(super) keys_only: bool,
-    /// Get only the count; for `--write-out=fields`
+    /// Print only the number of keys; requires --write-out=fields
     #[arg(long)]
     pub(super) count_only: bool,
-    /// Only write values when using the "simple" output format
+    /// Leave out the keys; requires --write-out=simple
     #[arg(long)]
     pub(super) print_value_only: bool,
-    /// Minimum create revision
+    /// Skip keys created before this revision
     #[arg(long, default_value_t = 0)]
     pub(super) min_create_rev: i64,
-    /// Maximum create revision
+    /// Skip keys created after this revision; 0 means no limit
     #[arg(long, default_value_t = 0)]
     pub(super) max_create_rev: i64,
-    /// Minimum modification revision
+    /// Skip keys last modified before this revision
     #[arg(long, default_value_t = 0)]
     pub(super) min_mod_rev: i64,
-    /// Maximum modification revision
+    /// Skip keys last modified after this revision; 0 means no limit
     #[arg(long, default_value_t = 0)]
     pub(super) max_mod_rev: i64,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct DelArguments {
-    /// Key, then optionally range end
+    /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
     pub(super) words: Vec<OsString>,
-    /// Delete keys with matching prefix
+    /// Delete all keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
-    /// Delete keys that are greater than or equal to the given key using byte compare
+    /// Delete all keys from KEY onward, in byte order
     #[arg(long)]
     pub(super) from_key: bool,
-    /// Delete a range of keys; says that a second argument is meant as its end
+    /// Confirm that a range is meant; requires RANGE_END
     #[arg(long)]
     pub(super) range: bool,
-    /// Return deleted key-value pairs
+    /// Also print the deleted key-value pairs
     #[arg(long)]
     pub(super) prev_kv: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct TxnArguments {
-    /// Input transaction in interactive mode
+    /// Prompt for each section of the transaction
     #[arg(long, short = 'i')]
     pub(super) interactive: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArguments {
-    /// Key, then optionally range end
+    /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
     pub(super) words: Vec<OsString>,
-    /// Watch on a prefix
+    /// Watch all keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
-    /// Revision to start watching
+    /// Start at this revision; 0 means the next change
     #[arg(long, default_value_t = 0)]
     pub(super) rev: i64,
-    /// Get the previous key-value pair before the event happens
+    /// Also print each key's previous key-value pair
     #[arg(long)]
     pub(super) prev_kv: bool,
-    /// Get periodic watch progress notification from server
+    /// Print the current revision periodically while there are no events
     #[arg(long)]
     pub(super) progress_notify: bool,
-    /// A command to run for each event
+    /// A command to run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE set
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) exec: Vec<OsString>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LeaseCommand {
-    /// Creates leases
+    /// Create a lease and print its ID
     Grant {
         /// Time to live, in seconds
         #[arg(num_args = 0..)]
         words: Vec<String>,
     },
-    /// Revokes leases
+    /// End a lease and delete its keys
     Revoke {
         /// Lease ID, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
     },
-    /// Get lease information
+    /// Print a lease's granted and remaining time to live
     Timetolive {
         /// Lease ID, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
-        /// Get keys attached to this lease
+        /// Also list the keys attached to the lease
         #[arg(long)]
         keys: bool,
     },
-    /// Keeps leases alive (renew)
+    /// Renew a lease repeatedly, until this command is stopped
     KeepAlive {
         /// Lease ID, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
-        /// Resets the keep-alive time to its original value and exits immediately
+        /// Renew once and exit
         #[arg(long)]
         once: bool,
     },
-    /// List all active leases
+    /// Print the IDs of all leases
     List,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct CompactionArguments {
-    /// The revision
+    /// The oldest revision to keep
     #[arg(num_args = 0..)]
     pub(super) words: Vec<String>,
-    /// Wait for compaction to physically remove all old revisions
+    /// Wait until the old revisions have been removed from the store
     #[arg(long)]
     pub(super) physical: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct EndpointArguments {
-    /// Use all endpoints from the cluster member list
+    /// Query every member of the cluster instead of only --endpoints
     #[arg(long, global = true)]
     pub(super) cluster: bool,
     #[command(subcommand)]
@@ -253,48 +261,48 @@ pub(super) struct EndpointArguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
 pub(super) enum EndpointCommand {
-    /// Prints out the status of the endpoints
+    /// Print each endpoint's version, store size and Raft state
     Status,
-    /// Checks the healthiness of the endpoints
+    /// Check that each endpoint can serve a linearizable read
     Health,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
-    /// Lists all members in the cluster
+    /// Print each member's ID, name and URLs
     List {
-        /// Linearizable(l) or Serializable(s)
+        /// Read consistency: l (linearizable) or s (serializable, which may be stale)
         #[arg(long, default_value = "l")]
         consistency: String,
     },
-    /// Adds a member into the cluster
+    /// Add a member and print the environment variables to start it with
     Add {
-        /// Its name
+        /// The new member's name
         #[arg(num_args = 0..)]
         words: Vec<String>,
-        /// Comma separated peer URLs for the new member
+        /// The new member's peer URLs, separated by commas
         #[arg(long, default_value = "")]
         peer_urls: String,
-        /// Indicates if the new member is raft learner
+        /// Add it as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
     },
-    /// Removes a member from the cluster
+    /// Remove a member permanently
     Remove {
         /// Member ID, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
     },
-    /// Updates a member in the cluster
+    /// Change a member's peer URLs
     Update {
         /// Member ID, in hexadecimal
         #[arg(num_args = 0..)]
         words: Vec<String>,
-        /// Comma separated peer URLs for the updated member
+        /// The member's new peer URLs, separated by commas
         #[arg(long, default_value = "")]
         peer_urls: String,
     },
-    /// Promotes a non-voting member in the cluster
+    /// Turn a learner into a voting member
     Promote {
         /// Member ID, in hexadecimal
         #[arg(num_args = 0..)]
@@ -302,7 +310,7 @@ pub(super) enum MemberCommand {
     },
 }
 
-/// One line of a transaction's branch: the same words as on the command line.
+/// One request in a transaction's text. It has the same syntax as the command line.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
 pub(super) struct TxnLine {
@@ -317,7 +325,7 @@ pub(super) enum TxnOp {
     Del(DelArguments),
 }
 
-/// A duration as Go writes it, such as `1m30s`, `500ms` or `0`.
+/// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `0`.
 fn go_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("invalid duration {text:?}");
     let mut rest = text;

@@ -1,4 +1,6 @@
-//! What the commands do: arguments to requests, requests to the server, answers to the printer.
+//! Dispatches `corestone ctl` commands and implements the key-value ones.
+//!
+//! Each command validates its arguments, sends a request and prints the response.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -19,7 +21,7 @@ use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, lease, member, status, watch,
 };
 
-/// Runs a command to its end; what it shows goes to `out`.
+/// Runs a command to completion and writes its output to `out`.
 pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Failure> {
     let format = Format::parse(&arguments.write_out)?;
     check_format(format, &arguments.command)?;
@@ -57,8 +59,8 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
     Ok(())
 }
 
-/// A format that a command does not have is refused before anything is done: etcdctl says so when
-/// the change has happened.
+/// Refuses an output format that the command lacks, before any request is sent. (etcdctl reports
+/// this only after making the change.)
 fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_shown = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
@@ -88,7 +90,7 @@ fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
     Ok(options)
 }
 
-/// A client that waits for the server as long as the command may take.
+/// Creates a client that connects on its first request, within the command timeout.
 pub(super) fn connect(options: Options) -> Result<Client, Failure> {
     Client::lazy(options).map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))
 }
@@ -146,7 +148,7 @@ async fn run_compaction<W: Write>(
     Ok(printer.show_line(&format!("compacted revision {revision}"))?)
 }
 
-/// A put with its bytes.
+/// A put request that owns its key and value.
 #[derive(Debug)]
 pub(super) struct OwnedPut {
     key: Vec<u8>,
@@ -158,7 +160,7 @@ pub(super) struct OwnedPut {
 }
 
 impl OwnedPut {
-    /// A value that is not among the words is read from `input`, if there is one.
+    /// Builds the request. If the arguments have no value, reads it from `input`.
     pub(super) fn from_arguments(
         put: PutArguments,
         input: Option<&mut dyn Read>,
@@ -206,7 +208,7 @@ impl OwnedPut {
     }
 }
 
-/// A range with its bytes.
+/// A range request that owns its keys.
 #[derive(Debug)]
 pub(super) struct OwnedRange {
     key: Vec<u8>,
@@ -264,7 +266,7 @@ impl OwnedRange {
     }
 }
 
-/// A deletion with its bytes.
+/// A delete request that owns its keys.
 #[derive(Debug)]
 pub(super) struct OwnedDelete {
     key: Vec<u8>,
@@ -287,7 +289,8 @@ impl OwnedDelete {
     }
 }
 
-/// Key and range end from one or two words and the flags that stand for the second.
+/// Returns the key and range end that the positional arguments, `--prefix` and `--from-key`
+/// describe. `needs` is the error text for a wrong number of arguments.
 pub(super) fn key_range(
     words: Vec<OsString>,
     prefix: bool,
@@ -308,7 +311,7 @@ pub(super) fn key_range(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ),
         Some(range_end) => Ok((key, range_end)),
-        // An empty key is none; from the first possible key it is every key.
+        // The empty key is invalid, so use the range that means all keys.
         None if (prefix || from_key) && key.is_empty() => Ok((vec![0], vec![0])),
         None if prefix => {
             let end = prefix_end(&key);
@@ -319,12 +322,13 @@ pub(super) fn key_range(
     }
 }
 
-/// A lease's id as it is printed: hexadecimal.
+/// Parses a lease ID in hexadecimal, the form in which it is printed.
 pub(super) fn parse_lease_id(text: &str) -> Result<i64, String> {
     i64::from_str_radix(text, 16).map_err(|_not_hex| format!("parsing {text:?}: invalid syntax"))
 }
 
-/// A keep-alive faster than this would only measure itself.
+/// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
+/// connections.
 const KEEP_ALIVE_MIN: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]

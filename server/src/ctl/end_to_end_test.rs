@@ -1,4 +1,5 @@
-//! Commands from their words to what they print, against a server made of the real session.
+//! Runs `corestone ctl` commands against the client crate's fake server and checks their output and
+//! exit codes.
 
 use clap::Parser;
 use corestone_client::ClusterMember;
@@ -95,12 +96,12 @@ async fn member_commands_change_the_membership() {
     prints(&server, &["move-leader", "101"], moved).await;
     let removed = "Member              101 removed from cluster               2c\n";
     prints(&server, &["member", "remove", "101"], removed).await;
-    // The one member that is left told where it speaks the binary protocol.
+    // The remaining member advertises a binary URL, so `--cluster` can reach it.
     let status = run(&server, &["endpoint", "status", "--cluster"]).await.unwrap();
     assert!(status.starts_with(&format!("{endpoint}, 5, 9.9.9")), "{status}");
     let health = run(&server, &["endpoint", "--cluster", "health", "-w", "table"]).await.unwrap();
     assert!(health.contains(&endpoint) && health.contains("true"), "{health}");
-    // A member that has started and tells no such URL is not passed over in silence.
+    // A started member without a binary URL is an error; it is not silently skipped.
     server.change(|world| {
         world.members.push(ClusterMember {
             id: 6,
@@ -132,7 +133,7 @@ async fn member_commands_refuse_what_etcdctl_refuses() {
     let why = "strconv.ParseUint: parsing \"+1\": invalid syntax";
     fails(&server, &["move-leader", "+1"], bad, why).await;
     fails(&server, &["move-leader"], bad, "move-leader command needs 1 argument").await;
-    // It says that 5 leads, and is 7.
+    // The only endpoint is member 7, and it reports member 5 as the leader.
     let why = format!("no leader endpoint given at [{}]", server.address);
     fails(&server, &["move-leader", "7"], bad, &why).await;
     let why = "etcdserver: member not found";
@@ -189,7 +190,7 @@ async fn a_watch_prints_events_and_runs_a_command_for_each() {
          [ \"$ETCD_WATCH_VALUE\" = '\"1\"' ]",
         path.display()
     );
-    // The second event's command fails, and that ends the watch.
+    // The command fails for the second event, which ends the watch.
     let words = ["watch", "w", "--rev=2", "--", "sh", "-c", &script];
     let failure = run(&server, &words).await.unwrap_err();
     assert_eq!(failure.code, EXIT_ERROR);

@@ -1,4 +1,5 @@
-//! The fields format: one `"Name" : value` a line, every field.
+//! The `fields` output format of `corestone ctl`: one `"Name" : value` line per field, zero values
+//! included.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ pub(super) fn show(
         Printable::Watch(message) => {
             fields.header(&ResponseHeader { revision: message.revision, ..*header })?;
         }
-        // Each endpoint has a header of its own, or none.
+        // A status has one header per endpoint, and a health check has none.
         Printable::Statuses(_) | Printable::Healths(_) => {}
         Printable::Members(_) | Printable::Upgraded(_) => fields.header_of_cluster(header)?,
         _ => fields.header(header)?,
@@ -98,7 +99,7 @@ impl Fields<'_> {
         self.field("RaftTerm", header.raft_term)
     }
 
-    /// The header of an answer about the cluster, which is of no revision.
+    /// Prints the header of a membership or upgrade response, which has no revision.
     fn header_of_cluster(&mut self, header: &ResponseHeader) -> io::Result<()> {
         self.id("ClusterID", header.cluster_id)?;
         self.id("MemberID", header.member_id)?;
@@ -134,7 +135,7 @@ impl Fields<'_> {
         self.lease_id(&format!("{prefix}Lease"), kv.lease)
     }
 
-    /// The answers in a transaction have headers of their own, with the revision alone.
+    /// Prints a transaction. Each nested response gets its own header, with only a revision.
     fn txn(&mut self, txn: &TxnResponse) -> io::Result<()> {
         self.field("Succeeded", txn.succeeded)?;
         for op in &txn.responses {

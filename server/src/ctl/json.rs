@@ -1,5 +1,7 @@
-//! The JSON format: field names and their order are those of etcd's Go structures, byte strings
-//! are base64, zeros are left out where Go leaves them out.
+//! The `json` output format of `corestone ctl`.
+//!
+//! It matches etcdctl's: fields have the names and order of etcd's Go structs, byte strings are
+//! base64, and zero values are omitted wherever Go omits them.
 
 use std::io;
 
@@ -47,7 +49,7 @@ pub(super) fn show(
         }
         Printable::Statuses(statuses) => {
             let endpoints: Vec<Endpoint<'_>> = statuses.iter().map(Endpoint::of).collect();
-            // etcdctl shows an empty list so.
+            // etcdctl prints an empty list as `null`.
             line(out, &(!endpoints.is_empty()).then_some(endpoints))
         }
         Printable::Healths(healths) => {
@@ -102,7 +104,7 @@ impl Header {
         Header { cluster_id, member_id, revision, raft_term }
     }
 
-    /// The header of an answer within a transaction: the revision alone.
+    /// Returns the header of a response nested in a transaction, which has only a revision.
     fn inner(revision: i64) -> Header {
         Header { cluster_id: 0, member_id: 0, revision, raft_term: 0 }
     }
@@ -318,7 +320,7 @@ struct LeaseId {
     id: i64,
 }
 
-/// An id, in the style asked for.
+/// An ID that is printed as a number, or as a hexadecimal string with `--hex`.
 #[derive(Clone, Copy)]
 enum Id {
     Decimal(u64),
@@ -433,7 +435,7 @@ struct Upgraded<'a> {
     corestone: Versions<'a>,
 }
 
-/// The same object as in `/version`.
+/// The `corestone` object, as the `/version` endpoint also returns it.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Versions<'a> {
@@ -480,7 +482,7 @@ struct Status<'a> {
     downgrade_info: DowngradeInfo,
 }
 
-/// There is no downgrade to tell of; etcdctl shows the empty structure.
+/// Always empty, because corestone has no downgrades. etcdctl prints the empty object too.
 #[derive(Serialize)]
 struct DowngradeInfo {}
 

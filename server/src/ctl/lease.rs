@@ -1,4 +1,4 @@
-//! The lease commands.
+//! The `corestone ctl lease` commands: grant, revoke, timetolive, keep-alive and list.
 
 use std::io::Write;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) async fn run<W: Write>(
     Ok(())
 }
 
-/// Renews until the lease is gone, at a third of its time to live.
+/// Renews a lease every third of its TTL, until it no longer exists.
 async fn keep_alive<W: Write>(
     id: i64,
     once: bool,

@@ -1,4 +1,4 @@
-//! The member commands, and the one that moves leadership.
+//! The `corestone ctl member` and `corestone ctl move-leader` commands.
 
 use std::io::Write;
 
@@ -57,7 +57,7 @@ pub(super) async fn run<W: Write>(
     Ok(())
 }
 
-/// Adds a member, and tells people what it is to be started with.
+/// Adds a member. The simple format also prints the settings to start it with.
 async fn add<W: Write>(
     words: &[String],
     peer_urls: &str,
@@ -80,7 +80,7 @@ async fn add<W: Write>(
     Ok(())
 }
 
-/// What the new member is started with, as variables of its environment.
+/// Returns the lines that give the new member's settings as environment variables.
 fn environment(name: &str, peer_urls: &str, added: &MemberAdded) -> [String; 5] {
     let mut cluster = Vec::new();
     for member in &added.members {
@@ -97,7 +97,7 @@ fn environment(name: &str, peer_urls: &str, added: &MemberAdded) -> [String; 5] 
     ]
 }
 
-/// Hands leadership over: asked of the endpoint that leads.
+/// Finds the leader among the endpoints and requests a leadership transfer from it.
 pub(super) async fn move_leader<W: Write>(
     words: &[String],
     options: Options,
@@ -133,7 +133,7 @@ fn member_id(words: &[String]) -> Result<u64, Failure> {
     })
 }
 
-/// The error's text is Go's.
+/// Parses a member ID in hexadecimal. The error text is that of Go's `strconv.ParseUint`.
 fn parse_id(word: &str) -> Result<u64, String> {
     let is_hex = word.bytes().all(|digit| digit.is_ascii_hexdigit());
     let parsed = if is_hex { u64::from_str_radix(word, 16).ok() } else { None };

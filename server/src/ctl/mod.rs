@@ -1,8 +1,9 @@
-//! `corestone ctl`: the command line client, in etcdctl's words.
+//! `corestone ctl`, a command-line client.
 //!
-//! Commands, flags, output and exit codes are etcdctl's, so that scripts go on; the connection is
-//! the binary protocol's, so the endpoint is that of the binary port.
-//! Source: fact sheet of etcd's command line, section 5; outputs compared with etcdctl 3.7.1.
+//! Its commands, flags, output and exit codes follow etcdctl 3.7.1, so that existing scripts keep
+//! working. It connects with the binary protocol, so its endpoints are the members' binary ports.
+//!
+//! Source: etcd's `pkg/cobrautl/error.go` for the exit codes.
 
 mod arguments;
 mod commands;
@@ -29,26 +30,26 @@ use clap::error::ErrorKind;
 use corestone_client::Error;
 pub(crate) use simple::human_size;
 
-/// What ends a command: etcdctl's exit code and the text behind `Error: `.
+/// A failed command: etcdctl's exit code, and the message to print after `Error: `.
 #[derive(Debug, PartialEq, Eq)]
 struct Failure {
     code: u8,
     message: String,
 }
 
-/// Something went wrong, the server's refusals too.
+/// A general failure, including an error from the server.
 const EXIT_ERROR: u8 = 1;
-/// The server does not know what it should.
+/// etcdctl's code for a bad connection; also used when a lease to renew does not exist.
 const EXIT_BAD_CONNECTION: u8 = 2;
-/// The text on standard input makes no sense.
+/// The transaction on standard input cannot be parsed.
 const EXIT_INVALID_INPUT: u8 = 3;
-/// A value that names no feature.
+/// A flag has an unsupported value.
 const EXIT_BAD_FEATURE: u8 = 4;
-/// A watch was ended from the other side.
+/// The server cancelled a watch.
 const EXIT_INTERRUPTED: u8 = 5;
-/// Standard output is gone.
+/// Reading standard input or writing standard output failed.
 const EXIT_IO: u8 = 6;
-/// Too few or too many arguments, or such that do not go together.
+/// Arguments are missing, surplus or incompatible.
 const EXIT_BAD_ARGUMENTS: u8 = 128;
 
 impl Failure {
@@ -69,7 +70,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a parsed command to completion.
 pub fn run(arguments: CtlArguments) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -81,14 +82,14 @@ pub fn run(arguments: CtlArguments) -> ExitCode {
     }
 }
 
-/// Parses the words after `corestone ctl` and runs them, with etcdctl's exit codes for words that
-/// make no command.
+/// Parses the arguments after `corestone ctl` and runs the command. Usage errors get etcdctl's exit
+/// codes.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = OsString::from("corestone ctl");
     match CtlArguments::try_parse_from(std::iter::once(name).chain(words)) {
         Ok(arguments) => run(arguments),
         Err(error) => {
-            // When nobody reads the explanation, the exit code still tells.
+            // If the message cannot be written, the exit code still reports the failure.
             let _ = error.print();
             ExitCode::from(exit_code_of(error.kind()))
         }
@@ -108,14 +109,14 @@ fn exit_code_of(kind: ErrorKind) -> u8 {
 }
 
 fn report_failure(failure: &Failure) -> ExitCode {
-    // When nobody reads the explanation, the exit code still tells.
+    // If the message cannot be written, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "Error: {}", crate::config::secrets::redact(&failure.message));
     ExitCode::from(failure.code)
 }
 
 #[cfg(test)]
 mod end_to_end_test;
-// The client's own tests use more of it.
+// Shared with the client crate's tests, which use more of it.
 #[cfg(test)]
 #[allow(dead_code)]
 #[path = "../../../client/tests/fake/mod.rs"]

@@ -1,4 +1,4 @@
-//! Answers on standard output, in the format asked for.
+//! Prints responses in the output format that `--write-out` selects.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Format {
     }
 }
 
-/// An endpoint and what it said of itself.
+/// The status that one endpoint reported.
 #[derive(Debug)]
 pub(super) struct EndpointStatus {
     pub(super) endpoint: String,
@@ -54,12 +54,12 @@ pub(super) struct EndpointStatus {
     pub(super) versions: Versions,
 }
 
-/// Whether an endpoint answers.
+/// The result of one endpoint's health check.
 #[derive(Debug)]
 pub(super) struct EndpointHealth {
     pub(super) endpoint: String,
     pub(super) took: Duration,
-    /// Why it does not; empty if it does.
+    /// Why the check failed; empty if it succeeded.
     pub(super) error: String,
 }
 
@@ -69,7 +69,7 @@ impl EndpointHealth {
     }
 }
 
-/// What was done to a member.
+/// A completed change to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberChange {
     Removed,
@@ -77,7 +77,7 @@ pub(super) enum MemberChange {
     Promoted,
 }
 
-/// What can be shown.
+/// A response that can be printed.
 pub(super) enum Printable<'a> {
     Put(&'a PutResponse),
     Get(&'a RangeResponse),
@@ -97,7 +97,7 @@ pub(super) enum Printable<'a> {
     MemberChange { id: u64, change: MemberChange, members: &'a [ClusterMember] },
 }
 
-/// How bytes are shown.
+/// Options for printing keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Style {
     pub(super) hex: bool,
@@ -123,7 +123,7 @@ impl<W: Write> Printer<W> {
         self.style.values_only = true;
     }
 
-    /// Shows an answer and makes it visible at once: a watch is read by other programs.
+    /// Prints a response and flushes it, so that a program reading a watch sees each event at once.
     pub(super) fn show(
         &mut self,
         header: &ResponseHeader,
@@ -140,7 +140,7 @@ impl<W: Write> Printer<W> {
         self.out.flush()
     }
 
-    /// Shows a line as it is, whatever the format.
+    /// Prints a line verbatim, whatever the output format.
     pub(super) fn show_line(&mut self, line: &str) -> io::Result<()> {
         writeln!(self.out, "{line}")?;
         self.out.flush()

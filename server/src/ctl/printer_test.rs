@@ -1,4 +1,4 @@
-//! The three formats against what etcdctl 3.7.1 printed for the same answers.
+//! Compares each output format with what etcdctl 3.7.1 printed for the same responses.
 
 use std::time::Duration;
 

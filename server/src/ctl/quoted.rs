@@ -1,8 +1,9 @@
-//! Quoted words as Go reads and writes them: etcdctl's text formats are made of these.
+//! Reads and writes quoted strings with Go's escape rules, which etcdctl's text formats use.
 
 use super::{EXIT_INVALID_INPUT, Failure};
 
-/// Splits a line into words: bare ones, "double quoted" with escapes, 'single quoted' as they are.
+/// Splits a line into words: bare, "double quoted" with escapes, or 'single quoted' without
+/// escapes.
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, Failure> {
     let mut rest = line.trim_start();
     let mut words = Vec::new();
@@ -33,7 +34,8 @@ fn invalid(line: &str) -> Failure {
     Failure::new(EXIT_INVALID_INPUT, format!("invalid quoting: {line}"))
 }
 
-/// Takes a word in double quotes or backquotes off the front; the word and what follows it.
+/// Parses a double-quoted or backquoted string at the start of `text`. Returns it and the remaining
+/// text.
 pub(super) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         let (word, after) = raw.split_once('`')?;
@@ -52,7 +54,7 @@ pub(super) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Takes what follows a backslash.
+/// Decodes the escape sequence after a backslash into `word`, and returns the remaining text.
 fn unescape<'a>(text: &'a str, word: &mut Vec<u8>) -> Option<&'a str> {
     let kind = text.chars().next()?;
     let rest = &text[kind.len_utf8()..];
@@ -94,7 +96,7 @@ fn push_char(character: char, word: &mut Vec<u8>) {
     word.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Writes bytes in double quotes, with escapes for what does not print.
+/// Double-quotes bytes, escaping control characters and invalid UTF-8.
 pub(super) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in bytes.utf8_chunks() {

@@ -1,4 +1,4 @@
-//! Who calls, and whom it trusts: etcdctl's flags for users and TLS.
+//! The authentication and TLS flags of `corestone ctl`, which have etcdctl's names.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -14,28 +14,29 @@ use crate::tls::{KeyFiles, client_config};
 
 #[derive(Debug, Args)]
 pub(super) struct SecurityArguments {
-    /// username[:password] for authentication (prompt if password is not supplied)
+    /// Log in as NAME or NAME:PASSWORD; a missing password is read from the terminal
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     user: String,
-    /// Password for authentication (if this option is used, --user shouldn't include it)
+    /// The password to log in with; --user is then only a name
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     password: String,
-    /// Verify certificates of TLS-enabled secure servers using this CA bundle
+    /// PEM file of the CAs that may sign the server's certificate [default: the system's CAs]
     #[arg(long, global = true)]
     cacert: Option<PathBuf>,
-    /// Identify secure client using this TLS certificate file
+    /// PEM file of the client certificate to present
     #[arg(long, global = true)]
     cert: Option<PathBuf>,
-    /// Identify secure client using this TLS key file
+    /// PEM file of the private key for --cert
     #[arg(long, global = true)]
     key: Option<PathBuf>,
-    /// Skip server certificate verification (for testing purposes only)
+    /// Accept any server certificate; this is unsafe outside tests
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
 }
 
 impl SecurityArguments {
-    /// Puts what was said into the options, whose endpoints are known.
+    /// Adds the credentials and TLS configuration to `options`, whose endpoints must already be
+    /// set.
     pub(super) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
         options.credentials = self.credentials(prompt_for_password)?;
         let shown = match (&self.cert, &self.key) {
@@ -73,7 +74,7 @@ impl SecurityArguments {
     }
 }
 
-/// Where an endpoint says https and nothing was said of certificates, those count that the system trusts.
+/// Enables TLS with the system's CAs if an endpoint is https and no TLS flag was given.
 pub(super) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
     let is_sealed = options.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
     if is_sealed && options.tls.is_none() {
@@ -86,7 +87,7 @@ fn unusable(error: ConfigError) -> Failure {
     Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())
 }
 
-/// Reads a password from the terminal, which does not show it.
+/// Reads a password from the terminal with echo turned off.
 fn prompt_for_password() -> io::Result<String> {
     let terminal = File::options().read(true).write(true).open(Path::new("/dev/tty"))?;
     (&terminal).write_all(b"Password: ")?;

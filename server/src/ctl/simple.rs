@@ -1,4 +1,5 @@
-//! The simple format: for people, and for scripts that match etcdctl's words.
+//! The default output format of `corestone ctl`. Its text matches etcdctl's, because scripts parse
+//! it.
 
 use std::io::{self, Write};
 
@@ -66,7 +67,7 @@ pub(super) fn show(
                     out,
                     "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
                 ),
-                // Those go to standard error.
+                // Unhealthy endpoints are reported on standard error.
                 false => Ok(()),
             }
         }),
@@ -140,7 +141,7 @@ fn show_time_to_live(out: &mut Vec<u8>, lease: &LeaseTimeToLive, keys: bool) -> 
     writeln!(out)
 }
 
-/// Bytes in units of a thousand, at most two digits that matter.
+/// Formats a size as etcdctl does: decimal units, with one decimal place below 10.
 pub(crate) fn human_size(size_bytes: i64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let mut value = size_bytes.max(0) as f64;

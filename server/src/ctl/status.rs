@@ -1,4 +1,5 @@
-//! Status and health of each endpoint, asked on a connection of its own.
+//! The `corestone ctl endpoint` commands, which query the status or health of each endpoint over a
+//! separate connection.
 
 use std::io::{self, Write};
 use std::time::Instant;
@@ -33,8 +34,8 @@ pub(super) async fn run<W: Write>(
     Err(Failure::new(EXIT_ERROR, message))
 }
 
-/// Where all members speak the binary protocol, as one of them tells it, and the names of those
-/// that have started and do not. The client URLs are no such place: they speak etcd's API.
+/// Fetches the member list. Returns all binary URLs, and the names of started members that have
+/// none. Client URLs cannot be used instead, because they serve only the etcd API.
 async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<String>), Failure> {
     let members = connect(options.clone())?.member_list().await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
@@ -50,7 +51,7 @@ async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<Str
     Ok((urls, silent))
 }
 
-/// Each endpoint with its answer.
+/// Requests the status of each endpoint.
 pub(super) async fn fetch_statuses(
     options: &Options,
 ) -> Result<Vec<(String, Result<Response<MemberStatus>, Error>)>, Failure> {
@@ -61,7 +62,7 @@ pub(super) async fn fetch_statuses(
     Ok(answers)
 }
 
-/// The same, for one endpoint.
+/// Returns a copy of `options` that connects only to `endpoint`.
 pub(super) fn with_endpoint(options: &Options, endpoint: &str) -> Options {
     Options { endpoints: vec![endpoint.to_owned()], ..options.clone() }
 }
@@ -78,7 +79,7 @@ pub(super) async fn run_status<W: Write>(
             Err(error) => {
                 failed += 1;
                 let line = format!("Failed to get the status of endpoint {endpoint} ({error})");
-                // When nobody reads the explanation, the exit code still tells.
+                // If the message cannot be written, the exit code still reports the failure.
                 let _ = writeln!(io::stderr(), "{line}");
             }
         }
@@ -94,14 +95,14 @@ async fn status_of(endpoint: &str, client: &Client) -> Result<EndpointStatus, Er
     let Response { header, body: status } = client.status().await?;
     let versions = match client.versions().await {
         Ok(response) => response.body,
-        // Only the first release lacks the call.
+        // Only release 0.1.0 lacks this call.
         Err(Error::Status { code: UNIMPLEMENTED, .. }) => Versions::new("0.1.0", 1, 1),
         Err(error) => return Err(error),
     };
     Ok(EndpointStatus { endpoint: endpoint.to_owned(), header, status, versions })
 }
 
-/// Healthy is who answers a linearizable read; what it finds does not matter.
+/// Checks each endpoint with a linearizable read. The key does not have to exist.
 async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Result<(), Failure> {
     let mut healths = Vec::new();
     for endpoint in &options.endpoints {
@@ -114,7 +115,7 @@ async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Res
         };
         if !error.is_empty() && printer.format() == Format::Simple {
             let line = format!("{endpoint} is unhealthy: failed to commit proposal: {error}");
-            // As above.
+            // If the message cannot be written, the exit code still reports the failure.
             let _ = writeln!(io::stderr(), "{line}");
         }
         healths.push(EndpointHealth { endpoint: endpoint.clone(), took, error });
@@ -126,7 +127,7 @@ async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Res
     }
 }
 
-/// The gRPC code: who may not read the key has been answered all the same.
+/// The gRPC status code for a denied request. An endpoint that returns it is healthy.
 const PERMISSION_DENIED: u32 = 7;
-/// The gRPC code of a call that the server does not know.
+/// The gRPC status code for a call that the server does not implement.
 const UNIMPLEMENTED: u32 = 12;

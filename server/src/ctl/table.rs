@@ -1,6 +1,6 @@
-//! The table format, and the rows that the simple format shows without its lines.
+//! The `table` output format of `corestone ctl`, which matches etcdctl 3.7.1.
 //!
-//! Source: outputs of etcdctl 3.7.1.
+//! The simple format prints the same rows, separated by commas.
 
 use std::io::{self, Write};
 
@@ -31,7 +31,7 @@ pub(super) fn show(out: &mut Vec<u8>, shown: &Printable<'_>) -> io::Result<()> {
     }
 }
 
-/// A member, column by column.
+/// Returns a member's value for each column.
 pub(super) fn member_row(member: &ClusterMember) -> [String; 6] {
     let status = if member.name.is_empty() { "unstarted" } else { "started" };
     [
@@ -44,7 +44,7 @@ pub(super) fn member_row(member: &ClusterMember) -> [String; 6] {
     ]
 }
 
-/// A status, column by column.
+/// Returns an endpoint status's value for each column.
 pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
     let EndpointStatus { endpoint, header, status, versions } = one;
     let (size, in_use) = (status.db_size_bytes, status.db_size_in_use_bytes);
@@ -68,7 +68,7 @@ pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
         status.raft_index.to_string(),
         status.raft_applied_index.to_string(),
         status.errors.join(", "),
-        // There is no downgrade to tell of.
+        // The two downgrade columns; corestone has no downgrades.
         String::new(),
         false.to_string(),
         versions.release.clone(),
@@ -77,7 +77,7 @@ pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
     ]
 }
 
-/// Names in the middle of their columns, cells at the right.
+/// Draws a table with centred headings and right-aligned cells.
 fn draw(out: &mut Vec<u8>, columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     let size = |text: &str| text.chars().count();
     let widths: Vec<usize> = (0..columns.len())

@@ -1,5 +1,7 @@
-//! The text of a transaction: compares, a blank line, requests for success, a blank line, requests
-//! for failure, a blank line.
+//! Parses the text form of a transaction that `corestone ctl txn` reads.
+//!
+//! The text has three sections, each ended by an empty line: comparisons, requests to run on
+//! success, and requests to run on failure.
 //!
 //! ```text
 //! mod("key1") > "0"
@@ -9,8 +11,9 @@
 //! get key1
 //! ```
 //!
-//! A compare is `target("key") op "value"`: targets c/create, m/mod, ver/version, val/value and
-//! lease (its value in hexadecimal, as everywhere else), ops =, !=, <, >.
+//! A comparison is `target("key") op "value"`. The targets are `c`/`create`, `m`/`mod`,
+//! `ver`/`version`, `val`/`value` and `lease` (in hexadecimal). The operators are `=`, `!=`, `<`
+//! and `>`.
 
 use std::ffi::OsString;
 use std::io::{BufRead, Write};
@@ -24,7 +27,7 @@ use super::commands::{OwnedDelete, OwnedPut, OwnedRange};
 use super::quoted::{unquote, words};
 use super::{EXIT_INVALID_INPUT, Failure};
 
-/// A transaction as it was read.
+/// A parsed transaction.
 #[derive(Debug, Default)]
 pub(super) struct TxnText {
     compares: Vec<OwnedCompare>,
@@ -56,7 +59,8 @@ enum OwnedOp {
 }
 
 impl TxnText {
-    /// Reads a transaction; prompts go to `prompts` if there is somebody to read them.
+    /// Reads a transaction from `input`. If `prompts` is given, writes a prompt to it before each
+    /// section.
     pub(super) fn read(
         input: &mut impl BufRead,
         mut prompts: Option<&mut dyn Write>,
@@ -81,7 +85,7 @@ impl TxnText {
         Ok(text)
     }
 
-    /// What is sent.
+    /// Returns the request to send.
     pub(super) fn request(&self) -> TxnRequest<'_> {
         TxnRequest {
             compare: self.compares.iter().map(OwnedCompare::request).collect(),
@@ -116,7 +120,7 @@ impl OwnedOp {
     }
 }
 
-/// The lines up to the next blank one, which must be there.
+/// Reads lines up to the next empty line. The end of the input before that is an error.
 fn section(input: &mut impl BufRead) -> Result<Vec<String>, Failure> {
     let mut lines = Vec::new();
     loop {
@@ -178,7 +182,7 @@ fn op(line: &str) -> Result<OwnedOp, Failure> {
         Failure::new(EXIT_INVALID_INPUT, format!("invalid txn request: {line}"))
     })?;
     Ok(match parsed.op {
-        // A value that is missing here is not looked for on standard input, which holds this text.
+        // Standard input holds the transaction, so a missing value cannot be read from it.
         TxnOp::Put(put) => OwnedOp::Put(OwnedPut::from_arguments(put, None)?),
         TxnOp::Get(get) => OwnedOp::Get(OwnedRange::from_arguments(get)?),
         TxnOp::Del(del) => OwnedOp::Del(OwnedDelete::from_arguments(del)?),

@@ -1,4 +1,5 @@
-//! The watch command: shows events until it is stopped, or runs a command for each.
+//! The `corestone ctl watch` command: prints events until it is stopped, and can run a program for
+//! each.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -41,14 +42,14 @@ pub(super) async fn run<W: Write>(
     Ok(())
 }
 
-/// A watch that the server ended says so in two lines, as etcdctl does.
+/// Converts a watch error. Like etcdctl, first prints the reason if the server cancelled the watch.
 fn failure_of(error: Error) -> Failure {
     let reason = match &error {
         Error::Compacted { .. } => "etcdserver: mvcc: required revision has been compacted",
         Error::WatchCanceled { reason } => reason,
         _ => return Failure::from(error),
     };
-    // When nobody reads the explanation, the exit code still tells.
+    // If the message cannot be written, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
     Failure::new(EXIT_INTERRUPTED, "watch is canceled by the server")
 }
@@ -70,7 +71,8 @@ fn run_for_each(exec: &[OsString], message: &WatchMessage) -> Result<(), Failure
     Ok(())
 }
 
-/// The command with the event in its environment, quoted as etcdctl quotes it.
+/// Builds the command for one event. The event is passed in environment variables, quoted as
+/// etcdctl does.
 fn command(program: &OsStr, arguments: &[OsString], revision: i64, event: &Event<'_>) -> Command {
     let event_type = match event.event_type {
         EventType::Put => "\"PUT\"",

@@ -1,9 +1,13 @@
-//! `inspect log`: the replicated log as lines of JSON, for checkers.
+//! `corestone inspect log`: prints the replicated log as JSON lines, for checking tools.
 //!
-//! One line an entry, ascending, without a hole but for damage, the newest version of each index: `index`, `term`, and `request`
-//! where a client's request made it. Last, `{"commit":N}`: the highest index that the files prove to
-//! be committed, by the hard state or by a checkpoint. A torn tail is cut off without a word. What
-//! is damaged is told beside the lines, so that they stay lines of JSON.
+//! There is one line per entry, in index order, with `index`, `term` and, for a client's request,
+//! `request`. If an index was overwritten, only its newest entry appears. The last line is
+//! `{"commit":N}`, the highest index that the hard state or a checkpoint proves to be committed. A
+//! torn tail is left out silently.
+//!
+//! Invariants:
+//! - The indexes have no gaps unless the WAL is corrupt.
+//! - Standard output holds only JSON; corruption is reported on standard error.
 
 use std::io::Write;
 
@@ -21,7 +25,7 @@ pub(super) fn inspect(
     out: &mut impl Write,
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    // Before the WAL: of a running member, the log then reaches at least as far as the pages.
+    // Read the checkpoint before the WAL, so that a running member's log reaches at least as far.
     let newest = PageReader::open(place.page_file())?.and_then(|reader| reader.newest());
     let applied_index = newest.map_or(0, |meta| meta.applied_index);
     let mut verdict = Verdict::Intact;
@@ -61,8 +65,8 @@ pub(super) fn inspect(
     Ok(verdict)
 }
 
-/// Where the lines begin: what lies at and before the checkpoint is shown as far as it hangs together
-/// with what lies behind it; before that, segments were released.
+/// Returns the position of the first entry to print. Entries up to the checkpoint are included only
+/// as far back as they are contiguous; earlier segments may have been released.
 fn first_shown(group: &RecoveredGroup) -> usize {
     let checkpoint = group.state.checkpoint.index;
     let mut first = group.entries.partition_point(|entry| entry.index <= checkpoint);
@@ -74,7 +78,8 @@ fn first_shown(group: &RecoveredGroup) -> usize {
     first
 }
 
-/// A line for an entry. One whose command is not understood has a line all the same.
+/// Writes the line for an entry. If its command cannot be decoded, writes the line without it and
+/// returns an error.
 fn write_entry(
     line: &mut Vec<u8>,
     entry: &RecoveredEntry,
@@ -97,5 +102,5 @@ fn write_entry(
     outcome
 }
 
-/// What the WAL calls an entry that holds a command.
+/// The WAL's entry kind for commands.
 const KIND_COMMAND: u8 = 1;

@@ -1,4 +1,4 @@
-//! `inspect meta`: what the two meta pages say.
+//! `corestone inspect meta`: prints the checkpoints that the page file's two meta pages record.
 
 use std::io::{self, Write};
 
@@ -67,5 +67,6 @@ fn show(number: usize, meta: &Meta, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// In the order of their roots; all from the last on are of that name.
+/// The printed name of each tree, in the order of the roots. Range tombstones all use the last
+/// name.
 pub(super) const TREE_NAMES: [&str; TREES + 1] = ["keys", "history", "system", "buried"];

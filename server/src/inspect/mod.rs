@@ -1,12 +1,15 @@
-//! `corestone inspect`: what a member's files hold, and what of it is damaged.
+//! `corestone inspect`: prints the contents of a member's files and reports corruption in them.
 //!
-//! Invariants: files are opened for reading alone and no lock is taken, so that a running, stopped
-//! or killed member may be looked at; nothing is written but the report. What a running member
-//! changes underneath is read again a bounded number of times ([`READ_ATTEMPTS_MAX`]); damage that
-//! stays where it is counts.
-//! Exit status: 0 everything is whole, 1 something is damaged, 2 the question makes no sense or the
-//! files cannot be read at all.
-//! Source: docs/format/{wal,page,command}.md.
+//! The exit code is 0 if everything is intact, 1 if something is corrupt, and 2 if the arguments
+//! are invalid or the files cannot be read at all.
+//!
+//! Invariants:
+//! - Files are opened read-only and no lock is taken, so the member may be running, stopped or
+//!   killed.
+//! - Data that fails verification is read again, up to [`READ_ATTEMPTS_MAX`] times, because a
+//!   running member may be writing it.
+//!
+//! Source: docs/format/wal.md, docs/format/page.md and docs/format/command.md.
 
 mod log;
 mod meta;
@@ -30,7 +33,7 @@ pub(crate) use segments::is_truncated;
 
 use crate::data_directory::DEFAULT_KEYSPACE;
 
-/// Looks at the data of a member without touching it.
+/// Print and verify a member's files without changing them. The member may be running.
 #[derive(Debug, Parser)]
 #[command(name = "corestone inspect", subcommand_required = true, arg_required_else_help = true)]
 struct InspectArguments {
@@ -40,13 +43,13 @@ struct InspectArguments {
 
 #[derive(Debug, Subcommand)]
 enum InspectCommand {
-    /// Both meta pages: which checkpoints the page file holds
+    /// Print the checkpoints that the page file's two meta pages record
     Meta(Target),
-    /// The write-ahead log: segments, groups, holes, torn tail
+    /// Print the write-ahead log's segments, Raft groups and corrupt ranges
     Wal(Target),
-    /// Every page of the newest checkpoint: counts, and broken pages by number
+    /// Verify every page of the newest checkpoint, and list the corrupt ones
     Pages(Target),
-    /// The replicated log as lines of JSON, then the commit index
+    /// Print the replicated log as JSON lines, followed by the commit index
     Log(Target),
 }
 
@@ -54,10 +57,10 @@ enum InspectCommand {
 struct Target {
     /// The member's data directory
     data_dir: PathBuf,
-    /// Where the WAL lies, if the member was started with --wal-dir
+    /// The WAL directory, if the member was started with --wal-dir
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// Which keyspace
+    /// The keyspace to inspect
     #[arg(long, default_value = DEFAULT_KEYSPACE)]
     keyspace: String,
 }
@@ -68,7 +71,7 @@ impl Target {
     }
 }
 
-/// What a look at the files came to.
+/// The outcome of an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Intact,
@@ -81,12 +84,12 @@ impl Verdict {
     }
 }
 
-/// Why there is no answer.
+/// Why an inspection could not be completed.
 #[derive(Debug)]
 pub(crate) enum InspectError {
-    /// The path is no data directory of ours.
+    /// The path is not a corestone data directory.
     NoMember(PathBuf),
-    /// The member has none of this name.
+    /// The member has no keyspace of this name.
     NoKeyspace(String),
     /// A file cannot be opened or listed.
     Unreadable(PathBuf, io::Error),
@@ -115,13 +118,13 @@ impl From<io::Error> for InspectError {
     }
 }
 
-/// Parses the words after `corestone inspect` and answers.
+/// Parses the arguments after `corestone inspect` and runs the command.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = OsString::from("corestone inspect");
     let arguments = match InspectArguments::try_parse_from(std::iter::once(name).chain(words)) {
         Ok(arguments) => arguments,
         Err(error) => {
-            // When nobody reads the explanation, the exit code still tells.
+            // If the message cannot be written, the exit code still reports the failure.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { EXIT_FAILED } else { 0 });
         }
@@ -132,14 +135,15 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(Verdict::Intact) => ExitCode::SUCCESS,
         Ok(Verdict::Corrupt) => ExitCode::from(EXIT_CORRUPT),
         Err(error) => {
-            // As above.
+            // If the message cannot be written, the exit code still reports the failure.
             let _ = writeln!(io::stderr(), "Error: {error}");
             ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
-/// The report goes to `out`; `log` keeps that to lines of JSON and tells of damage in `notes`.
+/// Writes the report to `out`. The `log` command writes only JSON there, and reports corruption to
+/// `notes`.
 fn run(
     question: &InspectCommand,
     out: &mut impl Write,
@@ -156,5 +160,5 @@ fn run(
 const EXIT_CORRUPT: u8 = 1;
 const EXIT_FAILED: u8 = 2;
 
-/// How often something is read that does not verify, before it counts as damaged.
+/// How many times data that fails verification is read before it counts as corrupt.
 const READ_ATTEMPTS_MAX: usize = 5;

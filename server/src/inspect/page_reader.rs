@@ -1,8 +1,11 @@
-//! The page file, for reading: meta pages, pages with the checksum that their parent names, and the
-//! engine's view of it.
+//! Read-only access to a page file, which a running member may be writing.
 //!
-//! Invariant: what is handed out is a copy that verified, so a running member that writes the file
-//! changes no page that was handed out.
+//! [`PageReader`] reads meta pages and checksummed pages. [`CopiedPages`] lets the engine read a
+//! checkpoint through it.
+//!
+//! Invariants:
+//! - Every page that is returned is a private copy with a verified checksum, so later writes to the
+//!   file cannot change it.
 
 use std::cell::{Cell, OnceCell};
 use std::fs::File;
@@ -15,12 +18,12 @@ use engine::page::meta::{Meta, check_meta};
 
 use super::{InspectError, READ_ATTEMPTS_MAX};
 
-/// What is in a slot of the meta pages.
+/// The state of one of the two meta pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Slot {
     NeverWritten,
     Valid(Box<Meta>),
-    /// Torn, altered, or of another format.
+    /// The page is torn, altered or in an unknown format.
     Corrupt,
     Unreadable,
 }
@@ -29,15 +32,15 @@ pub(crate) enum Slot {
 #[derive(Debug)]
 pub(crate) struct PageReader {
     file: File,
-    /// Holds pages of a snapshot from the leader that may not be in `file` yet.
+    /// The staging file of a snapshot from the leader, whose pages may not be in `file` yet.
     staging: Option<File>,
 }
 
 impl PageReader {
-    /// Opens it; `None` where there is none yet.
+    /// Opens the page file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// If it is there and cannot be opened.
+    /// Fails if the file exists but cannot be opened.
     pub(crate) fn open(path: &Path) -> Result<Option<PageReader>, InspectError> {
         match File::open(path) {
             Ok(file) => Ok(Some(PageReader { file, staging: None })),
@@ -46,12 +49,13 @@ impl PageReader {
         }
     }
 
-    /// Also looks for pages in the side file of an unfinished installation.
+    /// Makes reads also look in the staging file of an unfinished snapshot installation.
     pub(crate) fn add_staging_file(&mut self, side: File) {
         self.staging = Some(side);
     }
 
-    /// Both meta pages. One that a running member writes at the moment is read again.
+    /// Reads both meta pages. A corrupt one is read again, because a running member may be writing
+    /// it.
     pub(crate) fn slots(&self) -> [Slot; 2] {
         [0, 1].map(|number| {
             let mut slot = self.slot(number);
@@ -68,7 +72,7 @@ impl PageReader {
     fn slot(&self, number: u64) -> Slot {
         let mut bytes = vec![0; PAGE_SIZE_BYTES];
         match self.file.read_exact_at(&mut bytes, number * PAGE_SIZE_BYTES as u64) {
-            // A file that ends before the slot was never written there.
+            // The file ends before this slot.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Slot::NeverWritten,
             Err(_) => Slot::Unreadable,
             Ok(()) if bytes.iter().all(|byte| *byte == 0) => Slot::NeverWritten,
@@ -79,7 +83,7 @@ impl PageReader {
         }
     }
 
-    /// The newest checkpoint.
+    /// Returns the newest valid checkpoint.
     pub(super) fn newest(&self) -> Option<Meta> {
         let valid = self.slots().into_iter().filter_map(|slot| match slot {
             Slot::Valid(meta) => Some(*meta),
@@ -88,10 +92,10 @@ impl PageReader {
         valid.max_by_key(|meta| meta.interval)
     }
 
-    /// `count` pages from `first`, if they are what their parent says.
+    /// Reads `count` pages starting at `first`.
     ///
     /// # Errors
-    /// What was found instead.
+    /// Fails if the pages cannot be read or do not have the `expected` checksum.
     pub(super) fn pages(
         &self,
         first: PageNumber,
@@ -112,11 +116,11 @@ impl PageReader {
     }
 }
 
-/// The pages of one checkpoint, each copied when it is first asked for.
+/// The pages of one checkpoint, each copied into memory on first use.
 #[derive(Debug)]
 pub(crate) struct CopiedPages<'a> {
     reader: &'a PageReader,
-    /// By first page.
+    /// Indexed by the number of the first page.
     copies: Vec<OnceCell<(Checksum, Box<[u8]>)>>,
     copied_bytes: Cell<usize>,
 }
@@ -128,7 +132,7 @@ impl<'a> CopiedPages<'a> {
         CopiedPages { reader, copies, copied_bytes: Cell::new(0) }
     }
 
-    /// Drops the copies if they have grown large. They are read again when they are needed.
+    /// Drops all copies if they exceed [`TRIM_SIZE_BYTES`]. They are read again on demand.
     pub(crate) fn trim(&mut self) {
         if TRIM_SIZE_BYTES < self.copied_bytes.get() {
             self.copies.iter_mut().for_each(|copy| drop(copy.take()));
@@ -151,7 +155,7 @@ impl PageMap for CopiedPages<'_> {
         if slot.get().is_none() {
             let bytes = self.reader.pages(first, count, expected)?;
             self.copied_bytes.set(self.copied_bytes.get() + bytes.len());
-            // It was found empty above.
+            // Cannot fail: the slot is empty.
             let _ = slot.set((expected, bytes));
         }
         let (found, bytes) = slot.get().expect("set above");
@@ -175,5 +179,5 @@ impl PageMap for CopiedPages<'_> {
     }
 }
 
-/// Copies that [`CopiedPages::trim`] leaves alone.
+/// The amount of copied data above which [`CopiedPages::trim`] drops it.
 const TRIM_SIZE_BYTES: usize = 128 << 20;

@@ -1,9 +1,10 @@
-//! A walk over every page that a checkpoint reaches, one at a time: it goes on where a page is
-//! broken, so that all of them are named.
+//! Visits every page that a checkpoint references, and continues past corrupt pages so that all of
+//! them are reported.
 //!
-//! What it does not see is left to the engine's own check of a whole store ([`super::pages`]): the
-//! order of keys, the owners of runs, and runs that a record of the system tree owns.
-//! Source: docs/format/{page,versions}.md.
+//! The walk does not check key order, the ownership of overflow runs, or the runs of records in the
+//! system tree. [`super::pages`] runs the engine's own verification for those.
+//!
+//! Source: docs/format/page.md and docs/format/versions.md.
 
 use std::fmt;
 
@@ -20,13 +21,13 @@ use super::page_reader::PageReader;
 /// What is wrong with a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It is not what its parent says.
+    /// The page cannot be read, or its checksum differs from the one in its parent.
     Corrupt(Corruption),
-    /// It is, but it is another page than its place needs.
+    /// The checksum matches, but the header has the wrong page number, kind or level.
     Misplaced(PageNumber),
-    /// It says other sums than its parent.
+    /// The page's totals differ from those that its parent records.
     WrongSum(PageNumber),
-    /// It has the right checksum, but no tree's page has such bytes.
+    /// The checksum matches, but the contents are not a valid tree page.
     Malformed(PageNumber),
 }
 
@@ -41,7 +42,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Pages and entries of one tree.
+/// The page and entry counts of one tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TreeCount {
     pub(super) branches: u64,
@@ -50,18 +51,18 @@ pub(super) struct TreeCount {
     pub(super) entries: u64,
 }
 
-/// What was found.
+/// The counts and faults that a walk found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct WalkResult {
-    /// Keys, history, system, and all buried trees together.
+    /// Counts for the keys, history and system trees, then for all range tombstones together.
     pub(super) trees: [TreeCount; TREES + 1],
     pub(super) freelist_pages: u64,
-    /// The first [`FAULTS_KEPT_MAX`].
+    /// The first [`FAULTS_KEPT_MAX`] faults.
     pub(super) faults: Vec<Fault>,
     pub(super) faults_count: u64,
 }
 
-/// Walks over all of a checkpoint.
+/// Visits every page of a checkpoint.
 pub(super) fn walk(reader: &PageReader, meta: &Meta) -> WalkResult {
     let mut walk = Walk { reader, found: WalkResult::default(), tree: 0 };
     for (slot, tree) in meta.roots().enumerate() {
@@ -100,8 +101,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A page of a tree and what is below it; `level` falls to 0 at the leaves, so that is how deep
-    /// it goes.
+    /// Visits a tree page and its descendants. `level` is 0 at the leaves, which bounds the
+    /// recursion.
     fn subtree(&mut self, page: PageNumber, checksum: Checksum, level: u8, sum: Summary) {
         let Some(bytes) = self.page(page, checksum) else { return };
         let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
@@ -159,7 +160,7 @@ impl Walk<'_> {
         }
     }
 
-    /// A page of the freelist: what follows its header.
+    /// Reads a freelist page and returns the bytes after its header.
     fn content(&mut self, place: PageRef, kind: PageKind) -> Option<Box<[u8]>> {
         if place.is_none() {
             return None;
@@ -184,8 +185,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The chain of pages that list what was freed. A page names the next one's content, so the
-    /// chain ends.
+    /// Follows the chain of pages that list freed pages. Each holds the checksum of the next, so
+    /// the chain cannot loop.
     fn pending(&mut self, first: PageRef) {
         let mut next = first;
         while let Some(content) = self.content(next, PageKind::Pending) {
@@ -211,8 +212,8 @@ const KEYS: usize = 0;
 const HISTORY: usize = 1;
 const RANGE_TOMBSTONES: usize = TREES;
 
-/// A page's number and its checksum.
+/// The size of a page reference: a page number and a checksum.
 const REFERENCE_SIZE_BYTES: usize = 16;
 
-/// Broken pages that are named; more are counted.
+/// The most faults that are listed; further ones are only counted.
 const FAULTS_KEPT_MAX: usize = 1_000;

@@ -1,9 +1,11 @@
-//! `inspect pages`: every page of the newest checkpoint.
+//! `corestone inspect pages`: verifies every page of the newest checkpoint.
 //!
-//! First a walk that names every broken page; then, if there is none, the engine's own check of the
-//! whole store, which keeps a copy of it in memory and is left out where that is too much.
-//! Invariant: while a member runs, the pages of a checkpoint may be written again once two newer
-//! ones are durable. So what is broken counts only if the checkpoint still is the newest.
+//! A walk over the pages first lists all corrupt ones. If there are none, the engine verifies the
+//! whole store. That step copies the store into memory, so it is skipped for large stores.
+//!
+//! Invariants:
+//! - Corruption is reported only if the checkpoint is still the newest after the walk, because a
+//!   running member may reuse a checkpoint's pages once two newer ones are durable.
 
 use std::io::{self, Write};
 
@@ -17,15 +19,15 @@ use super::page_walk::{Fault, WalkResult, walk};
 use super::paths::KeyspacePaths;
 use super::{InspectError, READ_ATTEMPTS_MAX, Verdict};
 
-/// What came of the engine's check.
+/// The result of the engine's verification.
 enum Check {
     Intact(Summary),
     Corrupt(OpenError),
-    /// The store has more bytes in use than [`COPY_SIZE_BYTES_MAX`].
+    /// Verification was skipped, because the store uses more than [`COPY_SIZE_BYTES_MAX`].
     TooLarge(Summary),
 }
 
-/// What the store says of itself.
+/// The store's revisions and totals.
 struct Summary {
     revision: i64,
     compact_revision: i64,
@@ -151,5 +153,5 @@ fn show_summary(summary: &Summary, out: &mut impl Write) -> io::Result<()> {
     )
 }
 
-/// The largest store that is copied to memory to be checked whole.
+/// The largest store that is copied into memory for verification.
 const COPY_SIZE_BYTES_MAX: u64 = 4 << 30;

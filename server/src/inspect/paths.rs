@@ -1,4 +1,4 @@
-//! The files of one keyspace of a member, found without a lock and without making any.
+//! Locates the files of one keyspace in a data directory, without locking or creating anything.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use shard::keyspace::{Keyspace, is_valid_name};
 use super::InspectError;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, page_file_name, wal_name};
 
-/// Where the files are.
+/// The paths of one keyspace's page file and WAL.
 #[derive(Debug)]
 pub(crate) struct KeyspacePaths {
     group: GroupId,
@@ -18,10 +18,10 @@ pub(crate) struct KeyspacePaths {
 }
 
 impl KeyspacePaths {
-    /// Looks for a keyspace in a data directory.
+    /// Locates a keyspace in a data directory.
     ///
     /// # Errors
-    /// If the directory is no member's, or has no such keyspace.
+    /// Fails if the directory is not a member's data directory, or has no such keyspace.
     pub(crate) fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
@@ -30,7 +30,7 @@ impl KeyspacePaths {
         if !data_dir.join(IDENTITY_NAME).is_file() {
             return Err(InspectError::NoMember(data_dir.to_path_buf()));
         }
-        // The group of a keyspace follows from its name, whatever cluster it belongs to.
+        // A keyspace's group ID depends only on its name, so any cluster ID will do.
         let group = match keyspace {
             DEFAULT_KEYSPACE => Keyspace::default_of(0).group,
             name if is_valid_name(name) => Keyspace::named(name, 0).group,
@@ -45,17 +45,18 @@ impl KeyspacePaths {
         Ok(KeyspacePaths { group: GroupId(group), page_file, wal_name, wal })
     }
 
-    /// Its Raft group.
+    /// Returns the keyspace's Raft group.
     pub(crate) fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Its page file.
+    /// Returns the path of the page file.
     pub(crate) fn page_file(&self) -> &Path {
         &self.page_file
     }
 
-    /// The directory of its WAL, and what that is called. A start that was cut short may have made none.
+    /// Returns the name and path of the WAL directory. It may not exist if the first start was
+    /// interrupted.
     pub(crate) fn wal(&self) -> Option<(&str, &Path)> {
         self.wal.is_dir().then_some((self.wal_name.as_str(), self.wal.as_path()))
     }

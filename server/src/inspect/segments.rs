@@ -1,7 +1,8 @@
-//! The segments of one WAL, read while their member may be writing them.
+//! Runs WAL recovery read-only, on segments that a running member may be writing.
 //!
-//! Invariant: a gap that recovery finds counts only if it is found at the same place again: what a
-//! running member wrote between two reads looks like one, and moves.
+//! A write between two reads looks like a gap, but that gap moves when the WAL is read again. So
+//! recovery is repeated until it finds no corruption or the same corruption twice in a row, at most
+//! [`READ_ATTEMPTS_MAX`] times.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use engine::wal::writer::SegmentFile;
 use super::READ_ATTEMPTS_MAX;
 use crate::segment_files::SegmentFiles;
 
-/// The files of one WAL, for reading.
+/// Read-only access to the segment files of one WAL.
 #[derive(Debug)]
 pub(super) struct Segments {
     files: SegmentFiles,
@@ -26,15 +27,15 @@ impl Segments {
         Segments { files: SegmentFiles::new(path) }
     }
 
-    /// Whether there is none.
+    /// Whether the WAL has no segments.
     pub(super) fn is_empty(&self) -> bool {
         self.files.segments().is_empty()
     }
 
-    /// What the WAL holds; what is damaged in it is damaged twice.
+    /// Recovers the WAL's contents, and repeats that to confirm any corruption.
     ///
     /// # Errors
-    /// As [`recover_history`]: none of it can be understood.
+    /// Fails if [`recover_history`] can make no sense of the WAL.
     pub(super) fn recover(&self) -> Result<Recovered, RecoverError> {
         let mut before = None;
         let mut attempts = 0;
@@ -51,7 +52,7 @@ impl Segments {
     }
 }
 
-/// What is wrong with a group's part of a WAL.
+/// The corruption in one Raft group's records.
 #[derive(Debug, PartialEq, Eq)]
 struct GroupCorruption {
     group: GroupId,
@@ -59,7 +60,7 @@ struct GroupCorruption {
     is_corrupt: bool,
 }
 
-/// What is wrong with a WAL, to be compared with another look at it.
+/// The corruption that one recovery found, in a form that can be compared with the next.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct WalCorruption {
     error: Option<RecoverError>,
@@ -92,7 +93,7 @@ impl WalCorruption {
     }
 }
 
-/// Whether something that was synced is not there any more.
+/// Whether any synced data is missing from the WAL.
 pub(super) fn is_corrupt(recovered: &Recovered) -> bool {
     let is_group_damaged =
         recovered.groups.values().any(|group| group.state.is_corrupt || !group.missing.is_empty());
@@ -101,9 +102,8 @@ pub(super) fn is_corrupt(recovered: &Recovered) -> bool {
         || recovered.segments.iter().any(is_truncated)
 }
 
-/// The gaps that lie where the log is still needed: behind the last segment that was released. The
-/// first ones to be released wait as files to be used again, and the chain between them and the
-/// rest is broken on purpose.
+/// Returns the gaps in the newest run of consecutively numbered segments. Older files are released
+/// segments that wait for reuse, so a gap after them is expected.
 pub(super) fn corrupt_gaps(recovered: &Recovered) -> impl Iterator<Item = &Gap> {
     let end = recovered.end.segment();
     let mut needed = end;
@@ -116,7 +116,7 @@ pub(super) fn corrupt_gaps(recovered: &Recovered) -> impl Iterator<Item = &Gap> 
     recovered.gaps.iter().filter(move |gap| needed <= gap.from.segment())
 }
 
-/// Whether a file has another size than those that segments are made of: no crash does that.
+/// Whether a file's size is not a valid segment size. A crash cannot cause that.
 pub(crate) fn is_truncated(file: &SegmentFile) -> bool {
     ![SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES].contains(&file.size_bytes)
 }

@@ -1,4 +1,5 @@
-//! `inspect wal`: what recovery would find in a WAL.
+//! `corestone inspect wal`: prints the segments, Raft groups and corruption that recovery finds in
+//! a WAL.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,5 @@
-//! The log of the member that is salvaged: which entries are readable, and applying them.
+//! Reads the stopped member's WAL for `snapshot salvage`, applies the readable entries and reports
+//! the rest as lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -19,11 +20,11 @@ use super::{Failure, WorkingStore};
 use crate::inspect::{KeyspacePaths, is_truncated};
 use crate::segment_files::SegmentFiles;
 
-/// What the WAL holds of one keyspace.
+/// One keyspace's log, as recovered from the WAL.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     group: RecoveredGroup,
-    /// Why there may have been entries after the last one that the WAL names.
+    /// Why the log may have had entries after the last one that the WAL records, if it may.
     truncation_risk: Option<String>,
     has_read_errors: bool,
     has_torn_tail: bool,
@@ -66,7 +67,7 @@ impl Log {
         }
     }
 
-    /// A snapshot from the leader whose installation was not finished.
+    /// Returns the snapshot from the leader whose installation was not finished, if any.
     pub(super) fn install(&self) -> Option<Install> {
         self.group.state.install
     }
@@ -75,7 +76,7 @@ impl Log {
         self.truncation_risk.as_deref()
     }
 
-    /// The last index that is reached without a gap from a store that has applied `index`.
+    /// Returns the last index of the gap-free run of entries that follows `index`.
     pub(super) fn end_after(&self, index: u64) -> u64 {
         self.entries_after(index).last().map_or(index, |entry| entry.index)
     }
@@ -86,10 +87,11 @@ impl Log {
         entries.map_while(|(entry, expected)| (entry.index == expected).then_some(entry))
     }
 
-    /// Applies entries up to the first that is missing or depends on `losses`, and reports the rest.
+    /// Applies entries up to the first that is missing or depends on `losses`, and reports the
+    /// rest.
     ///
-    /// Entries beyond the commit index are applied too: the index is written later than the entries,
-    /// so they may have been acknowledged.
+    /// Entries beyond the stored commit index are applied too. That index is written later than the
+    /// entries, so they may have been acknowledged.
     pub(super) fn apply(
         &self,
         store: &mut impl WorkingStore,
@@ -97,7 +99,7 @@ impl Log {
         report: &mut Report,
     ) -> Result<(), Failure> {
         let engine = store.engine();
-        // No member has this id, so no responses are built.
+        // No member has this ID, so the engine builds no responses.
         engine.respond_only_to(0, u64::MAX);
         let mut obstacle = None;
         for entry in self.entries_after(engine.applied_index()) {
@@ -125,7 +127,8 @@ impl Log {
         Ok(())
     }
 
-    /// Reports the entries after `applied`. `obstacle` is why the first, if readable, was not applied.
+    /// Reports the entries after `applied` as lost. If the first one is readable, `obstacle` says
+    /// why it was not applied.
     fn report_rest(&self, applied: u64, obstacle: Option<String>, report: &mut Report) {
         let last = self.group.state.last.index.max(applied);
         let mut next = applied + 1;
@@ -163,14 +166,14 @@ impl Log {
     }
 }
 
-/// Segments with a record of their read errors, which recovery cannot tell from unwritten blocks.
+/// A segment source that records read errors, because recovery treats them like unwritten blocks.
 struct ErrorTrackingSource<S> {
     files: S,
     unreadable: RefCell<BTreeSet<WalPosition>>,
 }
 
 impl<S: SegmentSource> ErrorTrackingSource<S> {
-    /// Why the log may have continued beyond the end that recovery found.
+    /// Returns why the log may continue beyond the end that recovery found, if it may.
     fn truncation_risk(&self, recovered: &Recovered) -> Option<String> {
         let end = recovered.end;
         let may_hold_frame =
@@ -186,7 +189,7 @@ impl<S: SegmentSource> ErrorTrackingSource<S> {
 }
 
 impl<S: SegmentSource> SegmentSource for ErrorTrackingSource<S> {
-    /// The whole blocks of each file: recovery refuses any other size.
+    /// Rounds each file's size down to whole blocks, because recovery refuses any other size.
     fn segments(&self) -> Vec<SegmentFile> {
         let mut files = self.files.segments();
         for file in &mut files {
@@ -198,7 +201,7 @@ impl<S: SegmentSource> SegmentSource for ErrorTrackingSource<S> {
 
     fn read(&self, segment: SegmentId, offset: u64, bytes: &mut [u8]) -> Result<(), ReadFailed> {
         let read = self.files.read(segment, offset, bytes);
-        // Recovery repeats a longer read block by block.
+        // Recovery retries a longer read block by block, so record only single blocks.
         if read.is_err() && bytes.len() == BLOCK_SIZE_BYTES {
             self.unreadable.borrow_mut().insert(WalPosition::new(segment, offset));
         }

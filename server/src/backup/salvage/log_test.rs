@@ -1,3 +1,5 @@
+//! Tests how `snapshot salvage` reports read errors and truncation in the WAL.
+
 use std::ops::Range;
 
 use engine::wal::position::{LogId, RunNumber};
@@ -9,7 +11,7 @@ use super::*;
 const GROUP: GroupId = GroupId(1);
 const BLOCK: u64 = BLOCK_SIZE_BYTES as u64;
 
-/// One segment whose blocks in `unreadable` return a read error.
+/// A single WAL segment. Reads that touch the bytes in `unreadable` fail.
 #[derive(Clone)]
 struct Disk {
     bytes: Vec<u8>,
@@ -30,7 +32,7 @@ impl SegmentSource for Disk {
     }
 }
 
-/// A WAL of five entries, each in a frame of three blocks, and where those frames begin.
+/// Builds a WAL of five entries, each in a three-block frame. Also returns the frames' offsets.
 fn disk() -> (Disk, Vec<u64>) {
     let mut writer = Writer::new(Start::fresh(LogId(7), RunNumber(1)));
     let segment = writer.wants_segment().unwrap();
@@ -53,7 +55,7 @@ fn disk() -> (Disk, Vec<u64>) {
     (Disk { bytes, unreadable: 0..0 }, frames)
 }
 
-/// The `lost:` lines of a salvage that applies all it can.
+/// Returns the `lost:` lines of a salvage that applies every entry it can reach.
 fn losses(disk: Disk) -> Vec<String> {
     let log = Log::recover(disk, GROUP);
     let mut report = Report::default();

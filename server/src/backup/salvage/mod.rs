@@ -1,11 +1,14 @@
-//! `corestone snapshot salvage`: a backup from the files of a stopped member.
+//! `corestone snapshot salvage`: writes a backup from the files of a stopped, possibly corrupt
+//! member.
 //!
 //! The member's state is its newest checkpoint plus the log after it. If that needs a corrupt page,
-//! the same state is computed from the older checkpoint, or from the whole log, where the WAL still
-//! reaches back that far. Failing that, the store is rebuilt from the readable pages.
+//! the same state is computed from the older checkpoint or from the whole log, provided that the
+//! WAL reaches back far enough. As a last resort, the store is rebuilt from the readable pages.
 //!
-//! Invariants: the member's files are opened read-only; the log is applied without a gap, so every
-//! value in the backup is one that the member held; whatever is missing is reported as a loss.
+//! Invariants:
+//! - The member's files are opened read-only.
+//! - The log is applied without gaps, so every value in the backup is one that the member held.
+//! - Everything that is missing from the backup is reported as a loss.
 
 mod log;
 mod output;
@@ -32,16 +35,16 @@ use crate::data_directory::DEFAULT_KEYSPACE;
 use crate::driver::pages::page_file::PageFileMap;
 use crate::inspect::{CopiedPages, PageReader};
 
-/// The backup was written, but data is missing from it.
+/// Exit code: the backup was written, but data is missing from it.
 const EXIT_LOSSES: u8 = 1;
-/// No backup was written.
+/// Exit code: no backup was written.
 pub(super) const EXIT_NO_BACKUP: u8 = 2;
 
 #[derive(Debug, Args)]
 pub(super) struct SalvageArguments {
-    /// The data directory of a stopped member; it is not changed
+    /// The data directory of a stopped member; it is not modified
     data_dir: PathBuf,
-    /// The backup to write; it must not exist yet
+    /// The backup file to write; it must not exist yet
     file: PathBuf,
     /// The WAL directory, if the member was started with --wal-dir
     #[arg(long)]
@@ -51,12 +54,12 @@ pub(super) struct SalvageArguments {
     keyspace: String,
 }
 
-/// Why one way to the member's state failed.
+/// Why an attempt to reconstruct the member's state failed.
 #[derive(Debug)]
 enum Failure {
-    /// It needs a corrupt page; another way may not.
+    /// The attempt needs a corrupt page. Another starting point may work.
     Corrupt(Corruption),
-    /// No way can work.
+    /// No attempt can succeed.
     Fatal(SnapshotError),
 }
 
@@ -83,17 +86,17 @@ impl From<OpenError> for Failure {
     }
 }
 
-/// A store that the log is applied to and the backup is read from.
+/// A store that the log is applied to and the backup is exported from.
 trait WorkingStore {
     type Map: PageMap;
 
     fn engine(&mut self) -> &mut Engine<Self::Map>;
 
-    /// Frees memory; called between any two steps of work.
+    /// Releases memory if too much is in use. Called between steps of work.
     fn release_memory(&mut self) -> Result<(), SnapshotError>;
 }
 
-/// A checkpoint of the member. What the log changes stays in memory.
+/// One of the member's checkpoints. Pages that the log modifies stay in memory.
 impl<'a> WorkingStore for Engine<CopiedPages<'a>> {
     type Map = CopiedPages<'a>;
 
@@ -121,7 +124,7 @@ impl WorkingStore for NewStore {
 
 /// Runs the command and prints its report.
 pub(super) fn run(arguments: &SalvageArguments) -> ExitCode {
-    // If nothing reads the output, the exit status still says what happened.
+    // If the output cannot be written, the exit code still reports the outcome.
     match salvage(arguments) {
         Ok(report) => {
             let _ = write!(io::stdout(), "{report}");
@@ -166,13 +169,13 @@ fn salvage(arguments: &SalvageArguments) -> Result<Report, SnapshotError> {
     }
     let (reader, meta) = newest.expect("without a checkpoint the whole log was replayed");
     salvage.rebuild(reader, meta, report).map_err(|failure| match failure {
-        // The member's corrupt pages are losses; this one belongs to the scratch file.
+        // The member's corrupt pages became losses, so this page is in the scratch file.
         Failure::Corrupt(cause) => cause.into(),
         Failure::Fatal(error) => error,
     })
 }
 
-/// What all ways to the member's state share.
+/// The inputs that all attempts share.
 struct Salvage<'a> {
     log: &'a Log,
     output: &'a Output,
@@ -195,7 +198,8 @@ impl Salvage<'_> {
         }
     }
 
-    /// Copies what is readable of a checkpoint into a new store, applies the log, and saves the result.
+    /// Copies the readable parts of a checkpoint into a new store, applies the log, and saves the
+    /// result.
     fn rebuild(&self, reader: &PageReader, meta: &Meta, report: Report) -> Result<Report, Failure> {
         let pages = CopiedPages::new(reader, meta);
         let mut store = self.output.scratch_store()?;
@@ -208,7 +212,8 @@ impl Salvage<'_> {
         self.finish(store, &losses, Some(revision), report)
     }
 
-    /// `eventless_revision` is a revision whose events `store` does not have.
+    /// Applies the log to `store` and writes the backup. `eventless_revision` is a revision whose
+    /// events the store lacks.
     fn finish(
         &self,
         mut store: impl WorkingStore,
@@ -219,7 +224,7 @@ impl Salvage<'_> {
         self.log.apply(&mut store, losses, &mut report)?;
         let engine = store.engine();
         if eventless_revision == Some(engine.revision()) {
-            // A watch may start at the backup's revision, and would miss its deletions.
+            // Raise the revision: a watch that started at this one would miss its deletions.
             engine.load_revision(engine.revision() + 1);
             report.note_raised_revision(engine.revision());
         }

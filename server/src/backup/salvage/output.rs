@@ -1,6 +1,8 @@
-//! The files that a salvage writes: the backup, and a scratch store beside it.
+//! Creates the files that `snapshot salvage` writes: the backup, and a scratch store in the same
+//! directory.
 //!
-//! Invariant: the backup gets its name only when it is complete and durable.
+//! Invariants:
+//! - The backup gets its final name only when it is complete and durable.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -15,10 +17,10 @@ use super::{Failure, NewStore, SnapshotError, WorkingStore};
 use crate::data_directory::sync_directory;
 use crate::member::ETCD_VERSION;
 
-/// Work between two chances to free memory.
+/// The amount of export work between two chances to release memory.
 const STEP_WORK_UNITS: u32 = 4_096;
 
-/// Where the backup goes.
+/// The destination of the backup.
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
@@ -26,7 +28,8 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Refuses a file that exists or lies in one of the member's `directories`.
+    /// Checks the destination. Refuses a file that exists or is inside one of the member's
+    /// `directories`.
     pub(super) fn new<'a>(
         path: &Path,
         directories: impl Iterator<Item = &'a Path>,
@@ -50,7 +53,7 @@ impl Output {
         &self.path
     }
 
-    /// An empty store whose file has no name, so that it is gone when the process ends.
+    /// Creates an empty store in an unlinked file, which disappears when the process ends.
     pub(super) fn scratch_store(&self) -> Result<NewStore, SnapshotError> {
         let (path, _) = self.create_temporary("pages")?;
         let store = NewStore::create(&path);
@@ -58,7 +61,7 @@ impl Output {
         store
     }
 
-    /// Writes a backup of `store`. After a failure nothing is left behind.
+    /// Writes a backup of `store`. On failure, removes the partial file.
     pub(super) fn write(&self, store: &mut impl WorkingStore) -> Result<(), Failure> {
         let (temporary, mut file) = self.create_temporary("part")?;
         let written = self.export(store, &mut file).and_then(|()| {
@@ -69,7 +72,7 @@ impl Output {
             Ok(named.map_err(|error| self.failed(&error))?)
         });
         if written.is_err() {
-            // The first failure is the one to report.
+            // Report the original error, not a failure to clean up.
             let _ = std::fs::remove_file(&temporary);
         }
         written
@@ -89,7 +92,7 @@ impl Output {
         Ok(())
     }
 
-    /// A new file beside the backup that only its owner can read.
+    /// Creates a temporary file next to the backup, readable only by its owner.
     fn create_temporary(&self, suffix: &str) -> Result<(PathBuf, File), SnapshotError> {
         let name = self.path.file_name().unwrap_or_default();
         let mut path = self.directory.join(name).into_os_string();

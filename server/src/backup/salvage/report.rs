@@ -1,4 +1,4 @@
-//! What a salvage prints: `note:` lines, `lost:` lines, and a summary.
+//! The report that `snapshot salvage` prints: `note:` lines, `lost:` lines and a summary.
 
 use std::fmt;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::super::quoted::Quoted;
 /// The findings of a salvage.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Report {
-    /// Findings that cost no data by themselves.
+    /// Findings that do not by themselves mean lost data.
     notes: Vec<String>,
     losses: Vec<String>,
     summary: String,
@@ -26,7 +26,7 @@ impl Report {
 
     pub(super) fn note(&mut self, note: String) {
         self.notes.push(note);
-        // Both checkpoints of an idle member are at one entry and share their pages.
+        // An idle member's two checkpoints share their index and pages, and cause the same note.
         self.notes.dedup();
     }
 
@@ -53,7 +53,7 @@ impl Report {
         });
     }
 
-    /// Lists what a rebuilt store lacks, ahead of the log entries.
+    /// Adds what a rebuilt store lacks. These lines come before those for lost log entries.
     pub(super) fn add_losses(&mut self, losses: &Losses, is_auth_enabled: bool) {
         let keys = losses.keys.iter().map(|gap| {
             let cause = cause_of(&gap.cause);
@@ -82,13 +82,13 @@ impl Report {
         }
     }
 
-    /// Records what the backup at `path` holds.
+    /// Sets the summary line for the backup at `path`.
     pub(super) fn summarize<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
         path: &Path,
     ) -> Result<(), Corruption> {
-        // Members are not saved, so a corrupt page of theirs is no reason to fail.
+        // A backup has no member list, so ignore a corrupt page in it.
         if engine.members().is_ok_and(|members| 1 < members.len()) {
             self.note(
                 "this member is one of several: the others may have later entries, and its own \
@@ -125,7 +125,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// The line for lost records; none for those that a backup does not hold.
+/// Describes lost records. Returns `None` for kinds that a backup does not include anyway.
 fn describe(LostRecords { kind, gap }: &LostRecords) -> Option<String> {
     let what = match kind {
         RecordKind::Alarms => return None,
@@ -139,7 +139,7 @@ fn describe(LostRecords { kind, gap }: &LostRecords) -> Option<String> {
     Some(format!("{what}: {}", cause_of(&gap.cause)))
 }
 
-/// The bounds that a gap has, each with a leading space.
+/// Formats the known bounds of a gap, each with a leading space.
 fn bounds(gap: &Gap, show: fn(&[u8]) -> String) -> String {
     let start = (!gap.start.is_empty()).then(|| format!(" from {}", show(&gap.start)));
     let end = gap.end.as_ref().map(|end| format!(" before {}", show(end)));
@@ -150,7 +150,7 @@ fn quoted(bytes: &[u8]) -> String {
     Quoted(bytes).to_string()
 }
 
-/// The smallest lease id that begins with these bytes, as etcdctl prints ids.
+/// Formats the smallest lease ID that begins with `prefix`, as etcdctl prints IDs.
 fn lease_id(prefix: &[u8]) -> String {
     prefix.iter().chain(&[0; 8]).take(8).map(|byte| format!("{byte:02x}")).collect()
 }

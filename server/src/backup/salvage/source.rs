@@ -1,4 +1,4 @@
-//! The files of the member that is salvaged.
+//! Opens the stopped member's files for `snapshot salvage` and finds the checkpoints in them.
 
 use std::fs::File;
 use std::io;
@@ -21,11 +21,11 @@ use crate::wal_base;
 #[derive(Debug)]
 pub(super) struct Source {
     pub paths: KeyspacePaths,
-    /// Keeps the member from starting meanwhile.
+    /// Prevents the member from starting during the salvage.
     _lock: Option<File>,
 }
 
-/// The checkpoints of a page file.
+/// The valid checkpoints of a page file.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
     /// `None` if there is no page file.
@@ -34,13 +34,14 @@ pub(super) struct Checkpoints {
 }
 
 impl Source {
-    /// Refuses a running member, and the WAL directory of another one.
+    /// Opens the keyspace. Refuses a running member, and a WAL directory that belongs to another
+    /// member.
     pub(super) fn open(arguments: &SalvageArguments) -> Result<Source, SnapshotError> {
         let (data, wal) = (&arguments.data_dir, arguments.wal_dir.as_deref());
         let place = KeyspacePaths::open(data, wal, &arguments.keyspace)
             .map_err(|error| SnapshotError::Usage(error.to_string()))?;
         let lock = share_lock(data)?;
-        // A corrupt identity file does not keep the data from being read.
+        // A corrupt identity file must not prevent the salvage.
         if let (Some(wal), Ok(Some(identity))) = (wal, read_identity(&data.join(IDENTITY_NAME)))
             && std::fs::read(wal.join(wal_base::OWNER_NAME)).is_ok()
             && !wal_base::is_owned_by(wal, identity.birth_id)
@@ -52,8 +53,8 @@ impl Source {
         Ok(Source { paths: place, _lock: lock })
     }
 
-    /// Reads the meta pages. `install` names a snapshot from the leader that the member had not
-    /// finished copying into its page file.
+    /// Reads the meta pages. `install` identifies a snapshot from the leader that the member had
+    /// not finished copying into its page file; it counts as a further checkpoint.
     pub(super) fn checkpoints(
         &self,
         install: Option<Install>,
@@ -88,7 +89,8 @@ impl Checkpoints {
     }
 }
 
-/// Takes the data directory's lock without writing to it. A directory without one has no member running.
+/// Takes the data directory's lock in shared mode, without writing. If there is no lock file, no
+/// member is running.
 fn share_lock(data: &Path) -> Result<Option<File>, SnapshotError> {
     let path = data.join(LOCK_NAME);
     let failed = |error: io::Error| SnapshotError::File(path.clone(), error.to_string());
@@ -106,7 +108,8 @@ fn share_lock(data: &Path) -> Result<Option<File>, SnapshotError> {
     }
 }
 
-/// The side file of `page_file` and the checkpoint in it, if that is the one `install` names.
+/// Opens the staging file of `page_file` and reads its checkpoint, if it is the one that `install`
+/// identifies.
 fn open_staging_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
     let mut path = page_file.as_os_str().to_owned();
     path.push(".side");
@@ -156,7 +159,7 @@ mod tests {
         let write = |file: &File, first: u64, bytes: &[u8]| {
             file.write_all_at(bytes, first * PAGE_SIZE_BYTES as u64).unwrap();
         };
-        // The member had the value's pages already, and received the others.
+        // The member already had the value's pages, so the staging file has only the others.
         let mut runs = Vec::new();
         for page in &plan.writes {
             let is_received = page.bytes.len() == PAGE_SIZE_BYTES;
