@@ -140,10 +140,10 @@ impl Logger {
         self.enqueue(&Entry { caller, level, message, fields }, 1);
     }
 
-    fn enqueue(&self, entry: &Entry<'_>, worth: u64) {
+    fn enqueue(&self, entry: &Entry<'_>, lines_count: u64) {
         let text = redact(&entry.render(SystemTime::now(), self.is_json)).into_owned();
         if let Err(TrySendError::Full(_)) = self.lines.try_send(Line::Text(text)) {
-            self.dropped.fetch_add(worth, Ordering::Relaxed);
+            self.dropped.fetch_add(lines_count, Ordering::Relaxed);
         }
     }
 

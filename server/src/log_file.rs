@@ -46,12 +46,12 @@ impl LogFile {
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        let aside = self.rotated_path(now);
+        let rotated = self.rotated_path(now);
         // Do not overwrite a file that was rotated in the same millisecond.
-        if aside.exists() {
+        if rotated.exists() {
             return Ok(());
         }
-        match std::fs::rename(&self.path, aside) {
+        match std::fs::rename(&self.path, rotated) {
             // An earlier rotation renamed the file but failed to create a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
@@ -94,9 +94,9 @@ impl LogFile {
         // The names differ only in their timestamps, so this puts the newest first.
         backups.sort_by(|(one, _), (other, _)| other.cmp(one));
         let Rotation { backups_max, age_max, .. } = self.rotation;
-        for (place, (_, entry)) in backups.iter().enumerate() {
+        for (rank, (_, entry)) in backups.iter().enumerate() {
             let age = now.duration_since(entry.metadata()?.modified()?).unwrap_or_default();
-            let is_too_many = backups_max != 0 && backups_max <= place;
+            let is_too_many = backups_max != 0 && backups_max <= rank;
             if is_too_many || (!age_max.is_zero() && age_max < age) {
                 std::fs::remove_file(entry.path())?;
             }
@@ -161,8 +161,8 @@ mod tests {
     #[test]
     fn a_full_file_is_rotated_and_only_the_newest_backups_are_kept() {
         let directory = tempfile::tempdir().unwrap();
-        for stranger in ["member-notes.log", "other-2026-12-22T17-00-00.000.log"] {
-            std::fs::write(directory.path().join(stranger), "").unwrap();
+        for unrelated in ["member-notes.log", "other-2026-12-22T17-00-00.000.log"] {
+            std::fs::write(directory.path().join(unrelated), "").unwrap();
         }
         let path = directory.path().join("member.log");
         let rotation = Rotation { size_bytes_max: 10, backups_max: 2, age_max: Duration::ZERO };

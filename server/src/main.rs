@@ -25,7 +25,7 @@ fn main() -> ExitCode {
             (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
         })
         .collect();
-    let settings = config::read(&arguments, &environment).and_then(|asked| match asked {
+    let settings = config::read(&arguments, &environment).and_then(|invocation| match invocation {
         Invocation::Run(values) => Settings::check(values),
         Invocation::Version => {
             print_version();
@@ -70,13 +70,13 @@ fn run(settings: &Settings) -> i32 {
     };
     match member::run(settings, &logger) {
         Ended::Start(StartError::Config(error)) => fail(&error),
-        Ended::Start(error) => end_with(&logger, "the member cannot start", &error.to_string()),
+        Ended::Start(error) => log_failure(&logger, "the member cannot start", &error.to_string()),
         // As in etcd, removal from the cluster is not a failure.
         Ended::Removed => {
             logger.flush();
             0
         }
-        Ended::Fault(fault) => end_with(&logger, "the member ends", &fault.to_string()),
+        Ended::Fault(fault) => log_failure(&logger, "the member ends", &fault.to_string()),
         Ended::Signal(number) => {
             logger.flush();
             // The kernel ignores a signal's default action for PID 1, as in a container.
@@ -89,7 +89,7 @@ fn run(settings: &Settings) -> i32 {
     }
 }
 
-fn end_with(logger: &Logger, message: &str, error: &str) -> i32 {
+fn log_failure(logger: &Logger, message: &str, error: &str) -> i32 {
     logger.log(LogLevel::Error, message, &[("error", json!(error))]);
     logger.flush();
     1

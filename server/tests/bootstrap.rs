@@ -138,8 +138,8 @@ fn a_failed_join_logs_the_urls_it_tried() {
     let (code, log) =
         run_to_exit(base.path(), ports, &[&cluster, "--initial-cluster-state=existing"]);
     assert_eq!(code, 1);
-    let asked = format!("\"address\":\"{}/members\"", url(other));
-    assert!(log.contains("failed to get cluster response") && log.contains(&asked), "{log}");
+    let address = format!("\"address\":\"{}/members\"", url(other));
+    assert!(log.contains("failed to get cluster response") && log.contains(&address), "{log}");
     let text = "cannot fetch cluster info from peer urls: could not retrieve cluster information \
                 from the given URLs";
     assert!(log.contains(text), "{log}");
@@ -154,11 +154,11 @@ fn a_restart_does_not_read_the_initial_cluster() {
     TcpStream::connect(("127.0.0.1", ports[1])).expect("the peer door is open");
     assert!(serving.log.contains(&format!("\"initial-cluster\":\"a={}\"", url(ports[1]))));
     drop(serving);
-    let born = identity(base.path());
-    assert_eq!(born["birth"]["founder"][0]["name"], "a");
+    let first = identity(base.path());
+    assert_eq!(first["birth"]["founder"][0]["name"], "a");
     let flags = ["--initial-cluster=x=nonsense", "--initial-cluster-state=existing"];
     drop(Serving::start(base.path(), ports, &flags));
-    assert_eq!(identity(base.path()), born);
+    assert_eq!(identity(base.path()), first);
 }
 
 /// Like etcd, a member needs discovery only while it has no data.
@@ -217,12 +217,12 @@ fn a_failed_start_does_not_change_the_identity() {
     assert!(!base.path().join("corestone.json").exists());
     drop(taken);
     drop(Serving::start(base.path(), ports, &[]));
-    let born = identity(base.path());
-    assert_eq!(born["birth"]["founder"].as_array().unwrap().len(), 1);
+    let first = identity(base.path());
+    assert_eq!(first["birth"]["founder"].as_array().unwrap().len(), 1);
 
     let taken = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
     refused(&["--force-new-cluster", &named("evnets")]);
-    assert_eq!(identity(base.path()), born);
+    assert_eq!(identity(base.path()), first);
     drop(taken);
     // A start that fails on a corrupt page file does not change the identity either.
     let pages = base.path().join("default.pages");
@@ -230,7 +230,7 @@ fn a_failed_start_does_not_change_the_identity() {
     std::fs::write(&pages, [7; 65536]).unwrap();
     let (code, log) = run_to_exit(base.path(), ports, &["--force-new-cluster", &named("evnets")]);
     assert!(code == 1 && log.contains("the page file"), "{log}");
-    assert_eq!(identity(base.path()), born);
+    assert_eq!(identity(base.path()), first);
     std::fs::rename(base.path().join("kept"), &pages).unwrap();
     drop(Serving::start(base.path(), ports, &["--force-new-cluster", &named("events")]));
     let now = identity(base.path());
@@ -288,9 +288,9 @@ fn clients_cannot_exhaust_the_file_descriptors() {
     serving.read_until("clients are turned away");
     for (stream, path) in [(&mut clients[0], "/health"), (&mut connect(ports[1]), "/version")] {
         write!(stream, "GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        assert!(answer.contains("200 OK"), "{path}: {answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.contains("200 OK"), "{path}: {response}");
     }
     assert!(!serving.log.contains("no file descriptors left"), "{}", serving.log);
 }

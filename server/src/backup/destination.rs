@@ -40,21 +40,24 @@ impl Destination<'_> {
     pub fn check(settings: &Settings) -> Result<Destination<'_>, SnapshotError> {
         let data = settings.data_directory.as_path();
         let wal = settings.wal_directory.as_deref().filter(|wal| *wal != data);
-        let making = data.join(STAGING_NAME);
-        let site =
-            Destination { data, wal, staging: making, existed_before: data.exists(), lock: None };
-        let mut left = if site.staging.exists() { site.created_names() } else { Vec::new() };
-        left.extend(site.entry_leading_to_wal());
-        if !is_empty_except(data, &left) {
+        let staging = data.join(STAGING_NAME);
+        let destination =
+            Destination { data, wal, staging, existed_before: data.exists(), lock: None };
+        let mut leftovers =
+            if destination.staging.exists() { destination.created_names() } else { Vec::new() };
+        leftovers.extend(destination.entry_leading_to_wal());
+        if !is_empty_except(data, &leftovers) {
             let reason = format!("data-dir \"{}\" not empty or could not be read", data.display());
             return Err(SnapshotError::Usage(reason));
         }
         // An existing WAL would be mistaken for the new member's.
-        if let Some(wal) = wal.filter(|wal| !is_empty_except(wal, &site.created_wal_names(wal))) {
+        if let Some(wal) =
+            wal.filter(|wal| !is_empty_except(wal, &destination.created_wal_names(wal)))
+        {
             let reason = format!("wal-dir \"{}\" exists and is not empty", wal.display());
             return Err(SnapshotError::Usage(reason));
         }
-        Ok(site)
+        Ok(destination)
     }
 
     /// Creates the data directory if needed, locks it, and removes the leftovers of an earlier
@@ -122,18 +125,18 @@ impl Destination<'_> {
     fn entry_leading_to_wal(&self) -> Option<String> {
         let (data, wal) = (self.data.canonicalize().ok()?, self.wal?);
         // An earlier attempt may have created only part of the path.
-        let end = wal.ancestors().find_map(|folder| folder.canonicalize().ok())?;
+        let end = wal.ancestors().find_map(|directory| directory.canonicalize().ok())?;
         if !end.starts_with(&data) || end == data || !(wal.exists() || is_empty_except(&end, &[])) {
             return None;
         }
-        let mut place = end.as_path();
+        let mut directory = end.as_path();
         loop {
-            let name = place.file_name()?.to_string_lossy().into_owned();
-            place = place.parent()?;
-            if place == data {
+            let name = directory.file_name()?.to_string_lossy().into_owned();
+            directory = directory.parent()?;
+            if directory == data {
                 return Some(name);
             }
-            if !is_empty_except(place, &[name]) {
+            if !is_empty_except(directory, &[name]) {
                 return None;
             }
         }
@@ -142,7 +145,7 @@ impl Destination<'_> {
     /// Returns the names that an earlier attempt created in the separate WAL directory.
     fn created_wal_names(&self, wal: &Path) -> Vec<String> {
         let identity = read_identity(&self.staging.join(IDENTITY_NAME)).ok().flatten();
-        let is_own = identity.is_some_and(|made| wal_base::is_owned_by(wal, made.birth_id));
+        let is_own = identity.is_some_and(|identity| wal_base::is_owned_by(wal, identity.birth_id));
         let names = [wal_name(DEFAULT_KEYSPACE), wal_base::OWNER_NAME.to_owned()];
         names.into_iter().filter(|_| is_own).collect()
     }

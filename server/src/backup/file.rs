@@ -85,10 +85,10 @@ fn checksum_fault(file: &File) -> io::Result<Option<String>> {
         return Ok(Some("snapshot missing hash but --skip-hash-check=false".to_owned()));
     }
     let end = size_bytes - CHECKSUM_SIZE_BYTES as u64;
-    let mut stated = [0; CHECKSUM_SIZE_BYTES];
-    file.read_exact_at(&mut stated, end)?;
+    let mut expected = [0; CHECKSUM_SIZE_BYTES];
+    file.read_exact_at(&mut expected, end)?;
     let found = checksum_of(file, end)?;
-    Ok((found != stated).then(|| format!("expected sha256 {stated:02x?}, got {found:02x?}")))
+    Ok((found != expected).then(|| format!("expected sha256 {expected:02x?}, got {found:02x?}")))
 }
 
 fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {

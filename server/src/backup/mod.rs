@@ -203,7 +203,7 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         return Err(SnapshotError::Usage(reason.to_owned()));
     }
     let settings = settings_of(arguments)?;
-    let site = Destination::check(&settings)?;
+    let destination = Destination::check(&settings)?;
     let backup = BackupFile::open(&arguments.file, arguments.skip_hash_check)?;
     let contents = Contents::read(&backup)?;
     let bump = i64::try_from(arguments.bump_revision)
@@ -211,11 +211,11 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         .and_then(|bump| contents.revision.checked_add(bump))
         .filter(|revision| *revision <= REVISION_MAX)
         .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
-    let site = site.prepare(&settings)?;
-    let made = restore::build_member(&settings, &site, &backup, &contents, bump);
-    let restore::Restored { revision, warnings } = made
-        .and_then(|restored| site.finish().map(|()| restored))
-        .inspect_err(|_| site.roll_back())?;
+    let destination = destination.prepare(&settings)?;
+    let built = restore::build_member(&settings, &destination, &backup, &contents, bump);
+    let restore::Restored { revision, warnings } = built
+        .and_then(|restored| destination.finish().map(|()| restored))
+        .inspect_err(|_| destination.roll_back())?;
     for warning in warnings {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
@@ -235,11 +235,11 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
         ("initial-advertise-peer-urls", arguments.initial_advertise_peer_urls.as_ref()),
         ("listen-keyspace-urls", arguments.listen_keyspace_urls.as_ref()),
     ];
-    let stated = flags.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", (*value)?)));
+    let words = flags.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", (*value)?)));
     // A restore contacts no peer and needs no certificates. This flag only lets https peer URLs
     // pass validation.
-    let stated = stated.chain(["--peer-auto-tls".to_owned()]);
-    match config::read(&stated.collect::<Vec<_>>(), &[])? {
+    let words = words.chain(["--peer-auto-tls".to_owned()]);
+    match config::read(&words.collect::<Vec<_>>(), &[])? {
         Invocation::Run(values) => Ok(Settings::check(values)?),
         Invocation::Version | Invocation::Help(_) => unreachable!("no such flag was put together"),
     }
@@ -275,9 +275,14 @@ mod tests {
         assert!(!base.path().join("data").exists());
     }
 
-    fn begin_member(site: &Destination<'_>, settings: &Settings) {
-        let born = || crate::bootstrap::create_identity_offline(settings, 1);
-        let mut member = DataDirectory::open::<StartError>(&site.staging, site.wal, born).unwrap();
+    fn begin_member(destination: &Destination<'_>, settings: &Settings) {
+        let create_identity = || crate::bootstrap::create_identity_offline(settings, 1);
+        let mut member = DataDirectory::open::<StartError>(
+            &destination.staging,
+            destination.wal,
+            create_identity,
+        )
+        .unwrap();
         member.commit_new_identity().unwrap();
         member.wal_directory(DEFAULT_KEYSPACE).unwrap();
     }
@@ -290,13 +295,14 @@ mod tests {
         std::fs::create_dir_all(data.join("lost+found")).unwrap();
         let settings =
             settings_of(&restore_arguments(&data, &["--wal-dir", wal.to_str().unwrap()])).unwrap();
-        let site = || Destination::check(&settings).and_then(|site| site.prepare(&settings));
-        let tried = site().unwrap();
-        assert!(site().is_err(), "one at a time");
-        begin_member(&tried, &settings);
+        let destination =
+            || Destination::check(&settings).and_then(|destination| destination.prepare(&settings));
+        let first_attempt = destination().unwrap();
+        assert!(destination().is_err(), "one at a time");
+        begin_member(&first_attempt, &settings);
         std::fs::write(data.join("default.pages"), "moved up already").unwrap();
-        drop(tried);
-        drop(site().unwrap());
+        drop(first_attempt);
+        drop(destination().unwrap());
         let names = |path: &Path| {
             let entries = path.read_dir().unwrap();
             let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
@@ -308,7 +314,7 @@ mod tests {
             (vec!["lock".into(), "lost+found".into()], vec!["lock".into()])
         );
         std::fs::write(data.join("default.pages"), "somebody's").unwrap();
-        assert!(site().is_err());
+        assert!(destination().is_err());
         assert!(data.join("default.pages").exists());
     }
 
@@ -321,11 +327,11 @@ mod tests {
             // The first attempt was killed after creating this directory.
             std::fs::create_dir(data.path().join("member")).unwrap();
             for is_killed in [true, false, false] {
-                let site =
+                let destination =
                     Destination::check(&settings).and_then(|it| it.prepare(&settings)).unwrap();
-                begin_member(&site, &settings);
+                begin_member(&destination, &settings);
                 if !is_killed {
-                    site.roll_back();
+                    destination.roll_back();
                 }
             }
             std::fs::write(data.path().join(foreign), "etcd's").unwrap();

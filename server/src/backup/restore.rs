@@ -43,15 +43,16 @@ pub(super) struct Restored {
 /// Builds a member in the destination's staging directory. Its store is at `revision` or above.
 pub(super) fn build_member(
     settings: &Settings,
-    site: &Destination<'_>,
+    destination: &Destination<'_>,
     backup: &BackupFile,
     contents: &Contents,
     revision: i64,
 ) -> Result<Restored, SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
     let cores = cpus.cores(settings.cores);
-    let born = || bootstrap::create_identity_offline(settings, cores);
-    let mut directory = DataDirectory::open::<StartError>(&site.staging, site.wal, born)?;
+    let create_identity = || bootstrap::create_identity_offline(settings, cores);
+    let mut directory =
+        DataDirectory::open::<StartError>(&destination.staging, destination.wal, create_identity)?;
     directory.commit_new_identity().map_err(StartError::Directory)?;
     let wal_path = directory.wal_directory(DEFAULT_KEYSPACE).map_err(StartError::Directory)?;
     let origin = directory.identity.origin(&settings.peer_urls);
@@ -111,8 +112,8 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     let mut writer = Writer::new(Start::fresh(log_id, RunNumber(1)));
     let wanted = writer.wants_segment().expect("a new log has no segment");
     let (segment, size_bytes) = (wanted.id, wanted.size_bytes);
-    let order = SegmentJob::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
-    let ready = directory.worker(None).work(order)?.expect("a segment was asked for");
+    let job = SegmentJob::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
+    let ready = directory.worker(None).work(job)?.expect("a segment was asked for");
     writer.segment_ready(segment);
     let group = GroupId(DEFAULT_GROUP);
     writer.append_hard_state(group, HardState { term: last.term, vote: 0, commit: last.index });

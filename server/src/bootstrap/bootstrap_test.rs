@@ -10,13 +10,13 @@ use super::*;
 use crate::config::{Invocation, read};
 
 /// Starts a peer that sends this response to each of `requests` connections. Returns its URL.
-fn fake_member(answer: String, requests: usize) -> (String, JoinHandle<()>) {
+fn fake_member(response: String, requests: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    (url, respond(listener, answer, requests))
+    (url, respond(listener, response, requests))
 }
 
-fn respond(listener: TcpListener, answer: String, requests: usize) -> JoinHandle<()> {
+fn respond(listener: TcpListener, response: String, requests: usize) -> JoinHandle<()> {
     std::thread::spawn(move || {
         for _ in 0..requests {
             let (mut stream, _) = listener.accept().unwrap();
@@ -28,7 +28,7 @@ fn respond(listener: TcpListener, answer: String, requests: usize) -> JoinHandle
             }
             assert!(request.starts_with(b"GET /members HTTP/1.1\r\n"));
             // Send the response in two pieces, as a network may deliver it.
-            let (head, tail) = answer.as_bytes().split_at(answer.len() / 2);
+            let (head, tail) = response.as_bytes().split_at(response.len() / 2);
             stream.write_all(head).unwrap();
             stream.flush().unwrap();
             stream.write_all(tail).unwrap();
@@ -134,9 +134,10 @@ fn a_member_that_has_already_run_cannot_bootstrap_again() {
         let (a, thread) = fake_member(http_response(&json), 1);
         let cluster = format!("--initial-cluster=a={a},b={B}");
         let advertised = format!("--initial-advertise-peer-urls={B}");
-        let born = create_identity(&settings(&["--name=b", &advertised, &cluster]), 1, &logger());
-        assert_eq!(born.is_err(), is_refused);
-        if let Err(error) = born {
+        let created =
+            create_identity(&settings(&["--name=b", &advertised, &cluster]), 1, &logger());
+        assert_eq!(created.is_err(), is_refused);
+        if let Err(error) = created {
             let text = format!("member {own_id:x} has already been bootstrapped");
             assert!(error.to_string().contains(&text), "{error}");
         }

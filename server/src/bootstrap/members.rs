@@ -152,21 +152,21 @@ fn timed_out(error: io::Error) -> io::Error {
 }
 
 /// Connects to the first of the URL's addresses that accepts.
-fn connect(url: &str, until: Instant) -> io::Result<TimedSocket> {
+fn connect(url: &str, deadline: Instant) -> io::Result<TimedSocket> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in dialer::resolve(url) {
         let domain = Domain::from(i32::from(address.family()));
         let socket = Socket::new(domain, Type::STREAM, None)?;
-        match socket.connect_timeout(&address, time_left(until)?) {
-            Ok(()) => return Ok(TimedSocket { socket, deadline: until }),
+        match socket.connect_timeout(&address, time_left(deadline)?) {
+            Ok(()) => return Ok(TimedSocket { socket, deadline }),
             Err(error) => last = error,
         }
     }
     Err(last)
 }
 
-fn time_left(until: Instant) -> io::Result<Duration> {
-    match until.saturating_duration_since(Instant::now()) {
+fn time_left(deadline: Instant) -> io::Result<Duration> {
+    match deadline.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Err(io::ErrorKind::TimedOut.into()),
         left => Ok(left),
     }

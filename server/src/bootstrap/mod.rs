@@ -34,18 +34,18 @@ pub fn create_identity(
     logger: &Logger,
 ) -> Result<Identity, StartError> {
     let cluster = settings.initial_cluster()?;
-    let born = match settings.cluster_state {
+    let membership = match settings.cluster_state {
         ClusterState::New => bootstrap_cluster(settings, &cluster)?,
         ClusterState::Existing => join(settings, &cluster, JOIN_WAIT_MAX, logger)?,
     };
-    identity(settings, cores, born)
+    identity(settings, cores, membership)
 }
 
 /// Creates the identity of an initial member without contacting its peers. A restore uses this,
 /// because the old cluster may still be listening on the peer URLs.
 pub fn create_identity_offline(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
-    let (_, born) = initial_membership(settings, &settings.initial_cluster()?)?;
-    identity(settings, cores, (Inherited::NEW_CLUSTER, born))
+    let (_, membership) = initial_membership(settings, &settings.initial_cluster()?)?;
+    identity(settings, cores, (Inherited::NEW_CLUSTER, membership))
 }
 
 /// The settings that a new member takes from its cluster.
@@ -63,9 +63,9 @@ impl Inherited {
 fn identity(
     settings: &Settings,
     cores: u16,
-    (inherited, born): (Inherited, Membership),
+    (inherited, membership): (Inherited, Membership),
 ) -> Result<Identity, StartError> {
-    let (cluster_id, member_id, birth) = born;
+    let (cluster_id, member_id, birth) = membership;
     let birth_id =
         random_u64().map_err(|error| StartError::System { what: "read /dev/urandom", error })?;
     Ok(Identity {
@@ -91,25 +91,25 @@ fn initial_membership(
     cluster: &InitialCluster,
 ) -> Result<(Vec<String>, Membership), StartError> {
     cluster.check_bootstrapping(&settings.name, &settings.peer_urls)?;
-    let founders = cluster.initial_members(&settings.cluster_token);
-    let ids: Vec<_> = founders.iter().map(|member| member.id).collect();
+    let members = cluster.initial_members(&settings.cluster_token);
+    let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(StartError::Bootstrap(format!("two members of {cluster} have one id")));
     }
-    let own = founders.iter().find(|member| member.name == settings.name);
+    let own = members.iter().find(|member| member.name == settings.name);
     let own_id = own.expect("checked to be among them").id;
-    let others = founders.iter().filter(|member| member.id != own_id);
+    let others = members.iter().filter(|member| member.id != own_id);
     let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
-    let founders = founders.into_iter().map(KnownMember::from).collect();
-    Ok((urls, (cluster_id(&ids), own_id, StoredOrigin::Founder(founders))))
+    let members = members.into_iter().map(KnownMember::from).collect();
+    Ok((urls, (cluster_id(&ids), own_id, StoredOrigin::Founder(members))))
 }
 
 fn bootstrap_cluster(
     settings: &Settings,
     cluster: &InitialCluster,
 ) -> Result<(Inherited, Membership), StartError> {
-    let (urls, born) = initial_membership(settings, cluster)?;
-    let (cluster_id, own_id, _) = born;
+    let (urls, membership) = initial_membership(settings, cluster)?;
+    let (cluster_id, own_id, _) = membership;
     // Use the first peer that responds. Peers that are not up cannot know that this member has run.
     let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
     let remote = urls.iter().find_map(|url| fetch(url, FETCH_WAIT_MAX, tls.as_ref()).ok());
@@ -126,7 +126,7 @@ fn bootstrap_cluster(
     // An initial member that starts late adopts the running cluster's setting.
     let running = remote.filter(|remote| remote.id == cluster_id);
     let checks_peer_addresses = running.is_none_or(|remote| remote.checks_peer_addresses);
-    Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, born))
+    Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, membership))
 }
 
 fn join(
@@ -139,7 +139,7 @@ fn join(
     let others = cluster.iter().filter(|(name, _)| *name != settings.name);
     let urls: Vec<&String> = others.flat_map(|(_, urls)| urls).collect();
     let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
-    let until = Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     let mut is_first = true;
     loop {
         let mut reason = "cannot fetch cluster info from peer urls: could not retrieve cluster \
@@ -168,7 +168,7 @@ fn join(
                 Err(_) => {}
             }
         }
-        if until <= Instant::now() || urls.is_empty() {
+        if deadline <= Instant::now() || urls.is_empty() {
             return Err(StartError::Bootstrap(reason));
         }
         if is_first {
@@ -201,8 +201,8 @@ fn match_members(
         let mut urls = member.peer_urls.clone();
         urls.sort();
         let mut reason = String::new();
-        let slot = named.iter().position(|(_, stated)| {
-            check_same_urls(&urls, stated).map_err(|unequal| reason = unequal).is_ok()
+        let slot = named.iter().position(|(_, listed)| {
+            check_same_urls(&urls, listed).map_err(|unequal| reason = unequal).is_ok()
         });
         let Some(slot) = slot else {
             return Err(format!(

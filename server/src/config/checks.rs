@@ -23,7 +23,7 @@ pub(super) fn check_support(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<Option<ConfigError>, ConfigError> {
-    let mut birth_refusal = values.bootstrap_refusal.clone();
+    let mut bootstrap_refusal = values.bootstrap_refusal.clone();
     for (name, value, _) in values.iter() {
         let flag = flags::find(name).expect("values holds only flags of the table");
         let is_switch = flag.syntax == flags::Syntax::Switch;
@@ -39,13 +39,13 @@ pub(super) fn check_support(
             }
             Support::Refused => return Err(ConfigError::refused(name, value)),
             Support::RefusedAtBootstrap => {
-                birth_refusal.get_or_insert_with(|| ConfigError::refused(name, value));
+                bootstrap_refusal.get_or_insert_with(|| ConfigError::refused(name, value));
             }
         }
     }
     check_one_of(values, "logger", &["zap"])?;
     check_one_of(values, "v2-deprecation", &["write-only", "write-only-drop-data", "gone"])?;
-    Ok(birth_refusal)
+    Ok(bootstrap_refusal)
 }
 
 fn is_equal_duration(one: &str, other: &str) -> bool {
@@ -58,17 +58,17 @@ pub(super) fn check_gates(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<bool, ConfigError> {
-    let mut is_compared_first = false;
+    let mut has_initial_corrupt_check = false;
     let mut gates = values.gates.clone();
     for pair in url::split(values.text("feature-gates")) {
-        let (gate, truth) = pair.split_once('=').ok_or_else(|| {
+        let (gate, enabled) = pair.split_once('=').ok_or_else(|| {
             ConfigError::Invalid(format!("missing bool value for feature gate {pair}"))
         })?;
-        gates.push((gate.to_owned(), parse_switch("feature-gates", truth)?));
+        gates.push((gate.to_owned(), parse_switch("feature-gates", enabled)?));
     }
     for (gate, is_on) in gates {
         match gate.as_str() {
-            "InitialCorruptCheck" => is_compared_first = is_on,
+            "InitialCorruptCheck" => has_initial_corrupt_check = is_on,
             // Members always compare their stores at every checkpoint.
             "CompactHashCheck" => {}
             other if flags::IGNORED_GATES.contains(&other) => {
@@ -77,7 +77,7 @@ pub(super) fn check_gates(
             _ => return Err(ConfigError::Invalid(format!("unrecognized feature gate: {gate}"))),
         }
     }
-    Ok(is_compared_first)
+    Ok(has_initial_corrupt_check)
 }
 
 pub(super) fn check_intervals(values: &Values) -> Result<(u64, u64), ConfigError> {
@@ -206,17 +206,18 @@ pub(super) fn max_request_bytes(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<usize, ConfigError> {
-    let stated = number(values, "max-request-bytes", 1, i32::MAX as i64)? as usize;
-    if 10 << 20 < stated {
-        warnings.push(format!("exceeded recommended request limit: --max-request-bytes={stated}"));
+    let requested = number(values, "max-request-bytes", 1, i32::MAX as i64)? as usize;
+    if 10 << 20 < requested {
+        warnings
+            .push(format!("exceeded recommended request limit: --max-request-bytes={requested}"));
     }
-    if REQUEST_BYTES_MAX < stated {
+    if REQUEST_BYTES_MAX < requested {
         warnings.push(format!(
-            "--max-request-bytes={stated} is above the supported maximum: requests larger than \
+            "--max-request-bytes={requested} is above the supported maximum: requests larger than \
              {REQUEST_BYTES_MAX} bytes are refused"
         ));
     }
-    Ok(stated.min(REQUEST_BYTES_MAX))
+    Ok(requested.min(REQUEST_BYTES_MAX))
 }
 
 /// Half the largest log entry, because encoding a request as an entry at most doubles its size.

@@ -80,7 +80,7 @@ impl InitialCluster {
 
     /// Returns the members with their computed IDs, sorted by ID.
     pub fn initial_members(&self, cluster_token: &str) -> Vec<InitialMember> {
-        let mut founders: Vec<_> = self
+        let mut members: Vec<_> = self
             .members
             .iter()
             .map(|(name, urls)| InitialMember {
@@ -89,8 +89,8 @@ impl InitialCluster {
                 peer_urls: urls.clone(),
             })
             .collect();
-        founders.sort_by_key(|member| member.id);
-        founders
+        members.sort_by_key(|member| member.id);
+        members
     }
 
     /// Iterates over the member names and their peer URLs.
@@ -138,19 +138,21 @@ fn check_url(url: &str) -> Result<(), ConfigError> {
 
 /// Checks that the member advertises exactly the peer URLs that `--initial-cluster` lists for it.
 fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result<(), ConfigError> {
-    let mut told = advertised.to_vec();
-    told.sort();
-    let Err(reason) = check_same_urls(&told, own) else { return Ok(()) };
+    let mut advertised_urls = advertised.to_vec();
+    advertised_urls.sort();
+    let Err(reason) = check_same_urls(&advertised_urls, own) else { return Ok(()) };
     let named = |url: &String| format!("{name}={url}");
-    let untold: Vec<_> = own.iter().filter(|url| !told.contains(url)).map(named).collect();
-    if !untold.is_empty() {
+    let unadvertised: Vec<_> =
+        own.iter().filter(|url| !advertised_urls.contains(url)).map(named).collect();
+    if !unadvertised.is_empty() {
         return Err(ConfigError::Invalid(format!(
             "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({reason})",
-            untold.join(","),
-            told.join(","),
+            unadvertised.join(","),
+            advertised_urls.join(","),
         )));
     }
-    let unnamed: Vec<_> = told.iter().filter(|url| !own.contains(url)).cloned().collect();
+    let unnamed: Vec<_> =
+        advertised_urls.iter().filter(|url| !own.contains(url)).cloned().collect();
     Err(ConfigError::Invalid(format!(
         "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
         unnamed.join(","),
@@ -216,14 +218,14 @@ mod tests {
     #[test]
     fn initial_members_have_etcds_ids_and_are_sorted_by_them() {
         let text = "b=http://127.0.0.1:33390,a=http://127.0.0.1:33380";
-        let founders = initial_members_of(text, A).unwrap();
-        let ids: Vec<_> = founders.iter().map(|m| (format!("{:x}", m.id), &m.name[..])).collect();
+        let members = initial_members_of(text, A).unwrap();
+        let ids: Vec<_> = members.iter().map(|m| (format!("{:x}", m.id), &m.name[..])).collect();
         // etcd logs these IDs for the same flags.
         assert_eq!(
             ids,
             [("5c76a90ae78bcee7".to_owned(), "a"), ("822d9a7f5cf739ec".to_owned(), "b")]
         );
-        let ids: Vec<_> = founders.iter().map(|member| member.id).collect();
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
         assert_eq!(format!("{:x}", super::super::cluster_id(&ids)), "b401f7687752fbdf");
     }
 
@@ -296,15 +298,15 @@ mod tests {
             check_same_urls(&urls("127.0.0.1"), &urls("127.1")).expect(scheme);
             check_same_urls(&urls("127.0.0.1"), &urls("127.2")).expect_err(scheme);
         }
-        let (plain, sealed) = ("http://127.0.0.1:2380".into(), "https://127.1:2380".into());
-        check_same_urls(&[plain], &[sealed]).expect_err("another scheme is another URL");
+        let (plain, https) = ("http://127.0.0.1:2380".into(), "https://127.1:2380".into());
+        check_same_urls(&[plain], &[https]).expect_err("another scheme is another URL");
     }
 
     #[test]
     fn a_name_may_have_several_urls_in_any_order() {
         let text = "a=http://127.0.0.1:2,b=http://10.0.0.1:1,a=http://127.0.0.1:1";
-        let founders = initial_members_of(text, "http://127.0.0.1:1,http://127.0.0.1:2").unwrap();
-        assert_eq!(founders.len(), 2);
+        let members = initial_members_of(text, "http://127.0.0.1:1,http://127.0.0.1:2").unwrap();
+        assert_eq!(members.len(), 2);
         let cluster = InitialCluster::parse(text).unwrap();
         assert_eq!(
             cluster.to_string(),

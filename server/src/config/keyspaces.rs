@@ -51,8 +51,8 @@ pub fn check(
     }
     let keyspaces = listened.into_iter().map(|(name, urls)| {
         let listen_client = url::merge_duplicates(url::check_listen(LISTEN, &urls)?);
-        let stated = binary.get(&name).map_or("", String::as_str);
-        let listen_binary = url::check_listen(LISTEN_BINARY, stated)?;
+        let explicit = binary.get(&name).map_or("", String::as_str);
+        let listen_binary = url::check_listen(LISTEN_BINARY, explicit)?;
         let client_urls = match advertised.get(&name) {
             Some(urls) => url::check_advertised(ADVERTISE, urls)?,
             None => url::default_advertised(&listen_client, default_urls),
@@ -104,8 +104,8 @@ mod tests {
         let listen = "--listen-keyspace-urls=leases=http://127.0.0.1:7,events=http://0.0.0.0:5,\
                       events=https://10.0.0.1:6";
         let binary = "--listen-keyspace-binary-urls=events=http://0.0.0.0:8";
-        let told = "--advertise-keyspace-urls=leases=http://db:7";
-        let keyspaces = checked(&[listen, binary, told]).unwrap();
+        let advertised_urls = "--advertise-keyspace-urls=leases=http://db:7";
+        let keyspaces = checked(&[listen, binary, advertised_urls]).unwrap();
         let names: Vec<_> = keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
         assert_eq!(names, ["events", "leases"]);
         assert_eq!(keyspaces[0].client_urls, ["http://10.0.0.1:5", "https://10.0.0.1:6"]);

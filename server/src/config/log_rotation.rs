@@ -37,18 +37,18 @@ pub(super) fn check(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError::Invalid(reason.to_owned()));
     }
-    let stated: RotationJson = serde_json::from_str(values.text("log-rotation-config-json"))
+    let config: RotationJson = serde_json::from_str(values.text("log-rotation-config-json"))
         .map_err(|error| ConfigError::Invalid(format!("invalid log rotation config: {error}")))?;
-    for (name, is_asked) in [("compress", stated.compress), ("localtime", stated.localtime)] {
-        if is_asked {
+    for (name, is_enabled) in [("compress", config.compress), ("localtime", config.localtime)] {
+        if is_enabled {
             warnings.push(format!("--log-rotation-config-json: {name} has no effect in corestone"));
         }
     }
-    let size_mib = if stated.maxsize == 0 { SIZE_MIB_DEFAULT } else { stated.maxsize };
+    let size_mib = if config.maxsize == 0 { SIZE_MIB_DEFAULT } else { config.maxsize };
     Ok(Some(Rotation {
         size_bytes_max: u64::from(size_mib) << 20,
-        backups_max: stated.maxbackups as usize,
-        age_max: Duration::from_secs(u64::from(stated.maxage) * 24 * 3600),
+        backups_max: config.maxbackups as usize,
+        age_max: Duration::from_secs(u64::from(config.maxage) * 24 * 3600),
     }))
 }
 

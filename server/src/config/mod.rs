@@ -175,8 +175,8 @@ impl Settings {
     /// Validates all values and the relations between them.
     pub fn check(values: Values) -> Result<Settings, ConfigError> {
         let mut warnings = values.warnings.clone();
-        let birth_refusal = check_support(&values, &mut warnings)?;
-        let is_compared_first = check_gates(&values, &mut warnings)?;
+        let bootstrap_refusal = check_support(&values, &mut warnings)?;
+        let has_initial_corrupt_check = check_gates(&values, &mut warnings)?;
         let log_outputs = url::split(values.text("log-outputs"));
         let log_rotation = log_rotation::check(&values, &log_outputs, &mut warnings)?;
         let (heartbeat_interval_ms, election_timeout_ms) = check_intervals(&values)?;
@@ -194,9 +194,9 @@ impl Settings {
         listen_client.extend(listen("listen-client-http-urls")?);
         let listen_client = url::merge_duplicates(listen_client);
         // As in etcd, a configuration file may leave the advertised URL at its default.
-        let is_stated =
+        let is_explicit =
             values.is_set("listen-client-urls") && !values.is_from_file("listen-client-urls");
-        if is_stated && !values.is_set("advertise-client-urls") {
+        if is_explicit && !values.is_set("advertise-client-urls") {
             return Err(ConfigError::Invalid(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
                     .to_owned(),
@@ -209,40 +209,43 @@ impl Settings {
         let data_directory = PathBuf::from(default_directory(values.text("data-dir"), &values));
         let keyspaces = keyspaces::check(&values, &client_urls)?;
         let mut listen_binary = listen("listen-binary-urls")?;
-        let are_clients_sealed = !listen_client.is_empty()
+        let clients_require_tls = !listen_client.is_empty()
             && listen_client.iter().all(|address| matches!(address, ListenAddress::Tls(_)));
-        if are_clients_sealed && !values.is_set("listen-binary-urls") {
+        if clients_require_tls && !values.is_set("listen-binary-urls") {
             // If all client ports require TLS, so does the default binary port.
             listen_binary = listen_binary.into_iter().map(ListenAddress::with_tls).collect();
         }
-        let of_keyspaces = keyspaces
+        let keyspace_addresses = keyspaces
             .iter()
             .flat_map(|keyspace| keyspace.listen_client.iter().chain(&keyspace.listen_binary));
-        let listened =
-            listen_client.iter().chain(&listen_metrics).chain(&listen_binary).chain(of_keyspaces);
+        let listened = listen_client
+            .iter()
+            .chain(&listen_metrics)
+            .chain(&listen_binary)
+            .chain(keyspace_addresses);
         let listened: Vec<_> = listened.cloned().collect();
-        let is_sealed = listened.iter().any(ListenAddress::accepts_tls);
+        let uses_tls = listened.iter().any(ListenAddress::accepts_tls);
         tls::check_metrics(&values, &listen_client, &listen_metrics)?;
         let choice = tls::check_choice(&values, &mut warnings)?;
         let mut check_tls = |side, listened: (&[ListenAddress], bool)| {
             TlsFiles::from_flags(&values, side, listened, &data_directory, &choice, &mut warnings)
         };
-        let tls = check_tls(Side::Clients, (&listened, is_sealed))?;
-        let is_guarded = tls.as_ref().is_some_and(TlsFiles::needs_certificates);
-        if is_guarded && !are_clients_sealed && !values.is_set("listen-binary-urls") {
+        let tls = check_tls(Side::Clients, (&listened, uses_tls))?;
+        let requires_certificates = tls.as_ref().is_some_and(TlsFiles::needs_certificates);
+        if requires_certificates && !clients_require_tls && !values.is_set("listen-binary-urls") {
             // Do not open a default plaintext port beside ports that require client certificates.
             listen_binary.clear();
         }
         let binary_urls = match values.text("advertise-binary-urls") {
             "" => url::default_advertised(&listen_binary, &client_urls),
-            stated => url::check_advertised("advertise-binary-urls", stated)?,
+            explicit => url::check_advertised("advertise-binary-urls", explicit)?,
         };
         let wal = values.text("wal-dir");
         let listen_peer = listen("listen-peer-urls")?;
-        let is_sealed = listen_peer.iter().any(ListenAddress::accepts_tls)
+        let uses_tls = listen_peer.iter().any(ListenAddress::accepts_tls)
             || peer_urls.iter().any(|url| url.starts_with("https://"))
             || values.text("initial-cluster").contains("=https://");
-        let peer_tls = check_tls(Side::Peers, (&listen_peer, is_sealed))?;
+        let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
         Ok(Settings {
             tls,
             peer_tls,
@@ -266,7 +269,7 @@ impl Settings {
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,
             is_pre_vote: switch("pre-vote")?,
-            has_initial_corrupt_check: is_compared_first,
+            has_initial_corrupt_check,
             is_force_new_cluster: switch("force-new-cluster")?,
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
             response_memory_bytes: match values.text("response-memory-bytes") {
@@ -323,7 +326,7 @@ impl Settings {
             },
             name,
             wal_faults: check_wal_faults(&values, &mut warnings)?,
-            bootstrap_refusal: birth_refusal,
+            bootstrap_refusal,
             warnings,
         })
     }
@@ -338,9 +341,9 @@ impl Settings {
     }
 }
 
-fn default_directory(stated: &str, values: &Values) -> String {
-    if !stated.is_empty() {
-        return stated.to_owned();
+fn default_directory(explicit: &str, values: &Values) -> String {
+    if !explicit.is_empty() {
+        return explicit.to_owned();
     }
     match values.text("name") {
         "default" => "corestone.data".to_owned(),

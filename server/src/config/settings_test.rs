@@ -36,17 +36,17 @@ fn the_default_binary_port_is_as_secure_as_the_client_port() {
         let files = ["--cert-file=c", "--key-file=k", "--advertise-client-urls=https://a:1"];
         settings(&[&[&client[..]], &files[..], binary].concat()).unwrap().listen_binary
     };
-    let (sealed, plain) = ("https://127.0.0.1:1", "http://127.0.0.1:2");
-    assert!(matches!(binary(sealed, &[])[..], [ListenAddress::Tls(_)]));
-    let both = format!("{sealed},{plain}");
+    let (https, plain) = ("https://127.0.0.1:1", "http://127.0.0.1:2");
+    assert!(matches!(binary(https, &[])[..], [ListenAddress::Tls(_)]));
+    let both = format!("{https},{plain}");
     assert!(matches!(binary(&both, &[])[..], [ListenAddress::Tcp(_)]));
-    let demanding = ["--trusted-ca-file=a"];
-    assert!(matches!(binary(sealed, &demanding)[..], [ListenAddress::Tls(_)]));
-    assert_eq!(binary(&both, &demanding), [], "one of them is not for everybody");
-    let stated = ["--listen-binary-urls=http://127.0.0.1:3"];
-    assert!(matches!(binary(sealed, &stated)[..], [ListenAddress::Tcp(_)]));
-    let stated = ["--listen-binary-urls=https://127.0.0.1:3"];
-    assert!(matches!(binary(plain, &stated)[..], [ListenAddress::Tls(_)]));
+    let with_ca = ["--trusted-ca-file=a"];
+    assert!(matches!(binary(https, &with_ca)[..], [ListenAddress::Tls(_)]));
+    assert_eq!(binary(&both, &with_ca), [], "one of them is not for everybody");
+    let explicit = ["--listen-binary-urls=http://127.0.0.1:3"];
+    assert!(matches!(binary(https, &explicit)[..], [ListenAddress::Tcp(_)]));
+    let explicit = ["--listen-binary-urls=https://127.0.0.1:3"];
+    assert!(matches!(binary(plain, &explicit)[..], [ListenAddress::Tls(_)]));
 }
 
 #[test]

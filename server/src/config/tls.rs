@@ -38,9 +38,9 @@ pub(super) fn check_metrics(
 ) -> Result<(), ConfigError> {
     let is_alone = listen_metrics.iter().any(ListenAddress::accepts_tls)
         && !listen_client.iter().any(ListenAddress::accepts_tls);
-    let is_shown = parse_switch("auto-tls", values.text("auto-tls"))?
+    let has_certificate = parse_switch("auto-tls", values.text("auto-tls"))?
         || ["cert-file", "key-file"].iter().all(|flag| !values.text(flag).is_empty());
-    if is_alone && !is_shown {
+    if is_alone && !has_certificate {
         return Err(ConfigError::Invalid(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
                 .to_owned(),
@@ -55,61 +55,62 @@ impl TlsFiles {
     pub(super) fn from_flags(
         values: &Values,
         side: Side,
-        (listened, is_sealed): (&[ListenAddress], bool),
+        (listened, uses_tls): (&[ListenAddress], bool),
         data_directory: &Path,
         choice: &Protocols,
         warnings: &mut Vec<String>,
     ) -> Result<Option<TlsFiles>, ConfigError> {
-        let (prefix, whose) = match side {
+        let (prefix, side_name) = match side {
             Side::Clients => ("", "client"),
             Side::Peers => ("peer-", "peer"),
         };
         let text = |flag: &str| values.text(&format!("{prefix}{flag}"));
         let path = |flag: &str| Some(text(flag)).filter(|it| !it.is_empty()).map(PathBuf::from);
-        let asks_for_certificates = parse_switch("client-cert-auth", text("client-cert-auth"))?;
-        let mut is_self_made = parse_switch("auto-tls", text("auto-tls"))?;
+        let has_cert_auth = parse_switch("client-cert-auth", text("client-cert-auth"))?;
+        let mut is_self_signed = parse_switch("auto-tls", text("auto-tls"))?;
         let (certificates, key) = (path("cert-file"), path("key-file"));
-        if !is_sealed {
-            if certificates.is_some() || asks_for_certificates || is_self_made {
-                let warning = format!("no {whose} URL is https: its TLS flags have no effect");
+        if !uses_tls {
+            if certificates.is_some() || has_cert_auth || is_self_signed {
+                let warning = format!("no {side_name} URL is https: its TLS flags have no effect");
                 warnings.push(warning);
             }
             return Ok(None);
         }
-        if is_self_made && (certificates.is_some() || key.is_some()) {
-            warnings.push(format!("ignoring {whose} auto TLS since certs given"));
-            is_self_made = false;
+        if is_self_signed && (certificates.is_some() || key.is_some()) {
+            warnings.push(format!("ignoring {side_name} auto TLS since certs given"));
+            is_self_signed = false;
         }
-        let made = data_directory.join(CERTIFICATES_NAME).join(whose);
-        let shown = match (certificates, key) {
+        let generated = data_directory.join(CERTIFICATES_NAME).join(side_name);
+        let key_files = match (certificates, key) {
             (Some(certificates), Some(key)) => KeyFiles { certificates, key },
-            _ if is_self_made => {
-                KeyFiles { certificates: made.join("cert.pem"), key: made.join("key.pem") }
-            }
+            _ if is_self_signed => KeyFiles {
+                certificates: generated.join("cert.pem"),
+                key: generated.join("key.pem"),
+            },
             _ => {
                 return Err(ConfigError::Invalid(format!(
                     "TLS key/cert (--{prefix}cert-file, --{prefix}key-file) must be provided for \
-                     {whose} URLs with HTTPS scheme"
+                     {side_name} URLs with HTTPS scheme"
                 )));
             }
         };
         let files = TlsFiles {
-            own: shown,
+            own: key_files,
             own_for_dialing: dialing_files(
                 prefix,
                 path("client-cert-file"),
                 path("client-key-file"),
             )?,
-            self_signed: is_self_made.then(|| self_made(values, listened)).transpose()?,
+            self_signed: is_self_signed.then(|| self_signed(values, listened)).transpose()?,
             // As in etcd, setting a CA file is enough to require certificates.
             authorities: path("trusted-ca-file"),
-            requirements: demand_files(values, side)?,
+            requirements: requirement_flags(values, side)?,
             protocols: choice.clone(),
-            authenticates_users: asks_for_certificates && side == Side::Clients,
+            authenticates_users: has_cert_auth && side == Side::Clients,
             address_policy: address_policy(values, side)?,
         };
         if files.authorities.is_none() {
-            check_without_ca(&files, asks_for_certificates, prefix, whose, warnings)?;
+            check_without_ca(&files, has_cert_auth, prefix, side_name, warnings)?;
         }
         Ok(Some(files))
     }
@@ -119,13 +120,13 @@ impl TlsFiles {
 /// authenticated.
 fn check_without_ca(
     files: &TlsFiles,
-    asks_for_certificates: bool,
+    has_cert_auth: bool,
     prefix: &str,
-    whose: &str,
+    side_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
-    if asks_for_certificates || files.requirements != RequirementFlags::default() {
-        let text = format!("what {whose} certificates need asks for --{prefix}trusted-ca-file");
+    if has_cert_auth || files.requirements != RequirementFlags::default() {
+        let text = format!("what {side_name} certificates need asks for --{prefix}trusted-ca-file");
         return Err(ConfigError::Invalid(text));
     }
     if !prefix.is_empty() {
@@ -164,7 +165,7 @@ fn dialing_files(
     }
 }
 
-fn self_made(values: &Values, listened: &[ListenAddress]) -> Result<SelfSigned, ConfigError> {
+fn self_signed(values: &Values, listened: &[ListenAddress]) -> Result<SelfSigned, ConfigError> {
     let years = values.text("self-signed-cert-validity");
     let validity_years = years.parse().ok().filter(|years| (1..=YEARS_MAX).contains(years));
     let validity_years = validity_years.ok_or_else(|| {
@@ -175,7 +176,7 @@ fn self_made(values: &Values, listened: &[ListenAddress]) -> Result<SelfSigned, 
     Ok(SelfSigned { addresses: listened.iter().filter_map(ip_of).collect(), validity_years })
 }
 
-fn demand_files(values: &Values, side: Side) -> Result<RequirementFlags, ConfigError> {
+fn requirement_flags(values: &Values, side: Side) -> Result<RequirementFlags, ConfigError> {
     let (revocations, hostnames, common_names) = match side {
         Side::Clients => ("client-crl-file", "client-cert-allowed-hostname", ""),
         Side::Peers => ("peer-crl-file", "peer-cert-allowed-hostname", "peer-cert-allowed-cn"),

@@ -50,20 +50,20 @@ impl ListenAddress {
 
 /// Removes duplicates. An address listed for both http and https becomes [`ListenAddress::Either`].
 pub fn merge_duplicates(addresses: Vec<ListenAddress>) -> Vec<ListenAddress> {
-    let mut joined: Vec<ListenAddress> = Vec::new();
+    let mut merged: Vec<ListenAddress> = Vec::new();
     for address in addresses {
         // Port 0 is never a duplicate: the kernel picks a different port for each.
         let socket = address.socket().filter(|socket| socket.port() != 0);
         let same = |it: &ListenAddress| *it == address || socket.is_some() && it.socket() == socket;
-        match (joined.iter().position(same), socket) {
-            (Some(slot), Some(socket)) if joined[slot] != address => {
-                joined[slot] = ListenAddress::Either(socket);
+        match (merged.iter().position(same), socket) {
+            (Some(slot), Some(socket)) if merged[slot] != address => {
+                merged[slot] = ListenAddress::Either(socket);
             }
             (Some(_), Some(_)) => {}
-            _ => joined.push(address),
+            _ => merged.push(address),
         }
     }
-    joined
+    merged
 }
 
 impl fmt::Display for ListenAddress {
@@ -93,7 +93,7 @@ fn check_listen_one(flag: &str, url: &str) -> Result<ListenAddress, ConfigError>
         return Ok(ListenAddress::Unix(PathBuf::from(rest)));
     }
     let (host, port) = check_host_port(flag, url, rest)?;
-    let is_sealed = scheme == "https";
+    let uses_tls = scheme == "https";
     let ip = if host == "localhost" {
         IpAddr::V4(Ipv4Addr::LOCALHOST)
     } else {
@@ -102,7 +102,7 @@ fn check_listen_one(flag: &str, url: &str) -> Result<ListenAddress, ConfigError>
         })?
     };
     let address = SocketAddr::new(ip, port);
-    Ok(if is_sealed { ListenAddress::Tls(address) } else { ListenAddress::Tcp(address) })
+    Ok(if uses_tls { ListenAddress::Tls(address) } else { ListenAddress::Tcp(address) })
 }
 
 /// Validates a comma-separated list of advertised URLs.
@@ -131,17 +131,17 @@ pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) ->
         let host = host.trim_start_matches('[').trim_end_matches(']');
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     });
-    let told = listened.iter().filter_map(|listened| {
+    let advertised_urls = listened.iter().filter_map(|listened| {
         // Skip Unix sockets, which are local, and port 0, which is not known until it is bound.
         let address = listened.socket().filter(|address| address.port() != 0)?;
         let scheme = if listened.accepts_tls() { "https" } else { "http" };
         if address.ip().is_unspecified() {
             return client_host.map(|host| format!("{scheme}://{host}:{}", address.port()));
         }
-        let is_reached = !address.ip().is_loopback() || is_client_local;
-        is_reached.then(|| format!("{scheme}://{address}"))
+        let is_reachable = !address.ip().is_loopback() || is_client_local;
+        is_reachable.then(|| format!("{scheme}://{address}"))
     });
-    told.collect()
+    advertised_urls.collect()
 }
 
 fn check_scheme<'a>(flag: &str, url: &'a str) -> Result<(&'a str, &'a str), ConfigError> {
@@ -190,8 +190,8 @@ mod tests {
     fn ip_addresses_localhost_and_socket_paths_are_bound() {
         let addresses =
             check("http://localhost:2379,http://[::1]:1,http://0.0.0.0:2,unix:///run/x").unwrap();
-        let sealed = check("https://127.0.0.1:1").unwrap();
-        assert!(matches!(sealed[..], [ListenAddress::Tls(_)]));
+        let https = check("https://127.0.0.1:1").unwrap();
+        assert!(matches!(https[..], [ListenAddress::Tls(_)]));
         let texts: Vec<_> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!(texts, ["127.0.0.1:2379", "[::1]:1", "0.0.0.0:2", "/run/x"]);
         assert_eq!(check("").unwrap(), []);
@@ -216,22 +216,28 @@ mod tests {
 
     #[test]
     fn unreachable_addresses_are_not_advertised() {
-        let told = |listened: &str, client: &str| {
+        let advertised_urls = |listened: &str, client: &str| {
             let clients = check_advertised("advertise-client-urls", client).unwrap();
             default_advertised(&check(listened).unwrap(), &clients).join(",")
         };
         let local = "http://127.0.0.1:2378";
-        assert_eq!(told(local, "http://localhost:2379"), local);
-        assert_eq!(told(local, "http://[::1]:2379"), local);
-        assert_eq!(told(local, ""), local);
-        assert_eq!(told(local, "http://a.example:2379"), "");
-        assert_eq!(told(local, "http://10.0.0.1:2379"), "");
+        assert_eq!(advertised_urls(local, "http://localhost:2379"), local);
+        assert_eq!(advertised_urls(local, "http://[::1]:2379"), local);
+        assert_eq!(advertised_urls(local, ""), local);
+        assert_eq!(advertised_urls(local, "http://a.example:2379"), "");
+        assert_eq!(advertised_urls(local, "http://10.0.0.1:2379"), "");
         let any = "http://0.0.0.0:1,http://[::]:2";
-        assert_eq!(told(any, "unix://x,http://a.b:2379"), "http://a.b:1,http://a.b:2");
-        assert_eq!(told(any, "http://[fd00::1]:3"), "http://[fd00::1]:1,http://[fd00::1]:2");
-        assert_eq!(told(any, ""), "");
-        assert_eq!(told("http://10.0.0.1:1", "http://a.b:2379"), "http://10.0.0.1:1");
-        assert_eq!(told("unix:///run/x,http://127.0.0.1:0", "http://127.0.0.1:2379"), "");
+        assert_eq!(advertised_urls(any, "unix://x,http://a.b:2379"), "http://a.b:1,http://a.b:2");
+        assert_eq!(
+            advertised_urls(any, "http://[fd00::1]:3"),
+            "http://[fd00::1]:1,http://[fd00::1]:2"
+        );
+        assert_eq!(advertised_urls(any, ""), "");
+        assert_eq!(advertised_urls("http://10.0.0.1:1", "http://a.b:2379"), "http://10.0.0.1:1");
+        assert_eq!(
+            advertised_urls("unix:///run/x,http://127.0.0.1:0", "http://127.0.0.1:2379"),
+            ""
+        );
     }
 
     #[test]

@@ -138,13 +138,13 @@ pub fn read(
 /// Converts a clap error. An unexpected argument is identified by position only, because it may be
 /// a secret that a space separated from its flag.
 fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
-    let stray = match error.get(ContextKind::InvalidArg) {
+    let position = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(word)) if !word.starts_with('-') => {
             arguments.iter().position(|argument| argument == word)
         }
         _ => None,
     };
-    ConfigError::Usage(match stray {
+    ConfigError::Usage(match position {
         Some(index) => format!(
             "error: unexpected argument at position {}: it is neither a flag nor the value of one; \
              write a switch as --name=true",
@@ -354,7 +354,7 @@ fn read_key(
     let is_duration = flags::find(name).is_some_and(|flag| flag.syntax == Syntax::Duration);
     let text = match value {
         Value::Null => return Ok(()),
-        Value::Bool(truth) => truth.to_string(),
+        Value::Bool(enabled) => enabled.to_string(),
         Value::Number(number) if is_duration => format!("{number}ns"),
         Value::Number(number) => number.to_string(),
         Value::String(text) => text.clone(),
@@ -484,9 +484,9 @@ mod tests {
 
     #[test]
     fn version_and_help_are_recognized() {
-        let ask = |flag: &str| read(&[flag.to_owned()], &[]).unwrap();
-        assert!(matches!(ask("-version"), Invocation::Version));
-        let Invocation::Help(text) = ask("--help") else { panic!("asked for help") };
+        let parse = |flag: &str| read(&[flag.to_owned()], &[]).unwrap();
+        assert!(matches!(parse("-version"), Invocation::Version));
+        let Invocation::Help(text) = parse("--help") else { panic!("asked for help") };
         assert!(text.contains("--data-dir") && !text.contains("--test-"), "{text}");
     }
 }

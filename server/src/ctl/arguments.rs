@@ -36,7 +36,7 @@ pub struct CtlArguments {
     #[arg(long, global = true, default_value = "6s", value_parser = go_duration)]
     pub(super) keepalive_timeout: Duration,
     #[command(flatten)]
-    pub(super) caller: SecurityArguments,
+    pub(super) security: SecurityArguments,
     #[command(subcommand)]
     pub(super) command: CtlCommand,
 }

@@ -30,14 +30,14 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
     match arguments.command {
         CtlCommand::Put(put) => {
             let put = OwnedPut::from_arguments(put, Some(&mut io::stdin()))?;
-            let answer = connect(options)?.put_with(put.request()).await?;
-            printer.show(&answer.header, &Printable::Put(&answer.body))?;
+            let response = connect(options)?.put_with(put.request()).await?;
+            printer.show(&response.header, &Printable::Put(&response.body))?;
         }
         CtlCommand::Get(get) => run_get(get, options, &mut printer).await?,
         CtlCommand::Del(del) => {
             let del = OwnedDelete::from_arguments(del)?;
-            let answer = connect(options)?.delete_range(del.request()).await?;
-            printer.show(&answer.header, &Printable::Del(&answer.body))?;
+            let response = connect(options)?.delete_range(del.request()).await?;
+            printer.show(&response.header, &Printable::Del(&response.body))?;
         }
         CtlCommand::Txn(txn) => run_txn(&txn, options, &mut printer).await?,
         CtlCommand::Watch(watch) => watch::run(watch, connect(options)?, &mut printer).await?,
@@ -62,14 +62,14 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
 /// Refuses an output format that the command lacks, before any request is sent. (etcdctl reports
 /// this only after making the change.)
 fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
-    let is_shown = match (format, command) {
+    let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
         (_, CtlCommand::Member(MemberCommand::List { .. })) => true,
         (_, CtlCommand::Endpoint(_) | CtlCommand::Status) => true,
         (_, CtlCommand::Member(_)) => false,
         (format, _) => format == Format::Fields,
     };
-    if is_shown {
+    if is_supported {
         return Ok(());
     }
     let message = format!("{} not supported as output format", format.name());
@@ -86,7 +86,7 @@ fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
         client_name: concat!("corestone-ctl/", env!("CARGO_PKG_VERSION")).to_owned(),
         ..Options::default()
     };
-    arguments.caller.apply(&mut options)?;
+    arguments.security.apply(&mut options)?;
     Ok(options)
 }
 
@@ -112,8 +112,8 @@ async fn run_get<W: Write>(
         printer.show_values_only();
     }
     let range = OwnedRange::from_arguments(get)?;
-    let answer = connect(options)?.range(range.request()).await?;
-    Ok(printer.show(&answer.header, &Printable::Get(&answer.body))?)
+    let response = connect(options)?.range(range.request()).await?;
+    Ok(printer.show(&response.header, &Printable::Get(&response.body))?)
 }
 
 async fn run_txn<W: Write>(
@@ -124,8 +124,8 @@ async fn run_txn<W: Write>(
     let mut prompts = io::stdout();
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
     let text = TxnText::read(&mut io::stdin().lock(), prompts)?;
-    let answer = connect(options)?.txn(&Txn::from(text.request())).await?;
-    Ok(printer.show(&answer.header, &Printable::Txn(&answer.body))?)
+    let response = connect(options)?.txn(&Txn::from(text.request())).await?;
+    Ok(printer.show(&response.header, &Printable::Txn(&response.body))?)
 }
 
 async fn run_compaction<W: Write>(

@@ -43,9 +43,9 @@ async fn commands_print_what_etcdctl_prints() {
         .await;
     let alive = "lease 00000000000003e8 keepalived with TTL(60)\n";
     prints(&server, &["lease", "keep-alive", "3e8", "--once"], alive).await;
-    let told = "lease 00000000000003e8 granted with TTL(60s), remaining(60s), \
+    let remaining = "lease 00000000000003e8 granted with TTL(60s), remaining(60s), \
                 attached keys([attached])\n";
-    prints(&server, &["lease", "timetolive", "3e8", "--keys"], told).await;
+    prints(&server, &["lease", "timetolive", "3e8", "--keys"], remaining).await;
     prints(&server, &["lease", "list"], "found 1 leases\n00000000000003e8\n").await;
     prints(&server, &["lease", "revoke", "3e8"], "lease 00000000000003e8 revoked\n").await;
     let gone = "lease 00000000000003e8 expired or revoked.\n";
@@ -66,8 +66,8 @@ async fn commands_print_what_etcdctl_prints() {
 async fn member_commands_change_the_membership() {
     let server = FakeServer::start(5).await;
     let endpoint = format!("http://{}", server.address);
-    server.change(|world| {
-        world.members.push(ClusterMember {
+    server.change(|state| {
+        state.members.push(ClusterMember {
             id: 5,
             name: "m1".to_owned(),
             peer_urls: vec!["http://a:2380".to_owned()],
@@ -102,8 +102,8 @@ async fn member_commands_change_the_membership() {
     let health = run(&server, &["endpoint", "--cluster", "health", "-w", "table"]).await.unwrap();
     assert!(health.contains(&endpoint) && health.contains("true"), "{health}");
     // A started member without a binary URL is an error; it is not silently skipped.
-    server.change(|world| {
-        world.members.push(ClusterMember {
+    server.change(|state| {
+        state.members.push(ClusterMember {
             id: 6,
             name: "mute".to_owned(),
             client_urls: vec![endpoint.clone()],
@@ -140,13 +140,13 @@ async fn member_commands_refuse_what_etcdctl_refuses() {
     fails(&server, &["member", "remove", "12"], EXIT_ERROR, why).await;
     let why = "unknown consistency flag \"x\"";
     fails(&server, &["member", "list", "--consistency=x"], EXIT_BAD_FEATURE, why).await;
-    let asked = server.inspect(|world| world.requests);
+    let requests_before = server.inspect(|state| state.requests);
     for format in ["table", "fields"] {
         let why = format!("{format} not supported as output format");
         let add = ["member", "add", "a", "--peer-urls=http://b:1", "-w", format];
         fails(&server, &add, EXIT_BAD_FEATURE, &why).await;
     }
-    assert_eq!(server.inspect(|world| world.requests), asked, "nothing was done");
+    assert_eq!(server.inspect(|state| state.requests), requests_before, "nothing was done");
 }
 
 #[tokio::test]
@@ -179,9 +179,9 @@ async fn failures_have_etcdctls_codes_and_texts() {
 #[tokio::test]
 async fn a_watch_prints_events_and_runs_a_command_for_each() {
     let server = FakeServer::start(1).await;
-    server.change(|world| {
-        world.put(b"w", b"1");
-        world.put(b"w", b"2\n");
+    server.change(|state| {
+        state.put(b"w", b"1");
+        state.put(b"w", b"2\n");
     });
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("seen");

@@ -15,11 +15,11 @@ use super::quoted::quote;
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Printable<'_>,
+    printable: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
     let mut fields = Fields { out, style };
-    match shown {
+    match printable {
         Printable::Watch(message) => {
             fields.header(&ResponseHeader { revision: message.revision, ..*header })?;
         }
@@ -28,7 +28,7 @@ pub(super) fn show(
         Printable::Members(_) | Printable::Upgraded(_) => fields.header_of_cluster(header)?,
         _ => fields.header(header)?,
     }
-    match shown {
+    match printable {
         Printable::Put(put) => put.prev_kv.iter().try_for_each(|kv| fields.kv("Prev", kv)),
         Printable::Get(range) => {
             range.kvs.iter().try_for_each(|kv| fields.kv("", kv))?;
@@ -139,14 +139,14 @@ impl Fields<'_> {
     fn txn(&mut self, txn: &TxnResponse) -> io::Result<()> {
         self.field("Succeeded", txn.succeeded)?;
         for op in &txn.responses {
-            let (shown, revision) = match op {
+            let (printable, revision) = match op {
                 ResponseOp::Range(range) => (Printable::Get(range), range.revision),
                 ResponseOp::Put(put) => (Printable::Put(put), put.revision),
                 ResponseOp::DeleteRange(delete) => (Printable::Del(delete), delete.revision),
                 ResponseOp::Txn(txn) => (Printable::Txn(txn), 0),
             };
             let header = ResponseHeader { revision, ..ResponseHeader::default() };
-            show(self.out, &header, &shown, self.style)?;
+            show(self.out, &header, &printable, self.style)?;
         }
         Ok(())
     }

@@ -16,11 +16,11 @@ use super::printer::{EndpointHealth, EndpointStatus, Printable, Style};
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Printable<'_>,
+    item: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
     let header = Header::of(header);
-    match shown {
+    match item {
         Printable::Put(put) => line(out, &Put::of(header, put)),
         Printable::Get(range) => line(out, &Range::of(header, range)),
         Printable::Del(delete) => line(out, &Delete::of(header, delete)),
@@ -373,7 +373,7 @@ impl<'a> Members<'a> {
         members: &'a [ClusterMember],
         id: fn(u64) -> Id,
     ) -> Members<'a> {
-        let shown = |member: &'a ClusterMember| Member {
+        let item = |member: &'a ClusterMember| Member {
             id: id(member.id),
             name: &member.name,
             peer_urls: &member.peer_urls,
@@ -387,8 +387,8 @@ impl<'a> Members<'a> {
                 member_id: id(member_id),
                 raft_term,
             },
-            member: members.iter().find(|member| Some(member.id) == added).map(shown),
-            members: members.iter().map(shown).collect(),
+            member: members.iter().find(|member| Some(member.id) == added).map(item),
+            members: members.iter().map(item).collect(),
         }
     }
 }

@@ -36,22 +36,22 @@ pub(super) async fn run<W: Write>(
             let id = member_id(&words)?;
             let left = connect(options)?.member_remove(id).await?;
             let change = MemberChange::Removed;
-            let shown = Printable::MemberChange { id, change, members: &left.body };
-            printer.show(&left.header, &shown)?;
+            let printable = Printable::MemberChange { id, change, members: &left.body };
+            printer.show(&left.header, &printable)?;
         }
         MemberCommand::Update { words, peer_urls } => {
             let id = member_id(&words)?;
             let members = connect(options)?.member_update(id, &split(&peer_urls)?).await?;
             let change = MemberChange::Updated;
-            let shown = Printable::MemberChange { id, change, members: &members.body };
-            printer.show(&members.header, &shown)?;
+            let printable = Printable::MemberChange { id, change, members: &members.body };
+            printer.show(&members.header, &printable)?;
         }
         MemberCommand::Promote { words } => {
             let id = member_id(&words)?;
             let members = connect(options)?.member_promote(id).await?;
             let change = MemberChange::Promoted;
-            let shown = Printable::MemberChange { id, change, members: &members.body };
-            printer.show(&members.header, &shown)?;
+            let printable = Printable::MemberChange { id, change, members: &members.body };
+            printer.show(&members.header, &printable)?;
         }
     }
     Ok(())
@@ -108,8 +108,8 @@ pub(super) async fn move_leader<W: Write>(
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
     };
     let target_id = parse_id(word).map_err(|message| Failure::new(EXIT_BAD_ARGUMENTS, message))?;
-    for (endpoint, answer) in fetch_statuses(&options).await? {
-        let status = answer.map_err(Failure::from)?;
+    for (endpoint, response) in fetch_statuses(&options).await? {
+        let status = response.map_err(Failure::from)?;
         let leader_id = status.header.member_id;
         if status.leader != leader_id {
             continue;

@@ -127,14 +127,14 @@ impl<W: Write> Printer<W> {
     pub(super) fn show(
         &mut self,
         header: &ResponseHeader,
-        shown: &Printable<'_>,
+        printable: &Printable<'_>,
     ) -> io::Result<()> {
         let mut text = Vec::new();
         match self.format {
-            Format::Simple => simple::show(&mut text, header, shown, self.style)?,
-            Format::Json => json::show(&mut text, header, shown, self.style)?,
-            Format::Table => table::show(&mut text, shown)?,
-            Format::Fields => fields::show(&mut text, header, shown, self.style)?,
+            Format::Simple => simple::show(&mut text, header, printable, self.style)?,
+            Format::Json => json::show(&mut text, header, printable, self.style)?,
+            Format::Table => table::show(&mut text, printable)?,
+            Format::Fields => fields::show(&mut text, header, printable, self.style)?,
         }
         self.out.write_all(&text)?;
         self.out.flush()

@@ -143,8 +143,8 @@ mod tests {
         assert_eq!(quote(b"\x00\xffa\n"), "\"\\x00\\xffa\\n\"");
         assert_eq!(unquote("\"\\u00fc\\101\\U0001f600\"").unwrap().0, "üA😀".as_bytes());
         assert_eq!(unquote("`raw \\n`x"), Some((b"raw \\n".to_vec(), "x")));
-        for broken in ["", "bare", "\"open", "\"\\q\"", "\"\\x4\"", "`open"] {
-            assert_eq!(unquote(broken), None, "{broken}");
+        for invalid in ["", "bare", "\"open", "\"\\q\"", "\"\\x4\"", "`open"] {
+            assert_eq!(unquote(invalid), None, "{invalid}");
         }
     }
 

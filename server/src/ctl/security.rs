@@ -39,7 +39,7 @@ impl SecurityArguments {
     /// set.
     pub(super) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
         options.credentials = self.credentials(prompt_for_password)?;
-        let shown = match (&self.cert, &self.key) {
+        let key_files = match (&self.cert, &self.key) {
             (Some(certificates), Some(key)) => {
                 Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
             }
@@ -49,9 +49,10 @@ impl SecurityArguments {
                 return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
             }
         };
-        if self.cacert.is_some() || shown.is_some() || self.insecure_skip_tls_verify {
+        if self.cacert.is_some() || key_files.is_some() || self.insecure_skip_tls_verify {
             let authorities = self.cacert.as_deref();
-            let config = client_config(authorities, shown.as_ref(), self.insecure_skip_tls_verify);
+            let config =
+                client_config(authorities, key_files.as_ref(), self.insecure_skip_tls_verify);
             options.tls = Some(config.map_err(unusable)?);
         }
         enable_tls_for_https(options)
@@ -59,7 +60,7 @@ impl SecurityArguments {
 
     fn credentials(
         &self,
-        ask: impl FnOnce() -> io::Result<String>,
+        prompt: impl FnOnce() -> io::Result<String>,
     ) -> Result<Option<Credentials>, Failure> {
         let (name, password) = match self.user.split_once(':') {
             _ if self.user.is_empty() => return Ok(None),
@@ -67,7 +68,7 @@ impl SecurityArguments {
             Some((name, password)) => (name, password.to_owned()),
             None => {
                 let failed = |error| Failure::new(EXIT_ERROR, format!("no password: {error}"));
-                (&self.user[..], ask().map_err(failed)?)
+                (&self.user[..], prompt().map_err(failed)?)
             }
         };
         Ok(Some(Credentials { name: name.to_owned(), password }))
@@ -76,8 +77,8 @@ impl SecurityArguments {
 
 /// Enables TLS with the system's CAs if an endpoint is https and no TLS flag was given.
 pub(super) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
-    let is_sealed = options.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
-    if is_sealed && options.tls.is_none() {
+    let uses_tls = options.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+    if uses_tls && options.tls.is_none() {
         options.tls = Some(client_config(None, None, false).map_err(unusable)?);
     }
     Ok(())
@@ -92,9 +93,9 @@ fn prompt_for_password() -> io::Result<String> {
     let terminal = File::options().read(true).write(true).open(Path::new("/dev/tty"))?;
     (&terminal).write_all(b"Password: ")?;
     let before = tcgetattr(&terminal)?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&terminal, OptionalActions::Now, &silent)?;
+    let mut no_echo = before.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
+    tcsetattr(&terminal, OptionalActions::Now, &no_echo)?;
     let mut line = String::new();
     let read = BufReader::new(&terminal).read_line(&mut line);
     tcsetattr(&terminal, OptionalActions::Now, &before)?;
@@ -112,7 +113,7 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Words {
         #[command(flatten)]
-        caller: SecurityArguments,
+        security: SecurityArguments,
     }
 
     #[test]
@@ -123,11 +124,11 @@ mod tests {
             (&["--user=ann"], "ann", "typed"),
         ] {
             let words = Words::try_parse_from([&["ctl"], words].concat()).unwrap();
-            let credentials = words.caller.credentials(|| Ok("typed".to_owned())).unwrap();
+            let credentials = words.security.credentials(|| Ok("typed".to_owned())).unwrap();
             let wanted = Credentials { name: name.to_owned(), password: password.to_owned() };
             assert_eq!(credentials, Some(wanted));
         }
         let words = Words::try_parse_from(["ctl", "--password=y"]).unwrap();
-        assert_eq!(words.caller.credentials(|| unreachable!()).unwrap(), None);
+        assert_eq!(words.security.credentials(|| unreachable!()).unwrap(), None);
     }
 }

@@ -13,10 +13,10 @@ use super::table::{member_row, status_row};
 pub(super) fn show(
     out: &mut Vec<u8>,
     header: &ResponseHeader,
-    shown: &Printable<'_>,
+    printable: &Printable<'_>,
     style: Style,
 ) -> io::Result<()> {
-    match shown {
+    match printable {
         Printable::Put(put) => {
             writeln!(out, "OK")?;
             put.prev_kv.iter().try_for_each(|kv| show_kv(out, kv, style))
@@ -98,13 +98,13 @@ fn show_txn(
     writeln!(out, "{}", if txn.succeeded { "SUCCESS" } else { "FAILURE" })?;
     for op in &txn.responses {
         writeln!(out)?;
-        let shown = match op {
+        let printable = match op {
             ResponseOp::Range(range) => Printable::Get(range),
             ResponseOp::Put(put) => Printable::Put(put),
             ResponseOp::DeleteRange(delete) => Printable::Del(delete),
             ResponseOp::Txn(txn) => Printable::Txn(txn),
         };
-        show(out, header, &shown, style)?;
+        show(out, header, &printable, style)?;
     }
     Ok(())
 }

@@ -17,19 +17,19 @@ pub(super) async fn run<W: Write>(
     mut options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
-    let mut silent = Vec::new();
+    let mut without_url = Vec::new();
     if arguments.cluster {
-        (options.endpoints, silent) = endpoints_of_cluster(&options).await?;
+        (options.endpoints, without_url) = endpoints_of_cluster(&options).await?;
         enable_tls_for_https(&mut options)?;
     }
     match arguments.command {
         EndpointCommand::Status => run_status(options, printer).await?,
         EndpointCommand::Health => run_health(options, printer).await?,
     }
-    if silent.is_empty() {
+    if without_url.is_empty() {
         return Ok(());
     }
-    let names = silent.join(", ");
+    let names = without_url.join(", ");
     let message = format!("no URL of the binary protocol is known of {names}");
     Err(Failure::new(EXIT_ERROR, message))
 }
@@ -41,25 +41,26 @@ async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<Str
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::new(EXIT_ERROR, message)
     })?;
-    let (mut urls, mut silent) = (Vec::new(), Vec::new());
+    let (mut urls, mut without_url) = (Vec::new(), Vec::new());
     for member in members.body {
         if !member.name.is_empty() && member.binary_urls.is_empty() {
-            silent.push(member.name);
+            without_url.push(member.name);
         }
         urls.extend(member.binary_urls);
     }
-    Ok((urls, silent))
+    Ok((urls, without_url))
 }
 
 /// Requests the status of each endpoint.
 pub(super) async fn fetch_statuses(
     options: &Options,
 ) -> Result<Vec<(String, Result<Response<MemberStatus>, Error>)>, Failure> {
-    let mut answers = Vec::with_capacity(options.endpoints.len());
+    let mut responses = Vec::with_capacity(options.endpoints.len());
     for endpoint in &options.endpoints {
-        answers.push((endpoint.clone(), connect(with_endpoint(options, endpoint))?.status().await));
+        responses
+            .push((endpoint.clone(), connect(with_endpoint(options, endpoint))?.status().await));
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Returns a copy of `options` that connects only to `endpoint`.
@@ -106,10 +107,10 @@ async fn status_of(endpoint: &str, client: &Client) -> Result<EndpointStatus, Er
 async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Result<(), Failure> {
     let mut healths = Vec::new();
     for endpoint in &options.endpoints {
-        let asked_at = Instant::now();
-        let answer = connect(with_endpoint(&options, endpoint))?.get("health").await;
-        let took = asked_at.elapsed();
-        let error = match answer {
+        let started_at = Instant::now();
+        let response = connect(with_endpoint(&options, endpoint))?.get("health").await;
+        let took = started_at.elapsed();
+        let error = match response {
             Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => String::new(),
             Err(error) => error.to_string(),
         };

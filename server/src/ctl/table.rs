@@ -9,8 +9,8 @@ use corestone_client::ClusterMember;
 use super::printer::{EndpointStatus, Printable};
 use super::simple::human_size;
 
-pub(super) fn show(out: &mut Vec<u8>, shown: &Printable<'_>) -> io::Result<()> {
-    match shown {
+pub(super) fn show(out: &mut Vec<u8>, printable: &Printable<'_>) -> io::Result<()> {
+    match printable {
         Printable::Members(members) => {
             let rows: Vec<_> = members.iter().map(|member| member_row(member).to_vec()).collect();
             draw(out, &MEMBER_COLUMNS, &rows)

@@ -10,10 +10,10 @@ use super::paths::KeyspacePaths;
 use super::{InspectError, Verdict};
 
 pub(super) fn inspect(
-    place: &KeyspacePaths,
+    paths: &KeyspacePaths,
     out: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    let Some(reader) = PageReader::open(place.page_file())? else {
+    let Some(reader) = PageReader::open(paths.page_file())? else {
         writeln!(out, "no page file yet")?;
         return Ok(Verdict::Intact);
     };
@@ -38,8 +38,8 @@ pub(super) fn inspect(
         Some(meta) => writeln!(out, "newest: slot {}", meta.slot())?,
         None => writeln!(out, "newest: none")?,
     }
-    let is_damaged = |slot: &Slot| matches!(slot, Slot::Corrupt | Slot::Unreadable);
-    Ok(Verdict::corrupt_if(slots.iter().any(is_damaged)))
+    let is_corrupt = |slot: &Slot| matches!(slot, Slot::Corrupt | Slot::Unreadable);
+    Ok(Verdict::corrupt_if(slots.iter().any(is_corrupt)))
 }
 
 fn show(number: usize, meta: &Meta, out: &mut impl Write) -> io::Result<()> {
@@ -52,8 +52,8 @@ fn show(number: usize, meta: &Meta, out: &mut impl Write) -> io::Result<()> {
         meta.page_count,
         meta.state.len()
     )?;
-    let buried = std::iter::repeat(&TREE_NAMES[TREES]);
-    for (name, tree) in TREE_NAMES[..TREES].iter().chain(buried).zip(meta.roots()) {
+    let tombstone_names = std::iter::repeat(&TREE_NAMES[TREES]);
+    for (name, tree) in TREE_NAMES[..TREES].iter().chain(tombstone_names).zip(meta.roots()) {
         if tree.height == 0 {
             writeln!(out, "  {name}: empty")?;
             continue;

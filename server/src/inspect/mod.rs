@@ -38,7 +38,7 @@ use crate::data_directory::DEFAULT_KEYSPACE;
 #[command(name = "corestone inspect", subcommand_required = true, arg_required_else_help = true)]
 struct InspectArguments {
     #[command(subcommand)]
-    question: InspectCommand,
+    command: InspectCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -130,8 +130,8 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let mut out = BufWriter::new(io::stdout().lock());
-    let answered = run(&arguments.question, &mut out, &mut io::stderr());
-    match answered.and_then(|verdict| Ok(out.flush().map(|()| verdict)?)) {
+    let outcome = run(&arguments.command, &mut out, &mut io::stderr());
+    match outcome.and_then(|verdict| Ok(out.flush().map(|()| verdict)?)) {
         Ok(Verdict::Intact) => ExitCode::SUCCESS,
         Ok(Verdict::Corrupt) => ExitCode::from(EXIT_CORRUPT),
         Err(error) => {
@@ -145,11 +145,11 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Writes the report to `out`. The `log` command writes only JSON there, and reports corruption to
 /// `notes`.
 fn run(
-    question: &InspectCommand,
+    command: &InspectCommand,
     out: &mut impl Write,
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    match question {
+    match command {
         InspectCommand::Meta(at) => meta::inspect(&at.open()?, out),
         InspectCommand::Wal(at) => wal::inspect(&at.open()?, out),
         InspectCommand::Pages(at) => pages::inspect(&at.open()?, out),

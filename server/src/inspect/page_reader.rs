@@ -50,8 +50,8 @@ impl PageReader {
     }
 
     /// Makes reads also look in the staging file of an unfinished snapshot installation.
-    pub(crate) fn add_staging_file(&mut self, side: File) {
-        self.staging = Some(side);
+    pub(crate) fn add_staging_file(&mut self, staging: File) {
+        self.staging = Some(staging);
     }
 
     /// Reads both meta pages. A corrupt one is read again, because a running member may be writing

@@ -134,12 +134,12 @@ impl Walk<'_> {
             if let Some(run) = cell.key.run {
                 self.run(&run);
             }
-            let is_whole = match self.tree {
+            let is_valid = match self.tree {
                 KEYS | RANGE_TOMBSTONES => check_version(cell.value),
                 HISTORY => check_record(cell.value),
                 _ => true,
             };
-            if !is_whole {
+            if !is_valid {
                 return self.fault(Fault::Malformed(page));
             }
             let owned = match self.tree {
@@ -161,13 +161,13 @@ impl Walk<'_> {
     }
 
     /// Reads a freelist page and returns the bytes after its header.
-    fn content(&mut self, place: PageRef, kind: PageKind) -> Option<Box<[u8]>> {
-        if place.is_none() {
+    fn content(&mut self, page_ref: PageRef, kind: PageKind) -> Option<Box<[u8]>> {
+        if page_ref.is_none() {
             return None;
         }
-        let bytes = self.page(place.page(), place.checksum())?;
-        if !is_page(&bytes, place.page(), kind, 0) {
-            self.fault(Fault::Misplaced(place.page()));
+        let bytes = self.page(page_ref.page(), page_ref.checksum())?;
+        if !is_page(&bytes, page_ref.page(), kind, 0) {
+            self.fault(Fault::Misplaced(page_ref.page()));
             return None;
         }
         self.found.freelist_pages += 1;
@@ -176,8 +176,8 @@ impl Walk<'_> {
 
     fn freelist(&mut self, meta: &Meta) {
         let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
-        for (slot, place) in meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)].iter().enumerate() {
-            let Some(content) = self.content(*place, PageKind::Index) else { continue };
+        for (slot, page_ref) in meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)].iter().enumerate() {
+            let Some(content) = self.content(*page_ref, PageKind::Index) else { continue };
             let count = INDEX_BITMAPS.min(bitmaps - slot * INDEX_BITMAPS);
             for bytes in content.chunks_exact(REFERENCE_SIZE_BYTES).take(count) {
                 self.content(reference(bytes), PageKind::Bitmap);

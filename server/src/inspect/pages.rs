@@ -37,10 +37,10 @@ struct Summary {
 }
 
 pub(super) fn inspect(
-    place: &KeyspacePaths,
+    paths: &KeyspacePaths,
     out: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    let Some(reader) = PageReader::open(place.page_file())? else {
+    let Some(reader) = PageReader::open(paths.page_file())? else {
         writeln!(out, "no page file yet")?;
         return Ok(Verdict::Intact);
     };
@@ -54,10 +54,10 @@ pub(super) fn inspect(
         };
         let found = walk(&reader, &meta);
         let check = (found.faults_count == 0).then(|| check(&reader, &meta));
-        let is_whole = matches!(check, Some(Check::Intact(_) | Check::TooLarge(_)));
-        if is_whole || reader.newest().is_some_and(|newest| newest.interval == meta.interval) {
+        let is_intact = matches!(check, Some(Check::Intact(_) | Check::TooLarge(_)));
+        if is_intact || reader.newest().is_some_and(|newest| newest.interval == meta.interval) {
             show(&meta, &found, check.as_ref(), out)?;
-            return Ok(Verdict::corrupt_if(!is_whole));
+            return Ok(Verdict::corrupt_if(!is_intact));
         }
     }
     writeln!(
@@ -112,9 +112,9 @@ fn show(
     for fault in &found.faults {
         writeln!(out, "DAMAGED: {fault}")?;
     }
-    let unnamed = found.faults_count - found.faults.len() as u64;
-    if 0 < unnamed {
-        writeln!(out, "DAMAGED: {unnamed} more pages")?;
+    let unlisted = found.faults_count - found.faults.len() as u64;
+    if 0 < unlisted {
+        writeln!(out, "DAMAGED: {unlisted} more pages")?;
     }
     match check {
         None => {

@@ -42,12 +42,13 @@ impl Segments {
         loop {
             attempts += 1;
             let recovered = recover_history(&self.files);
-            let damage = WalCorruption::of(&recovered);
-            let is_settled = damage == WalCorruption::default() || before.as_ref() == Some(&damage);
+            let corruption = WalCorruption::of(&recovered);
+            let is_settled =
+                corruption == WalCorruption::default() || before.as_ref() == Some(&corruption);
             if is_settled || attempts == READ_ATTEMPTS_MAX {
                 return recovered;
             }
-            before = Some(damage);
+            before = Some(corruption);
         }
     }
 }
@@ -76,12 +77,12 @@ impl WalCorruption {
             Err(error) => return WalCorruption { error: Some(*error), ..WalCorruption::default() },
         };
         let groups = recovered.groups.iter().filter_map(|(id, group)| {
-            let is_damaged = group.state.is_corrupt;
-            let is_whole = !is_damaged && group.missing.is_empty();
-            (!is_whole).then(|| GroupCorruption {
+            let is_corrupt = group.state.is_corrupt;
+            let is_intact = !is_corrupt && group.missing.is_empty();
+            (!is_intact).then(|| GroupCorruption {
                 group: *id,
                 missing: group.missing.clone(),
-                is_corrupt: is_damaged,
+                is_corrupt,
             })
         });
         WalCorruption {
@@ -95,9 +96,9 @@ impl WalCorruption {
 
 /// Whether any synced data is missing from the WAL.
 pub(super) fn is_corrupt(recovered: &Recovered) -> bool {
-    let is_group_damaged =
+    let is_group_corrupt =
         recovered.groups.values().any(|group| group.state.is_corrupt || !group.missing.is_empty());
-    is_group_damaged
+    is_group_corrupt
         || corrupt_gaps(recovered).next().is_some()
         || recovered.segments.iter().any(is_truncated)
 }

@@ -11,10 +11,10 @@ use super::segments::{Segments, corrupt_gaps, is_corrupt, is_truncated};
 use super::{InspectError, Verdict};
 
 pub(super) fn inspect(
-    place: &KeyspacePaths,
+    paths: &KeyspacePaths,
     out: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    let Some((name, path)) = place.wal() else { return Ok(Verdict::Intact) };
+    let Some((name, path)) = paths.wal() else { return Ok(Verdict::Intact) };
     let segments = Segments::new(path);
     match segments.recover() {
         Ok(recovered) => {
@@ -37,9 +37,9 @@ fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<(
     writeln!(out, "{name}: log {:016x}, run {}, ends at {end}", log_id.0, run.0)?;
     writeln!(out, "  {frames} whole frames with {records} records")?;
     for file in &recovered.segments {
-        let cut =
+        let size_problem =
             if is_truncated(file) { "; DAMAGED: no segment is made of this size" } else { "" };
-        writeln!(out, "  segment {}: {} bytes{cut}", file.id.0, file.size_bytes)?;
+        writeln!(out, "  segment {}: {} bytes{size_problem}", file.id.0, file.size_bytes)?;
     }
     for (id, group) in &recovered.groups {
         show_group(*id, group, out)?;

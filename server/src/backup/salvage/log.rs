@@ -31,9 +31,9 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn read(place: &KeyspacePaths) -> Log {
-        match place.wal() {
-            Some((_, path)) => Log::recover(SegmentFiles::new(path), place.group()),
+    pub(super) fn read(paths: &KeyspacePaths) -> Log {
+        match paths.wal() {
+            Some((_, path)) => Log::recover(SegmentFiles::new(path), paths.group()),
             None => Log::unknown(
                 "the WAL was not found; if the member ran with --wal-dir, pass the same flag"
                     .into(),
@@ -55,16 +55,11 @@ impl Log {
             Err(error) => return Log::unknown(error.to_string()),
         };
         let group = recovered.groups.remove(&group).unwrap_or_default();
-        let end_doubt = source.truncation_risk(&recovered).or_else(|| {
+        let truncation_risk = source.truncation_risk(&recovered).or_else(|| {
             let reason = "a WAL frame is lost together with the record of what it held";
             group.state.is_corrupt.then(|| reason.to_owned())
         });
-        Log {
-            group,
-            truncation_risk: end_doubt,
-            has_read_errors,
-            has_torn_tail: recovered.has_torn_tail,
-        }
+        Log { group, truncation_risk, has_read_errors, has_torn_tail: recovered.has_torn_tail }
     }
 
     /// Returns the snapshot from the leader whose installation was not finished, if any.
@@ -183,8 +178,11 @@ impl<S: SegmentSource> ErrorTrackingSource<S> {
             return Some(format!("WAL segment {segment} has a read error at byte {offset}"));
         }
         let files = self.files.segments();
-        let cut = files.iter().find(|file| end.segment() <= file.id && is_truncated(file))?;
-        Some(format!("WAL segment {} is truncated to {} bytes", cut.id.0, cut.size_bytes))
+        let truncated = files.iter().find(|file| end.segment() <= file.id && is_truncated(file))?;
+        Some(format!(
+            "WAL segment {} is truncated to {} bytes",
+            truncated.id.0, truncated.size_bytes
+        ))
     }
 }
 

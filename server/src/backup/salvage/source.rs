@@ -38,7 +38,7 @@ impl Source {
     /// member.
     pub(super) fn open(arguments: &SalvageArguments) -> Result<Source, SnapshotError> {
         let (data, wal) = (&arguments.data_dir, arguments.wal_dir.as_deref());
-        let place = KeyspacePaths::open(data, wal, &arguments.keyspace)
+        let paths = KeyspacePaths::open(data, wal, &arguments.keyspace)
             .map_err(|error| SnapshotError::Usage(error.to_string()))?;
         let lock = share_lock(data)?;
         // A corrupt identity file must not prevent the salvage.
@@ -50,7 +50,7 @@ impl Source {
             let reason = format!("the WAL in {wal} belongs to another member than {data}");
             return Err(SnapshotError::Usage(reason));
         }
-        Ok(Source { paths: place, _lock: lock })
+        Ok(Source { paths, _lock: lock })
     }
 
     /// Reads the meta pages. `install` identifies a snapshot from the leader that the member had
@@ -73,9 +73,10 @@ impl Source {
             }
         }
         if let Some(reader) = &mut reader
-            && let Some((side, meta)) = install.and_then(|install| open_staging_file(path, install))
+            && let Some((staging, meta)) =
+                install.and_then(|install| open_staging_file(path, install))
         {
-            reader.add_staging_file(side);
+            reader.add_staging_file(staging);
             metas.push(meta);
         }
         metas.sort_by_key(|meta| std::cmp::Reverse((meta.applied_index, meta.interval)));
@@ -113,13 +114,13 @@ fn share_lock(data: &Path) -> Result<Option<File>, SnapshotError> {
 fn open_staging_file(page_file: &Path, install: Install) -> Option<(File, Meta)> {
     let mut path = page_file.as_os_str().to_owned();
     path.push(".side");
-    let side = File::open(path).ok()?;
+    let staging = File::open(path).ok()?;
     let mut read = |first: u64, bytes: &mut [u8]| {
         let offset = first.checked_mul(PAGE_SIZE_BYTES as u64);
-        offset.is_some_and(|offset| side.read_exact_at(bytes, offset).is_ok())
+        offset.is_some_and(|offset| staging.read_exact_at(bytes, offset).is_ok())
     };
     let meta = Manifest::decode(install, &mut read)?.meta();
-    Some((side, meta))
+    Some((staging, meta))
 }
 
 #[cfg(test)]
@@ -155,7 +156,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let create = |name: &str| File::create(data.path().join(name)).unwrap();
         create(IDENTITY_NAME);
-        let (pages, side) = (create("default.pages"), create("default.pages.side"));
+        let (pages, staging) = (create("default.pages"), create("default.pages.side"));
         let write = |file: &File, first: u64, bytes: &[u8]| {
             file.write_all_at(bytes, first * PAGE_SIZE_BYTES as u64).unwrap();
         };
@@ -163,12 +164,12 @@ mod tests {
         let mut runs = Vec::new();
         for page in &plan.writes {
             let is_received = page.bytes.len() == PAGE_SIZE_BYTES;
-            write(if is_received { &side } else { &pages }, page.first.0, &page.bytes);
+            write(if is_received { &staging } else { &pages }, page.first.0, &page.bytes);
             runs.extend(is_received.then_some((page.first.0, 1)));
         }
         let last = EntryId { index: 2, term: 1 };
         let directory = Manifest { last, meta_page: plan.meta.to_vec(), runs };
-        directory.encode().iter().for_each(|(first, bytes)| write(&side, *first, bytes));
+        directory.encode().iter().for_each(|(first, bytes)| write(&staging, *first, bytes));
 
         let arguments = SalvageArguments {
             data_dir: data.path().to_path_buf(),
