@@ -64,7 +64,7 @@ fn run(settings: &Settings) -> i32 {
     let logger = match started {
         Ok(logger) => logger,
         Err(error) => {
-            eprintln!("the log cannot be opened: {error}");
+            eprintln!("cannot open the log: {error}; check --log-outputs");
             return 1;
         }
     };
@@ -76,7 +76,9 @@ fn run(settings: &Settings) -> i32 {
             logger.flush();
             0
         }
-        Ended::Fault(fault) => log_failure(&logger, "the member ends", &fault.to_string()),
+        Ended::Fault(fault) => {
+            log_failure(&logger, "the member is exiting after a fatal error", &fault.to_string())
+        }
         Ended::Signal(number) => {
             logger.flush();
             // The kernel ignores a signal's default action for PID 1, as in a container.

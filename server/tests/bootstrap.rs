@@ -64,7 +64,7 @@ impl Serving {
     fn read_until(&mut self, part: &str) {
         while !self.log.contains(part) {
             let size = self.stderr.read_line(&mut self.log).unwrap();
-            assert!(0 < size, "it ended before {part:?}:\n{}", self.log);
+            assert!(0 < size, "the member exited before logging {part:?}:\n{}", self.log);
         }
     }
 }
@@ -151,7 +151,7 @@ fn a_restart_does_not_read_the_initial_cluster() {
     let ports = ports();
     let cluster = format!("--initial-cluster=a={}", url(ports[1]));
     let serving = Serving::start(base.path(), ports, &[&cluster]);
-    TcpStream::connect(("127.0.0.1", ports[1])).expect("the peer door is open");
+    TcpStream::connect(("127.0.0.1", ports[1])).expect("the peer port is open");
     assert!(serving.log.contains(&format!("\"initial-cluster\":\"a={}\"", url(ports[1]))));
     drop(serving);
     let first = identity(base.path());

@@ -81,8 +81,10 @@ impl Contents {
                 let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
                 let main =
                     main.filter(|main| (0..=REVISION_MAX).contains(main)).ok_or_else(|| {
-                        backup
-                            .refuse(format_args!("the record {} is no valid revision", Quoted(key)))
+                        backup.refuse(format_args!(
+                            "the record {} is not a valid revision",
+                            Quoted(key)
+                        ))
                     })?;
                 compact_revision = compact_revision.max(main);
             }
@@ -101,9 +103,7 @@ impl Contents {
             Ok(())
         })?;
         if !has_keys {
-            return Err(
-                backup.refuse("this bbolt file is no etcd backup: it has no bucket \"key\"")
-            );
+            return Err(backup.refuse("not an etcd backup: the bbolt file has no bucket \"key\""));
         }
         // Release 0.1 left out the deletions at the backup's revision. Such a file is recognised by
         // its bbolt transaction number or, once etcd has written to it, by the empty record that

@@ -68,7 +68,7 @@ impl Destination<'_> {
         self.lock = Some(lock);
         // Another process may have written here before the lock was taken.
         Destination::check(settings)?;
-        self.clear().map_err(system("remove what an earlier try left"))?;
+        self.clear().map_err(system("remove the files of an earlier restore"))?;
         Ok(self)
     }
 
@@ -94,7 +94,7 @@ impl Destination<'_> {
             move_up(IDENTITY_NAME)?;
             sync_directory(self.data)
         };
-        finish().map_err(system("move the member to its place"))?;
+        finish().map_err(system("move the restored files into the data directory"))?;
         // The member is complete, and it ignores a leftover staging directory.
         let _ = std::fs::remove_dir_all(&self.staging);
         Ok(())

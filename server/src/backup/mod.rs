@@ -121,7 +121,9 @@ impl fmt::Display for SnapshotError {
             SnapshotError::Usage(reason) => f.write_str(reason),
             SnapshotError::File(path, reason) => write!(f, "{}: {reason}", path.display()),
             SnapshotError::Start(error) => error.fmt(f),
-            SnapshotError::Store(error) => write!(f, "the store cannot be filled: {error}"),
+            SnapshotError::Store(error) => {
+                write!(f, "cannot load the data into the new store: {error}")
+            }
         }
     }
 }
@@ -199,7 +201,7 @@ fn status(path: &Path) -> Result<String, SnapshotError> {
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     if (0 < arguments.bump_revision) != arguments.mark_compacted {
-        let reason = "--mark-compacted and --bump-revision go together: one needs the other";
+        let reason = "--mark-compacted and --bump-revision must be used together";
         return Err(SnapshotError::Usage(reason.to_owned()));
     }
     let settings = settings_of(arguments)?;
@@ -241,7 +243,7 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
     let words = words.chain(["--peer-auto-tls".to_owned()]);
     match config::read(&words.collect::<Vec<_>>(), &[])? {
         Invocation::Run(values) => Ok(Settings::check(values)?),
-        Invocation::Version | Invocation::Help(_) => unreachable!("no such flag was put together"),
+        Invocation::Version | Invocation::Help(_) => unreachable!("neither flag is in the list"),
     }
 }
 
@@ -298,7 +300,7 @@ mod tests {
         let destination =
             || Destination::check(&settings).and_then(|destination| destination.prepare(&settings));
         let first_attempt = destination().unwrap();
-        assert!(destination().is_err(), "one at a time");
+        assert!(destination().is_err(), "a second restore is locked out");
         begin_member(&first_attempt, &settings);
         std::fs::write(data.join("default.pages"), "moved up already").unwrap();
         drop(first_attempt);
@@ -313,7 +315,7 @@ mod tests {
             (names(&data), names(&wal)),
             (vec!["lock".into(), "lost+found".into()], vec!["lock".into()])
         );
-        std::fs::write(data.join("default.pages"), "somebody's").unwrap();
+        std::fs::write(data.join("default.pages"), "not from a restore").unwrap();
         assert!(destination().is_err());
         assert!(data.join("default.pages").exists());
     }

@@ -27,7 +27,8 @@ pub(super) struct NewStore {
 impl NewStore {
     /// Creates an empty store with its page file at `path`.
     pub(super) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
-        let (map, worker, _) = page_file::open(path, None).map_err(system("make the page file"))?;
+        let (map, worker, _) =
+            page_file::open(path, None).map_err(system("create the page file"))?;
         Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
     }
 

@@ -58,7 +58,7 @@ pub(super) fn build_member(
     let origin = directory.identity.origin(&settings.peer_urls);
     let config = shard_config(settings, &directory, origin, cores)?;
     let MemberOrigin::Initial { members } = &config.origin else {
-        unreachable!("found_member founds");
+        unreachable!("an offline identity is always an initial member");
     };
 
     let mut store = NewStore::create(&directory.page_file(DEFAULT_KEYSPACE))?;
@@ -113,7 +113,7 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     let wanted = writer.wants_segment().expect("a new log has no segment");
     let (segment, size_bytes) = (wanted.id, wanted.size_bytes);
     let job = SegmentJob::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
-    let ready = directory.worker(None).work(job)?.expect("a segment was asked for");
+    let ready = directory.worker(None).work(job)?.expect("a Prepare job returns a segment");
     writer.segment_ready(segment);
     let group = GroupId(DEFAULT_GROUP);
     writer.append_hard_state(group, HardState { term: last.term, vote: 0, commit: last.index });
@@ -123,7 +123,7 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     while !writer.is_empty() || writer.needs_sync_marker() {
         let write =
             if writer.is_empty() { writer.finish_empty_frame() } else { writer.finish_frame() };
-        let write = write.expect("a new segment has room");
+        let write = write.expect("a new segment has free space");
         let written = ready.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes);
         written.and_then(|()| ready.file.sync_all()).map_err(fault)?;
         writer.synced(write.end);

@@ -251,12 +251,12 @@ fn a_refusal_names_the_offending_record() {
         (new().put(-4, 0, b"k\n", b""), r#"key "k\n""#, "corrupt revision"),
         (new().put(4, 0, b"a", b"").delete(4, 0, b"k\n"), named, "same revision"),
         (new().version(&at, KeyValue { version: 0, ..key }), named, "version 0"),
-        (new().version(&at, KeyValue { version: i64::MAX, ..key }), named, "not possible"),
+        (new().version(&at, KeyValue { version: i64::MAX, ..key }), named, "inconsistent"),
         (new().version(&at, KeyValue { create_revision: 5, ..key }), named, "create revision 5"),
         (new().version(&at, KeyValue { mod_revision: 3, ..key }), named, "mod revision 3"),
         (new().with(record::KEYS, &at, b"\xff"), r#"record "\x00"#, "corrupt"),
-        (new().compacted(i64::MAX), "finishedCompactRev", "no valid revision"),
-        (new().with(record::META, record::COMPACTING, b"x"), "scheduledCompactRev", "no valid"),
+        (new().compacted(i64::MAX), "finishedCompactRev", "not a valid revision"),
+        (new().with(record::META, record::COMPACTING, b"x"), "scheduledCompactRev", "not a valid"),
         (new().lease(0, 5), "lease 0000000000000000", "wrong ID"),
         (new().lease(26, i64::MAX), "lease 000000000000001a", "TTL"),
         (new().with(record::LEASES, &[1; 8], b"\xff"), "lease 0101010101010101", "corrupt"),
@@ -268,7 +268,7 @@ fn a_refusal_names_the_offending_record() {
         (new().user(b"u", &b"SECRET".repeat(50), &[]), r#"user "u""#, "too long"),
         (new().enabled(3), r#"user "root""#, "root user does not exist"),
         (new().enabled(u64::MAX), "authRevision", "corrupt"),
-        (Backup::default().lease(1, 1), r#"no bucket "key""#, "no etcd backup"),
+        (Backup::default().lease(1, 1), r#"no bucket "key""#, "not an etcd backup"),
     ];
     for (backup, subject, reason) in cases {
         let error = backup.restore().err().unwrap_or_else(|| panic!("{subject}: {reason}"));

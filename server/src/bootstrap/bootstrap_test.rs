@@ -48,7 +48,7 @@ fn settings(flags: &[&str]) -> Settings {
     let flags: Vec<_> = flags.iter().map(|flag| (*flag).to_owned()).collect();
     match read(&flags, &[]).unwrap() {
         Invocation::Run(values) => Settings::check(values).unwrap(),
-        other => panic!("asked for {other:?}"),
+        other => panic!("unexpected {other:?}"),
     }
 }
 
@@ -75,7 +75,9 @@ fn default_flags_bootstrap_etcds_default_cluster() {
     assert_eq!(format!("{:x}", identity.member_id), "8e9e05c52164694d");
     assert_eq!(format!("{:x}", identity.cluster_id), "cdf818194e3a8c32");
     assert_eq!((identity.epoch, identity.cores), (0, 2));
-    let Some(StoredOrigin::Founder(members)) = identity.birth else { panic!("a founder") };
+    let Some(StoredOrigin::Founder(members)) = identity.birth else {
+        panic!("not an initial member")
+    };
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].name, "default");
     assert_eq!(members[0].peer_urls, ["http://localhost:2380"]);
@@ -93,7 +95,7 @@ fn initial_members_agree_on_ids_without_contact() {
     assert_eq!(one.cluster_id, other.cluster_id);
     assert_eq!(one.birth, other.birth);
     assert_ne!(one.member_id, other.member_id);
-    assert_ne!(one.birth_id, other.birth_id, "a birth is drawn anew");
+    assert_ne!(one.birth_id, other.birth_id, "each data directory has its own ID");
 }
 
 #[test]

@@ -94,10 +94,12 @@ fn initial_membership(
     let members = cluster.initial_members(&settings.cluster_token);
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(StartError::Bootstrap(format!("two members of {cluster} have one id")));
+        return Err(StartError::Bootstrap(format!(
+            "two members of {cluster} get the same ID; change --initial-cluster-token"
+        )));
     }
     let own = members.iter().find(|member| member.name == settings.name);
-    let own_id = own.expect("checked to be among them").id;
+    let own_id = own.expect("check_bootstrapping found this member").id;
     let others = members.iter().filter(|member| member.id != own_id);
     let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
     let members = members.into_iter().map(KnownMember::from).collect();
@@ -118,8 +120,8 @@ fn bootstrap_cluster(
     };
     if remote.as_ref().is_some_and(is_known) {
         return Err(StartError::Bootstrap(format!(
-            "member {own_id:x} has already been bootstrapped: its data directory is not {}. Start \
-             it with the one it had, or remove the member and add it again",
+            "member {own_id:x} has already been bootstrapped: {} has none of its data. Start it \
+             with its original data directory, or remove the member and add it again",
             settings.data_directory.display()
         )));
     }
@@ -173,7 +175,10 @@ fn join(
         }
         if is_first {
             let wait_ms = ("wait-ms-max", json!(wait.as_millis()));
-            logger.warn("not joined yet; trying again", &[("reason", json!(reason)), wait_ms]);
+            logger.warn(
+                "could not join the cluster yet; retrying",
+                &[("reason", json!(reason)), wait_ms],
+            );
         }
         is_first = false;
         std::thread::sleep(RETRY_INTERVAL);
@@ -220,7 +225,7 @@ fn match_members(
         }
     }
     others.sort_by_key(|member| member.id);
-    let own_id = own_id.expect("as many as were named, and each matched another");
+    let own_id = own_id.expect("the lists match one to one, and this member is listed");
     Ok((own_id, others))
 }
 

@@ -54,7 +54,7 @@ impl TokenFiles {
             None => Some(TTL_US_DEFAULT),
             Some(text) => duration::parse_us(text),
         };
-        let Some(ttl_us) = ttl_us else { return invalid("its ttl is no duration") };
+        let Some(ttl_us) = ttl_us else { return invalid("ttl must be a duration, such as 5m") };
         let (public, private) = (path("pub-key"), path("priv-key"));
         let is_secret = method.family() == AlgorithmFamily::Hmac;
         if private.is_none() && (is_secret || public.is_none()) {

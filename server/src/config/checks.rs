@@ -25,7 +25,7 @@ pub(super) fn check_support(
 ) -> Result<Option<ConfigError>, ConfigError> {
     let mut bootstrap_refusal = values.bootstrap_refusal.clone();
     for (name, value, _) in values.iter() {
-        let flag = flags::find(name).expect("values holds only flags of the table");
+        let flag = flags::find(name).expect("every value belongs to a flag in the table");
         let is_switch = flag.syntax == flags::Syntax::Switch;
         let is_harmless = value == flag.default
             || value.is_empty()
@@ -112,7 +112,7 @@ pub(super) fn check_wal_faults(
     if delay_ms == 0 && hang_file.is_empty() {
         return Ok(None);
     }
-    warnings.push("the disk of the WAL is made slow by test flags".to_owned());
+    warnings.push("test flags are delaying WAL writes; do not use them in production".to_owned());
     Ok(Some(WalFaults {
         sync_delay: Duration::from_millis(delay_ms),
         hang_file: (!hang_file.is_empty()).then(|| PathBuf::from(hang_file)),

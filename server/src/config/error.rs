@@ -19,8 +19,8 @@ impl ConfigError {
         let dashes = if flags::find(flag).is_some() { "--" } else { "" };
         let value = secrets::shown_value(flag, value);
         ConfigError::Invalid(format!(
-            "{dashes}{flag} ({value}) promises TLS, authentication, discovery or a check that \
-             corestone does not build yet; it refuses to start without what was asked for"
+            "{dashes}{flag} ({value}) is not supported, and ignoring a TLS, access-control or \
+             discovery setting would be unsafe; remove it to start the member"
         ))
     }
 

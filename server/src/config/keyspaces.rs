@@ -45,7 +45,7 @@ pub fn check(
     for (flag, named) in [(LISTEN_BINARY, &binary), (ADVERTISE, &advertised)] {
         if let Some(name) = named.keys().find(|name| !listened.contains_key(*name)) {
             return Err(ConfigError::Invalid(format!(
-                "--{flag} names the keyspace {name}, --{LISTEN} does not"
+                "--{flag} names the keyspace {name}, but --{LISTEN} does not; add it there"
             )));
         }
     }
@@ -71,11 +71,11 @@ fn pairs(flag: &str, text: &str) -> Result<BTreeMap<String, String>, ConfigError
             ConfigError::Invalid(format!("invalid value {pair:?} for flag --{flag}: {reason}"))
         };
         let (name, url) =
-            pair.split_once('=').ok_or_else(|| invalid("it must be name=URL".to_owned()))?;
+            pair.split_once('=').ok_or_else(|| invalid("expected name=URL".to_owned()))?;
         if !is_valid_name(name) {
             return Err(invalid(format!(
-                "a keyspace's name is made of small letters, digits and dashes, begins with a letter, has \
-                 {NAME_SIZE_BYTES_MAX} characters at most, and is not 'default'"
+                "a keyspace name consists of lowercase letters, digits and dashes, begins with a \
+                 letter, has at most {NAME_SIZE_BYTES_MAX} characters, and is not 'default'"
             )));
         }
         let urls = named.entry(name.to_owned()).or_default();
@@ -94,7 +94,7 @@ mod tests {
 
     fn checked(arguments: &[&str]) -> Result<Vec<KeyspaceSettings>, String> {
         let arguments: Vec<_> = arguments.iter().map(|it| (*it).to_owned()).collect();
-        let Ok(Invocation::Run(values)) = read(&arguments, &[]) else { panic!("it can be read") };
+        let Ok(Invocation::Run(values)) = read(&arguments, &[]) else { panic!("valid flags") };
         let default_urls = ["http://10.0.0.1:2379".to_owned()];
         check(&values, &default_urls).map_err(|error| error.to_string())
     }
@@ -119,7 +119,7 @@ mod tests {
         for (arguments, part) in [
             (vec!["--listen-keyspace-urls=http://127.0.0.1:5"], "name"),
             (vec!["--listen-keyspace-urls=default=http://127.0.0.1:5"], "not 'default'"),
-            (vec!["--listen-keyspace-urls=a/b=http://127.0.0.1:5"], "small letters"),
+            (vec!["--listen-keyspace-urls=a/b=http://127.0.0.1:5"], "lowercase letters"),
             (vec!["--listen-keyspace-urls=events=http://db:5"], "expected IP"),
             (vec!["--advertise-keyspace-urls=events=http://db:5"], "does not"),
         ] {

@@ -182,7 +182,9 @@ impl Settings {
         let (heartbeat_interval_ms, election_timeout_ms) = check_intervals(&values)?;
         let name = values.text("name").to_owned();
         if name == "default" && values.is_set("initial-cluster") {
-            warnings.push("'default' is not a good name of a member of a cluster".to_owned());
+            warnings.push(
+                "this member has the name 'default'; give each member a unique --name".to_owned(),
+            );
         }
         let peer_urls = url::check_advertised(
             "initial-advertise-peer-urls",

@@ -9,7 +9,7 @@ fn settings(arguments: &[&str]) -> Result<Settings, ConfigError> {
     let arguments: Vec<_> = arguments.iter().map(|s| (*s).to_owned()).collect();
     match read(&arguments, &[])? {
         Invocation::Run(values) => Settings::check(values),
-        other => panic!("asked for {other:?}"),
+        other => panic!("unexpected {other:?}"),
     }
 }
 
@@ -42,7 +42,7 @@ fn the_default_binary_port_is_as_secure_as_the_client_port() {
     assert!(matches!(binary(&both, &[])[..], [ListenAddress::Tcp(_)]));
     let with_ca = ["--trusted-ca-file=a"];
     assert!(matches!(binary(https, &with_ca)[..], [ListenAddress::Tls(_)]));
-    assert_eq!(binary(&both, &with_ca), [], "one of them is not for everybody");
+    assert_eq!(binary(&both, &with_ca), [], "a client port requires certificates");
     let explicit = ["--listen-binary-urls=http://127.0.0.1:3"];
     assert!(matches!(binary(https, &explicit)[..], [ListenAddress::Tcp(_)]));
     let explicit = ["--listen-binary-urls=https://127.0.0.1:3"];
@@ -182,9 +182,15 @@ fn concurrent_streams_are_unlimited_by_default() {
     };
     assert_eq!(streams_max(&[]), u32::MAX);
     assert_eq!(streams_max(&["--max-concurrent-streams=100"]), 100);
-    assert_eq!(streams_max(&["--max-concurrent-streams=0"]), u32::MAX, "as gRPC reads it");
+    assert_eq!(
+        streams_max(&["--max-concurrent-streams=0"]),
+        u32::MAX,
+        "0 means no limit, as in gRPC"
+    );
     let environment = [("ETCD_MAX_CONCURRENT_STREAMS".to_owned(), "7".to_owned())];
-    let Ok(Invocation::Run(values)) = read(&[], &environment) else { panic!("it is a flag") };
+    let Ok(Invocation::Run(values)) = read(&[], &environment) else {
+        panic!("the variable is valid")
+    };
     assert_eq!(Settings::check(values).unwrap().http2.streams_max, 7);
     assert!(refusal(&["--max-concurrent-streams=many"]).contains("parse error"));
     assert!(refusal(&["--max-concurrent-streams=4294967296"]).contains("must be in"));

@@ -71,7 +71,9 @@ impl TlsFiles {
         let (certificates, key) = (path("cert-file"), path("key-file"));
         if !uses_tls {
             if certificates.is_some() || has_cert_auth || is_self_signed {
-                let warning = format!("no {side_name} URL is https: its TLS flags have no effect");
+                let warning = format!(
+                    "the {side_name} TLS flags have no effect: no {side_name} URL is https"
+                );
                 warnings.push(warning);
             }
             return Ok(None);
@@ -126,11 +128,12 @@ fn check_without_ca(
     warnings: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
     if has_cert_auth || files.requirements != RequirementFlags::default() {
-        let text = format!("what {side_name} certificates need asks for --{prefix}trusted-ca-file");
+        let text = format!("checking {side_name} certificates requires --{prefix}trusted-ca-file");
         return Err(ConfigError::Invalid(text));
     }
     if !prefix.is_empty() {
-        let text = "peers bring no certificates: whoever reaches the peer port can take part";
+        let text = "peers are not authenticated, so any host that reaches the peer port can act as \
+            a member; set --peer-trusted-ca-file";
         warnings.push(text.to_owned());
     }
     Ok(())
@@ -193,7 +196,7 @@ fn requirement_flags(values: &Values, side: Side) -> Result<RequirementFlags, Co
         )));
     }
     let name_of = |host: String| {
-        let text = format!("{host:?} is no host that a certificate could be good for");
+        let text = format!("the allowed hostname {host:?} is not a valid DNS name or IP address");
         ServerName::try_from(host).map_err(|_| ConfigError::Invalid(text))
     };
     Ok(RequirementFlags {

@@ -174,7 +174,7 @@ fn check_host_port<'a>(
     let (host, port) = rest
         .rsplit_once(':')
         .ok_or_else(|| invalid("URL address does not have the form \"host:port\""))?;
-    let port = port.parse().map_err(|_| invalid("the port is not a number up to 65535"))?;
+    let port = port.parse().map_err(|_| invalid("the port must be a number from 0 to 65535"))?;
     Ok((host, port))
 }
 

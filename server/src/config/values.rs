@@ -44,7 +44,7 @@ pub struct Values {
 impl Values {
     /// Returns the value of a flag, or its default if it is not set.
     pub fn text(&self, name: &str) -> &str {
-        let flag = flags::find(name).expect("only flags of the table are asked for");
+        let flag = flags::find(name).expect("the name is in the flag table");
         self.set.get(flag.name).map_or(flag.default, |(value, _)| value.as_str())
     }
 
@@ -121,7 +121,7 @@ pub fn read(
         read_file(&mut values, &text)?;
         if !arguments.is_empty() {
             values.warnings.push(format!(
-                "configuration file {path} is used: flags and environment are ignored"
+                "using the configuration file {path}; other flags and ETCD_ variables are ignored"
             ));
         }
         return Ok(Invocation::Run(values));
@@ -286,11 +286,11 @@ fn read_file(values: &mut Values, text: &str) -> Result<(), ConfigError> {
     let mapping = match document {
         serde_yaml_ng::Value::Null => return Ok(()),
         serde_yaml_ng::Value::Mapping(mapping) => mapping,
-        _ => return Err(invalid("it is not a mapping of keys to values".to_owned())),
+        _ => return Err(invalid("the top level must be a mapping of keys to values".to_owned())),
     };
     for (key, value) in &mapping {
         let Some(key) = key.as_str() else {
-            return Err(invalid("a key is not text".to_owned()));
+            return Err(invalid("every key must be a string".to_owned()));
         };
         if let Some((_, keys)) = SECTIONS.iter().find(|(section, _)| *section == key) {
             read_section(values, key, keys, value)?;
@@ -301,7 +301,7 @@ fn read_file(values: &mut Values, text: &str) -> Result<(), ConfigError> {
         } else if flags::find(key).is_some() {
             read_key(values, key, value)?;
         } else {
-            values.warnings.push(format!("unknown key {key:?} of the configuration file"));
+            values.warnings.push(format!("ignoring unknown configuration file key {key:?}"));
         }
     }
     Ok(())
@@ -317,7 +317,7 @@ fn read_section(
         return if value.is_null() {
             Ok(())
         } else {
-            Err(ConfigError::Invalid(format!("configuration file: {section} is not a mapping")))
+            Err(ConfigError::Invalid(format!("configuration file: {section} must be a mapping")))
         };
     };
     for (key, value) in mapping {
@@ -328,7 +328,9 @@ fn read_section(
             None if section != "socket-options" && !is_empty_value(value) => {
                 return Err(ConfigError::refused(&format!("{section}.{key}"), "set"));
             }
-            None => values.warnings.push(format!("unknown key {section}.{key}")),
+            None => values
+                .warnings
+                .push(format!("ignoring unknown configuration file key {section}.{key}")),
         }
     }
     Ok(())
@@ -363,7 +365,7 @@ fn read_key(
         }
         _ => {
             return Err(ConfigError::Invalid(format!(
-                "configuration file: {name} has a value of an unknown kind"
+                "configuration file: {name} must be a string, number, boolean or list"
             )));
         }
     };
@@ -389,7 +391,7 @@ mod tests {
             environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         match read(&arguments, &environment)? {
             Invocation::Run(values) => Ok(values),
-            other => panic!("asked for {other:?}"),
+            other => panic!("unexpected {other:?}"),
         }
     }
 
@@ -486,7 +488,7 @@ mod tests {
     fn version_and_help_are_recognized() {
         let parse = |flag: &str| read(&[flag.to_owned()], &[]).unwrap();
         assert!(matches!(parse("-version"), Invocation::Version));
-        let Invocation::Help(text) = parse("--help") else { panic!("asked for help") };
+        let Invocation::Help(text) = parse("--help") else { panic!("expected the help text") };
         assert!(text.contains("--data-dir") && !text.contains("--test-"), "{text}");
     }
 }

@@ -71,7 +71,7 @@ async fn member_commands_change_the_membership() {
             id: 5,
             name: "m1".to_owned(),
             peer_urls: vec!["http://a:2380".to_owned()],
-            client_urls: vec!["http://nobody.invalid:2379".to_owned()],
+            client_urls: vec!["http://client.invalid:2379".to_owned()],
             binary_urls: vec![endpoint.clone()],
             is_learner: false,
         });
@@ -83,7 +83,7 @@ async fn member_commands_change_the_membership() {
                  ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n";
     let add = ["member", "add", "m2", "--peer-urls=http://b:1,http://c:1", "--learner"];
     prints(&server, &add, added).await;
-    let list = "5, started, m1, http://a:2380, http://nobody.invalid:2379, false\n\
+    let list = "5, started, m1, http://a:2380, http://client.invalid:2379, false\n\
                 101, unstarted, , http://b:1,http://c:1, , true\n";
     prints(&server, &["member", "list"], list).await;
     prints(&server, &["member", "list", "--consistency=s"], list).await;
@@ -105,12 +105,12 @@ async fn member_commands_change_the_membership() {
     server.change(|state| {
         state.members.push(ClusterMember {
             id: 6,
-            name: "mute".to_owned(),
+            name: "m3".to_owned(),
             client_urls: vec![endpoint.clone()],
             ..ClusterMember::default()
         });
     });
-    let why = "no URL of the binary protocol is known of mute";
+    let why = "these members advertise no binary protocol URL and were skipped: m3";
     for command in ["status", "health"] {
         fails(&server, &["endpoint", "--cluster", command], EXIT_ERROR, why).await;
     }
@@ -146,7 +146,7 @@ async fn member_commands_refuse_what_etcdctl_refuses() {
         let add = ["member", "add", "a", "--peer-urls=http://b:1", "-w", format];
         fails(&server, &add, EXIT_BAD_FEATURE, &why).await;
     }
-    assert_eq!(server.inspect(|state| state.requests), requests_before, "nothing was done");
+    assert_eq!(server.inspect(|state| state.requests), requests_before, "no request was sent");
 }
 
 #[tokio::test]

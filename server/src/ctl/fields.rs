@@ -65,7 +65,7 @@ pub(super) fn show(
         Printable::Healths(healths) => healths.iter().try_for_each(|health| fields.health(health)),
         Printable::Members(members) => members.iter().try_for_each(|member| fields.member(member)),
         Printable::MemberAdd { .. } | Printable::MemberChange { .. } => {
-            unreachable!("refused before it was done")
+            unreachable!("check_format refuses this format for the command")
         }
     }
 }

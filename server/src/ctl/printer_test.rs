@@ -275,7 +275,7 @@ fn the_health_of_endpoints() {
     ];
     let shown = |format| shown(format, false, &Printable::Healths(&healths));
     let simple = "127.0.0.1:33791 is healthy: successfully committed proposal: took = 8.552111ms\n";
-    assert_eq!(shown(Format::Simple), simple, "who is not is told on standard error");
+    assert_eq!(shown(Format::Simple), simple, "failures go to standard error");
     let json = "[{\"endpoint\":\"127.0.0.1:33791\",\"health\":true,\"took\":\"8.552111ms\"},\
                 {\"endpoint\":\"127.0.0.1:1\",\"health\":false,\"took\":\"300.732225ms\",\
                 \"error\":\"context deadline exceeded\"}]\n";

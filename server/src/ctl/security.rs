@@ -67,7 +67,8 @@ impl SecurityArguments {
             _ if !self.password.is_empty() => (&self.user[..], self.password.clone()),
             Some((name, password)) => (name, password.to_owned()),
             None => {
-                let failed = |error| Failure::new(EXIT_ERROR, format!("no password: {error}"));
+                let failed =
+                    |error| Failure::new(EXIT_ERROR, format!("cannot read the password: {error}"));
                 (&self.user[..], prompt().map_err(failed)?)
             }
         };

@@ -30,7 +30,8 @@ pub(super) async fn run<W: Write>(
         return Ok(());
     }
     let names = without_url.join(", ");
-    let message = format!("no URL of the binary protocol is known of {names}");
+    let message =
+        format!("these members advertise no binary protocol URL and were skipped: {names}");
     Err(Failure::new(EXIT_ERROR, message))
 }
 
@@ -88,7 +89,7 @@ pub(super) async fn run_status<W: Write>(
     printer.show(&ResponseHeader::default(), &Printable::Statuses(&statuses))?;
     match failed {
         0 => Ok(()),
-        _ => Err(Failure::new(EXIT_ERROR, "not every endpoint told its status")),
+        _ => Err(Failure::new(EXIT_ERROR, "failed to get the status of some endpoints")),
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn show(out: &mut Vec<u8>, printable: &Printable<'_>) -> io::Result<(
             });
             draw(out, &HEALTH_COLUMNS, &rows.collect::<Vec<_>>())
         }
-        _ => unreachable!("refused before it was done"),
+        _ => unreachable!("check_format refuses this format for the command"),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn inspect(
         match segments.recover() {
             Ok(mut recovered) => {
                 if is_corrupt(&recovered) {
-                    writeln!(notes, "{name} is damaged: see inspect wal")?;
+                    writeln!(notes, "{name} is corrupt; run `corestone inspect wal` for details")?;
                     verdict = Verdict::Corrupt;
                 }
                 group = recovered.groups.remove(&paths.group()).unwrap_or_default();
@@ -54,7 +54,7 @@ pub(super) fn inspect(
     for entry in group.entries.range(first_shown(&group)..) {
         line.clear();
         if let Err(malformed) = write_entry(&mut line, entry) {
-            writeln!(notes, "entry {} cannot be understood: {malformed}", entry.index)?;
+            writeln!(notes, "entry {} cannot be decoded: {malformed}", entry.index)?;
             verdict = Verdict::Corrupt;
         }
         out.write_all(&line)?;

@@ -24,8 +24,8 @@ pub(super) fn inspect(
             Slot::Unreadable => writeln!(out, "slot {number}: DAMAGED: it cannot be read")?,
             Slot::Corrupt => writeln!(
                 out,
-                "slot {number}: DAMAGED: torn, altered or of another format; a power cut in the \
-                 middle of a checkpoint leaves this too"
+                "slot {number}: DAMAGED: torn, altered or in an unknown format; a power cut during \
+                 a checkpoint can also cause this"
             )?,
             Slot::Valid(meta) => show(number, meta, out)?,
         }

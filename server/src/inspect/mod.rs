@@ -101,7 +101,7 @@ impl fmt::Display for InspectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InspectError::NoMember(path) => {
-                write!(f, "{} is no data directory of a corestone member", path.display())
+                write!(f, "{} is not a corestone data directory", path.display())
             }
             InspectError::NoKeyspace(name) => write!(f, "the member has no keyspace {name}"),
             InspectError::Unreadable(path, error) => {

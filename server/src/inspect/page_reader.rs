@@ -175,7 +175,7 @@ impl PageMap for CopiedPages<'_> {
     }
 
     fn forget(&self, _first: PageNumber, _count: u32) {
-        unreachable!("nothing is written here");
+        unreachable!("inspection never writes pages");
     }
 }
 

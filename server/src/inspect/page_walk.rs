@@ -35,9 +35,13 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::Corrupt(corruption) => corruption.fmt(f),
-            Fault::Misplaced(page) => write!(f, "page {} is of another kind or place", page.0),
-            Fault::Malformed(page) => write!(f, "page {} cannot be read", page.0),
-            Fault::WrongSum(page) => write!(f, "page {} has other sums than its parent", page.0),
+            Fault::Misplaced(page) => {
+                write!(f, "page {} has the wrong number, kind or level", page.0)
+            }
+            Fault::Malformed(page) => write!(f, "page {} is malformed", page.0),
+            Fault::WrongSum(page) => {
+                write!(f, "page {} disagrees with its parent's totals", page.0)
+            }
         }
     }
 }

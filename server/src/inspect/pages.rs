@@ -48,7 +48,7 @@ pub(super) fn inspect(
         let Some(meta) = reader.newest() else {
             let is_fresh = reader.slots().iter().all(|slot| *slot == Slot::NeverWritten);
             let words =
-                if is_fresh { "no checkpoint yet" } else { "DAMAGED: no meta page is whole" };
+                if is_fresh { "no checkpoint yet" } else { "DAMAGED: no meta page is valid" };
             writeln!(out, "{words}")?;
             return Ok(Verdict::corrupt_if(!is_fresh));
         };
@@ -62,8 +62,8 @@ pub(super) fn inspect(
     }
     writeln!(
         out,
-        "the member replaced each of {READ_ATTEMPTS_MAX} checkpoints while it was read: look at a \
-         calmer or stopped member"
+        "not verified: the member replaced the checkpoint during each of {READ_ATTEMPTS_MAX} \
+         attempts; retry when it is less busy or stopped"
     )?;
     Ok(Verdict::Intact)
 }
@@ -118,8 +118,8 @@ fn show(
     }
     match check {
         None => {
-            let hidden = "what lies below a broken page is not seen";
-            writeln!(out, "{} broken pages; {hidden}", found.faults_count)
+            let hidden = "the pages below them were not checked";
+            writeln!(out, "{} corrupt pages; {hidden}", found.faults_count)
         }
         Some(Check::Corrupt(error)) => {
             let fault = match error {
@@ -130,14 +130,15 @@ fn show(
         }
         Some(Check::Intact(summary)) => {
             show_summary(summary, out)?;
-            writeln!(out, "every page is whole, reached once and in order")
+            writeln!(out, "every page is intact and referenced once, and the keys are in order")
         }
         Some(Check::TooLarge(summary)) => {
             show_summary(summary, out)?;
             let limit = COPY_SIZE_BYTES_MAX;
             writeln!(
                 out,
-                "every page is whole; order and owners are not checked above {limit} bytes"
+                "every page is intact; key order and page ownership are not checked in stores above \
+                 {limit} bytes"
             )
         }
     }

@@ -35,10 +35,10 @@ pub(super) fn inspect(
 fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<()> {
     let Recovered { log_id, run, end, frames, records, .. } = recovered;
     writeln!(out, "{name}: log {:016x}, run {}, ends at {end}", log_id.0, run.0)?;
-    writeln!(out, "  {frames} whole frames with {records} records")?;
+    writeln!(out, "  {frames} intact frames with {records} records")?;
     for file in &recovered.segments {
         let size_problem =
-            if is_truncated(file) { "; DAMAGED: no segment is made of this size" } else { "" };
+            if is_truncated(file) { "; DAMAGED: not a valid segment size" } else { "" };
         writeln!(out, "  segment {}: {} bytes{size_problem}", file.id.0, file.size_bytes)?;
     }
     for (id, group) in &recovered.groups {
@@ -49,14 +49,14 @@ fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<(
     }
     for gap in corrupt_gaps(recovered) {
         let what = if gap.has_directory {
-            "its directory says what it held"
+            "their contents are listed in the frame directory"
         } else {
-            "what it held is not known"
+            "their contents are unknown"
         };
         writeln!(out, "  DAMAGED: synced frames from {} to {} are lost; {what}", gap.from, gap.to)?;
     }
     if recovered.has_torn_tail {
-        writeln!(out, "  torn tail: behind {end} lie frames that were never acknowledged")?;
+        writeln!(out, "  torn tail: the frames after {end} were never acknowledged")?;
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ fn show_group(id: GroupId, group: &RecoveredGroup, out: &mut impl Write) -> io::
     writeln!(out, "    entries: {}, {size_bytes} bytes", group.entries.len())?;
     if let Some(install) = &state.install {
         let (index, checksum) = (install.last.index, install.checksum);
-        writeln!(out, "    install of checkpoint {index} ({checksum:016x}) is not done")?;
+        writeln!(out, "    install of checkpoint {index} ({checksum:016x}) is unfinished")?;
     }
     for (first, last) in &group.missing {
         writeln!(out, "    DAMAGED: entries {first} to {last} are lost")?;
@@ -89,7 +89,7 @@ fn show_group(id: GroupId, group: &RecoveredGroup, out: &mut impl Write) -> io::
     if state.is_corrupt {
         writeln!(
             out,
-            "    DAMAGED: hard state and end of the log may be older than what was synced"
+            "    DAMAGED: synced updates to the hard state or the end of the log may be lost"
         )?;
     }
     Ok(())

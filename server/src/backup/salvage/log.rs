@@ -56,7 +56,7 @@ impl Log {
         };
         let group = recovered.groups.remove(&group).unwrap_or_default();
         let truncation_risk = source.truncation_risk(&recovered).or_else(|| {
-            let reason = "a WAL frame is lost together with the record of what it held";
+            let reason = "a WAL frame is unreadable, and so is the list of its contents";
             group.state.is_corrupt.then(|| reason.to_owned())
         });
         Log { group, truncation_risk, has_read_errors, has_torn_tail: recovered.has_torn_tail }
@@ -104,7 +104,7 @@ impl Log {
                 break;
             }
             if entry.term < engine.applied_term() {
-                obstacle = Some("it belongs to another log than the checkpoint".to_owned());
+                obstacle = Some("its term is older than the checkpoint's".to_owned());
                 break;
             }
             let mut budget = WorkBudget::unlimited();
@@ -156,7 +156,9 @@ impl Log {
         if let Some(reason) = &self.truncation_risk {
             report.lose(format!("any log entries after {last}: {reason}"));
         } else if self.has_torn_tail {
-            report.note("the WAL ends with an unfinished write, as a crash leaves it".to_owned());
+            report.note(
+                "the WAL ends with an unfinished write, as is normal after a crash".to_owned(),
+            );
         }
     }
 }

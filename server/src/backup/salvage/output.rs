@@ -82,7 +82,7 @@ impl Output {
         let mut export = Export::new(store.engine(), cluster_version(ETCD_VERSION))?;
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
-            if let Some(piece) = step.expect("nothing compacts the store meanwhile") {
+            if let Some(piece) = step.expect("the store is not compacted during the export") {
                 let checksum = piece.checksum.as_ref().map_or(&[][..], |checksum| checksum);
                 let written = file.write_all(&piece.bytes).and_then(|()| file.write_all(checksum));
                 written.map_err(|error| self.failed(&error))?;

@@ -36,7 +36,7 @@ impl Report {
 
     pub(super) fn note_corrupt_checkpoint(&mut self, meta: &Meta, cause: &Corruption) {
         let (index, cause) = (meta.applied_index, cause_of(cause));
-        self.note(format!("the checkpoint at log entry {index} is damaged: {cause}"));
+        self.note(format!("the checkpoint at log entry {index} is corrupt: {cause}"));
     }
 
     pub(super) fn note_raised_revision(&mut self, revision: i64) {

@@ -47,7 +47,8 @@ impl Source {
             && !wal_base::is_owned_by(wal, identity.birth_id)
         {
             let (wal, data) = (wal.display(), data.display());
-            let reason = format!("the WAL in {wal} belongs to another member than {data}");
+            let reason =
+                format!("the WAL in {wal} belongs to another member, not the one in {data}");
             return Err(SnapshotError::Usage(reason));
         }
         Ok(Source { paths, _lock: lock })
