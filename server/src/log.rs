@@ -13,9 +13,10 @@ use std::panic::Location;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
+use jiff::Timestamp;
 use serde_json::json;
 pub use shard::effect::LogLevel;
 
@@ -197,7 +198,7 @@ impl Entry<'_> {
             LogLevel::Warn => "warn",
             LogLevel::Error => "error",
         };
-        let time = timestamp(at.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let time = timestamp(at);
         let caller = format!("{}:{}", short_path(caller.file()), caller.line());
         let mut line = String::with_capacity(256);
         if is_json {
@@ -230,25 +231,8 @@ fn short_path(path: &str) -> &str {
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds.
-pub(crate) fn timestamp(since_epoch: Duration) -> String {
-    let seconds = since_epoch.as_secs();
-    let days = i64::try_from(seconds / 86_400).unwrap_or(0) + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let clock = seconds % 86_400;
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        clock / 3600,
-        clock / 60 % 60,
-        clock % 60,
-        since_epoch.subsec_micros()
-    )
+fn timestamp(at: SystemTime) -> String {
+    format!("{:.6}", Timestamp::try_from(at).unwrap_or_default())
 }
 
 const LINES_MAX: usize = 8192;
@@ -286,9 +270,10 @@ mod tests {
             (1_795_366_800, "2026-11-22T17:00:00"),
             (4_107_542_400, "2100-03-01T00:00:00"),
         ] {
-            let time = timestamp(Duration::new(seconds, 123_456_789));
+            let time = timestamp(SystemTime::UNIX_EPOCH + Duration::new(seconds, 123_456_789));
             assert_eq!(time, format!("{text}.123456Z"));
         }
+        assert_eq!(timestamp(SystemTime::UNIX_EPOCH), "1970-01-01T00:00:00.000000Z");
     }
 
     #[test]

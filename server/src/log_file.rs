@@ -10,9 +10,9 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use crate::log::timestamp;
+use jiff::Timestamp;
 
 /// When to rotate a log file, and which rotated files to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +64,7 @@ impl LogFile {
     /// Returns the path of a file rotated at `now`, such as `name-2026-12-22T17-00-00.000.log`.
     fn rotated_path(&self, now: SystemTime) -> PathBuf {
         let (stem, suffix) = self.name_parts();
-        let time = timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        let time = time[..TIME_CHARACTERS].replace(':', "-");
+        let time = Timestamp::try_from(now).unwrap_or_default().strftime("%Y-%m-%dT%H-%M-%S%.3f");
         self.path.with_file_name(format!("{stem}-{time}{suffix}"))
     }
 
@@ -143,11 +142,10 @@ fn is_time(text: &str) -> bool {
     text.len() == form.len() && text.chars().zip(form.chars()).all(is_fit)
 }
 
-/// To the millisecond.
-const TIME_CHARACTERS: usize = "2026-12-22T17:00:00.000".len();
-
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     fn names(directory: &Path) -> Vec<String> {

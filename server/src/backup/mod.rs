@@ -25,7 +25,6 @@ mod salvage;
 mod versions;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -103,35 +102,20 @@ struct RestoreArguments {
 }
 
 /// Why a `snapshot` command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum SnapshotError {
     /// The arguments are invalid, or name directories that cannot be used.
+    #[error("{0}")]
     Usage(String),
     /// A file cannot be read or written, or its contents are invalid.
+    #[error("{0}: {1}")]
     File(PathBuf, String),
     /// The member's data directory cannot be created.
-    Start(StartError),
+    #[error(transparent)]
+    Start(#[from] StartError),
     /// A command cannot be applied to the new store.
-    Store(ApplyError),
-}
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SnapshotError::Usage(reason) => f.write_str(reason),
-            SnapshotError::File(path, reason) => write!(f, "{}: {reason}", path.display()),
-            SnapshotError::Start(error) => error.fmt(f),
-            SnapshotError::Store(error) => {
-                write!(f, "cannot load the data into the new store: {error}")
-            }
-        }
-    }
-}
-
-impl From<StartError> for SnapshotError {
-    fn from(error: StartError) -> SnapshotError {
-        SnapshotError::Start(error)
-    }
+    #[error("cannot load the data into the new store: {0}")]
+    Store(#[from] ApplyError),
 }
 
 impl From<ConfigError> for SnapshotError {
@@ -143,12 +127,6 @@ impl From<ConfigError> for SnapshotError {
 impl From<Fault> for SnapshotError {
     fn from(fault: Fault) -> SnapshotError {
         SnapshotError::Start(StartError::Shard(fault.to_string()))
-    }
-}
-
-impl From<ApplyError> for SnapshotError {
-    fn from(error: ApplyError) -> SnapshotError {
-        SnapshotError::Store(error)
     }
 }
 

@@ -80,7 +80,7 @@ fn check(
         && kv.mod_revision == at.main;
     if !is_deletion && !is_consistent {
         return Err(format!(
-            "version {}, create revision {} and mod revision {} are inconsistent with that revision",
+            "version {}, create revision {} and mod revision {} are inconsistent with it",
             kv.version, kv.create_revision, kv.mod_revision
         ));
     }

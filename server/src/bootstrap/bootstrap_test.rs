@@ -231,14 +231,14 @@ fn invalid_responses_are_errors() {
         ("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", "404 Not Found"),
         ("HTTP/1.1 200 OK\r\n\r\n", "length"),
         ("HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n", "length"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]", "cluster id"),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]", "cluster ID"),
         ("SSH-2.0-OpenSSH_9.6\r\n\r\n", "SSH-2.0"),
-        ("\u{fffd}\r\n\r\n", "the answer is"),
-        ("HTTP/1.\r\n\r\n", "the answer is"),
+        ("\u{fffd}\r\n\r\n", "not HTTP/1"),
+        ("HTTP/1.\r\n\r\n", "not HTTP/1"),
         ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n[", "end of file"),
         ("", "end of file"),
         (&long, "too long"),
-        (&http_response("{}"), "no list of members"),
+        (&http_response("{}"), "not a member list"),
         (&http_response("[{\"id\":1},{\"id\":1}]"), "twice"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -6,7 +6,8 @@
 //!
 //! Source: RFC 9112 for the response's framing; the JSON body is that of etcd 3.7.
 
-use std::fmt;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,29 +52,14 @@ pub struct RemoteMember {
 }
 
 /// Why the member list could not be fetched.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// The connection failed, timed out or ended early.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The response is not a valid member list, or the URL needs TLS that is not configured.
+    #[error("{0}")]
     Invalid(String),
-}
-
-impl fmt::Display for FetchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FetchError::Io(error) => error.fmt(f),
-            FetchError::Invalid(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for FetchError {}
-
-impl From<io::Error> for FetchError {
-    fn from(error: io::Error) -> FetchError {
-        FetchError::Io(error)
-    }
 }
 
 /// Fetches the member list from a peer URL. The `wait` limit cannot interrupt name resolution. An
@@ -90,7 +76,7 @@ pub fn fetch(
             let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
             Box::new(StreamOwned::new(session, socket))
         }
-        (Some(_), None) => return Err(FetchError::Invalid("https needs peer TLS".to_owned())),
+        (Some(_), None) => return Err(invalid("an https peer URL requires the peer TLS flags")),
     };
     let host = url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/');
     let request = format!("GET /members HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
@@ -98,11 +84,11 @@ pub fn fetch(
     let mut bytes = Vec::new();
     let mut chunk = [0; 4096];
     loop {
-        if let Some(body) = whole_body(&bytes)? {
-            return members_of(&bytes, body);
+        if let Some(cluster) = parse_response(&bytes)? {
+            return Ok(cluster);
         }
         if RESPONSE_SIZE_BYTES_MAX < bytes.len() {
-            return Err(FetchError::Invalid("the answer is too long".to_owned()));
+            return Err(invalid("the response is too long"));
         }
         match stream.read(&mut chunk) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
@@ -172,62 +158,68 @@ fn time_left(deadline: Instant) -> io::Result<Duration> {
     }
 }
 
-/// Where the body lies, once all of it is there.
-fn whole_body(bytes: &[u8]) -> Result<Option<std::ops::Range<usize>>, FetchError> {
-    let Some(head_end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else {
-        return Ok(None);
+/// Parses the bytes received so far. Returns `None` if the response is not complete yet.
+fn parse_response(bytes: &[u8]) -> Result<Option<RemoteCluster>, FetchError> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut headers);
+    let head_size = match response.parse(bytes) {
+        Ok(httparse::Status::Complete(size)) => size,
+        Ok(httparse::Status::Partial) => return Ok(None),
+        Err(error) => {
+            let start = first_line(bytes);
+            return Err(invalid(format!("the response is not HTTP/1 ({error}): {start:?}")));
+        }
     };
-    let size = field(&bytes[..head_end], "content-length")?
+    if response.code != Some(200) {
+        return Err(invalid(format!("the response is {:?}", first_line(bytes))));
+    }
+    let body_size = header(&response, "content-length")
         .and_then(|text| text.parse::<usize>().ok())
         .filter(|size| *size <= RESPONSE_SIZE_BYTES_MAX)
-        .ok_or_else(|| FetchError::Invalid("the answer has no usable length".to_owned()))?;
-    let start = head_end + 4;
-    Ok((start + size <= bytes.len()).then_some(start..start + size))
+        .ok_or_else(|| invalid("the response has no valid content length"))?;
+    bytes[head_size..].get(..body_size).map(|body| parse_cluster(&response, body)).transpose()
 }
 
-/// The value of a header field of an answer whose status is 200.
-fn field<'a>(head: &'a [u8], name: &str) -> Result<Option<&'a str>, FetchError> {
-    let head = std::str::from_utf8(head)
-        .map_err(|_| FetchError::Invalid("the answer is not HTTP".to_owned()))?;
-    let mut lines = head.split("\r\n");
-    let status = lines.next().unwrap_or_default();
-    let after_version = status.strip_prefix("HTTP/1.").and_then(|rest| rest.get(1..));
-    let is_ok = after_version.is_some_and(|rest| rest.starts_with(" 200"));
-    if !is_ok {
-        let start: String = status.chars().take(STATUS_CHARS_SHOWN).collect();
-        return Err(FetchError::Invalid(format!("the answer is {start:?}")));
-    }
-    Ok(lines
-        .filter_map(|line| line.split_once(':'))
-        .find(|(known, _)| known.eq_ignore_ascii_case(name))
-        .map(|(_, value)| value.trim()))
-}
-
-fn members_of(bytes: &[u8], body: std::ops::Range<usize>) -> Result<RemoteCluster, FetchError> {
-    let wrong = |reason: String| FetchError::Invalid(reason);
-    let head = &bytes[..body.start - 4];
-    let id = field(head, "x-etcd-cluster-id")?
-        .and_then(|text| u64::from_str_radix(text, 16).ok())
-        .ok_or_else(|| wrong("the answer names no cluster id".to_owned()))?;
-    let epoch = match field(head, EPOCH_HEADER)? {
-        Some(text) => text.parse().map_err(|_| wrong(format!("the answer's epoch is {text:?}")))?,
+fn parse_cluster(
+    response: &httparse::Response<'_, '_>,
+    body: &[u8],
+) -> Result<RemoteCluster, FetchError> {
+    let id = header(response, "x-etcd-cluster-id")
+        .and_then(|text| u64::from_str_radix(&text, 16).ok())
+        .ok_or_else(|| invalid("the response has no valid cluster ID"))?;
+    let epoch = match header(response, EPOCH_HEADER) {
+        Some(text) => text.parse().map_err(|_| invalid(format!("invalid epoch {text:?}")))?,
         None => 0,
     };
-    let members: Vec<RemoteMember> = serde_json::from_slice(&bytes[body])
-        .map_err(|error| wrong(format!("the answer is no list of members: {error}")))?;
-    let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
-    ids.sort_unstable();
-    ids.dedup();
-    if id == 0 || ids.first() == Some(&0) {
-        return Err(wrong("the answer names an id 0".to_owned()));
+    let members: Vec<RemoteMember> = serde_json::from_slice(body)
+        .map_err(|error| invalid(format!("the response is not a member list: {error}")))?;
+    let ids: BTreeSet<_> = members.iter().map(|member| member.id).collect();
+    if id == 0 || ids.contains(&0) {
+        return Err(invalid("the response has a cluster or member ID of 0"));
     }
     if ids.len() != members.len() {
-        return Err(wrong("the answer names a member twice".to_owned()));
+        return Err(invalid("the response lists a member twice"));
     }
-    let checks_peer_addresses = field(head, ADDRESS_CHECK_HEADER)? == Some("true");
+    let checks_peer_addresses = header(response, ADDRESS_CHECK_HEADER).as_deref() == Some("true");
     Ok(RemoteCluster { id, epoch, checks_peer_addresses, members })
+}
+
+fn header<'a>(response: &httparse::Response<'_, 'a>, name: &str) -> Option<Cow<'a, str>> {
+    let header = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+    Some(String::from_utf8_lossy(header.value))
+}
+
+/// Returns the beginning of the response's first line, for an error message.
+fn first_line(bytes: &[u8]) -> String {
+    let start = String::from_utf8_lossy(&bytes[..bytes.len().min(STATUS_BYTES_SHOWN)]);
+    start.lines().next().unwrap_or_default().to_owned()
+}
+
+fn invalid(reason: impl Into<String>) -> FetchError {
+    FetchError::Invalid(reason.into())
 }
 
 /// Far more than any cluster's member list needs.
 const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 20;
-const STATUS_CHARS_SHOWN: usize = 60;
+const HEADERS_MAX: usize = 256;
+const STATUS_BYTES_SHOWN: usize = 60;

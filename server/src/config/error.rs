@@ -1,15 +1,15 @@
 //! The error for an invalid configuration, and the exit code that goes with it.
 
-use std::fmt;
-
 use super::{flags, secrets};
 
 /// An invalid configuration. Its `Display` output has URL credentials redacted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The command line cannot be parsed. The exit code is 2.
+    #[error("{}", secrets::redact(.0))]
     Usage(String),
     /// A value is invalid or refused. The exit code is 1.
+    #[error("{}", secrets::redact(.0))]
     Invalid(String),
 }
 
@@ -32,15 +32,3 @@ impl ConfigError {
         }
     }
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Usage(text) | ConfigError::Invalid(text) => {
-                f.write_str(&secrets::redact(text))
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use base64::Engine as _;
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, EventType, KeyValue, KvList, MemberStatus, PutResponse,
     RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchMessage,
@@ -506,33 +507,6 @@ impl<'a> Status<'a> {
     }
 }
 
-/// RFC 4648 section 4, with padding.
 fn base64(bytes: &[u8]) -> String {
-    let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |slot: usize| u32::from(chunk.get(slot).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for slot in 0..4 {
-            let sextet = group >> (18 - 6 * slot) & 0x3f;
-            let padded = chunk.len() < slot;
-            text.push(if padded { '=' } else { char::from(alphabet[sextet as usize]) });
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_is_the_rfcs() {
-        let pairs =
-            [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")];
-        for (plain, coded) in pairs {
-            assert_eq!(base64(plain.as_bytes()), coded);
-        }
-        assert_eq!(base64(&[0xff, 0xfe, 0xfd]), "//79");
-    }
+    base64::engine::general_purpose::STANDARD.encode(bytes)
 }

@@ -21,7 +21,6 @@ mod segments;
 mod wal;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,37 +84,20 @@ impl Verdict {
 }
 
 /// Why an inspection could not be completed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum InspectError {
     /// The path is not a corestone data directory.
+    #[error("{0} is not a corestone data directory")]
     NoMember(PathBuf),
     /// The member has no keyspace of this name.
+    #[error("the member has no keyspace {0}")]
     NoKeyspace(String),
     /// A file cannot be opened or listed.
+    #[error("{0} cannot be read: {1}")]
     Unreadable(PathBuf, io::Error),
     /// The report cannot be written.
-    Report(io::Error),
-}
-
-impl fmt::Display for InspectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            InspectError::NoMember(path) => {
-                write!(f, "{} is not a corestone data directory", path.display())
-            }
-            InspectError::NoKeyspace(name) => write!(f, "the member has no keyspace {name}"),
-            InspectError::Unreadable(path, error) => {
-                write!(f, "{} cannot be read: {error}", path.display())
-            }
-            InspectError::Report(error) => write!(f, "the report cannot be written: {error}"),
-        }
-    }
-}
-
-impl From<io::Error> for InspectError {
-    fn from(error: io::Error) -> InspectError {
-        InspectError::Report(error)
-    }
+    #[error("the report cannot be written: {0}")]
+    Report(#[from] io::Error),
 }
 
 /// Parses the arguments after `corestone inspect` and runs the command.

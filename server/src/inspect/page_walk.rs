@@ -6,8 +6,6 @@
 //!
 //! Source: docs/format/page.md and docs/format/versions.md.
 
-use std::fmt;
-
 use engine::mvcc::version::{Record, Version, check_record, check_version};
 use engine::page::check::check_node;
 use engine::page::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, header};
@@ -19,31 +17,20 @@ use engine::page::node::{Node, Summary};
 use super::page_reader::PageReader;
 
 /// What is wrong with a page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     /// The page cannot be read, or its checksum differs from the one in its parent.
+    #[error("{0}")]
     Corrupt(Corruption),
     /// The checksum matches, but the header has the wrong page number, kind or level.
+    #[error("page {} has the wrong number, kind or level", .0.0)]
     Misplaced(PageNumber),
     /// The page's totals differ from those that its parent records.
+    #[error("page {} disagrees with its parent's totals", .0.0)]
     WrongSum(PageNumber),
     /// The checksum matches, but the contents are not a valid tree page.
+    #[error("page {} is malformed", .0.0)]
     Malformed(PageNumber),
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::Corrupt(corruption) => corruption.fmt(f),
-            Fault::Misplaced(page) => {
-                write!(f, "page {} has the wrong number, kind or level", page.0)
-            }
-            Fault::Malformed(page) => write!(f, "page {} is malformed", page.0),
-            Fault::WrongSum(page) => {
-                write!(f, "page {} disagrees with its parent's totals", page.0)
-            }
-        }
-    }
 }
 
 /// The page and entry counts of one tree.

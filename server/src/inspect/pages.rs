@@ -137,7 +137,7 @@ fn show(
             let limit = COPY_SIZE_BYTES_MAX;
             writeln!(
                 out,
-                "every page is intact; key order and page ownership are not checked in stores above \
+                "every page is intact; key order and page ownership are not checked above \
                  {limit} bytes"
             )
         }
