@@ -9,7 +9,7 @@ use corestone_client::{
     ResponseOp, TxnResponse,
 };
 
-use super::printer::{EndpointHealth, Printable, Style};
+use super::printable::{EndpointHealth, Printable, Style};
 use super::quoted::quote;
 
 pub(super) fn show(

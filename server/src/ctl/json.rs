@@ -12,7 +12,7 @@ use corestone_client::{
 };
 use serde::{Serialize, Serializer};
 
-use super::printer::{EndpointHealth, EndpointStatus, Printable, Style};
+use super::printable::{EndpointHealth, EndpointStatus, Printable, Style};
 
 pub(super) fn show(
     out: &mut Vec<u8>,

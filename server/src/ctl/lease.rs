@@ -7,8 +7,10 @@ use corestone_client::{Client, Options};
 use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
-use super::commands::{connect, parse_lease_id};
-use super::printer::{Printable, Printer};
+use super::connection::connect;
+use super::printable::Printable;
+use super::printer::Printer;
+use super::requests::parse_lease_id;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 
 pub(super) async fn run<W: Write>(

@@ -5,10 +5,11 @@ use std::io::Write;
 use corestone_client::{MemberAdded, Options};
 
 use super::arguments::MemberCommand;
-use super::commands::connect;
-use super::printer::{Format, MemberChange, Printable, Printer};
+use super::connection::{connect, with_endpoint};
+use super::printable::{MemberChange, Printable};
+use super::printer::{Format, Printer};
 use super::quoted::quote;
-use super::status::{fetch_statuses, with_endpoint};
+use super::status::fetch_statuses;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 pub(super) async fn run<W: Write>(

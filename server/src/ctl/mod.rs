@@ -7,14 +7,18 @@
 
 mod arguments;
 mod commands;
+mod connection;
 mod fields;
 mod json;
 mod lease;
 mod member;
+mod printable;
 mod printer;
 mod quoted;
+mod requests;
 mod security;
 mod simple;
+mod size;
 mod status;
 mod table;
 mod txn_text;
@@ -28,7 +32,7 @@ pub use arguments::CtlArguments;
 use clap::Parser;
 use clap::error::ErrorKind;
 use corestone_client::Error;
-pub(crate) use simple::human_size;
+pub(crate) use size::human_size;
 
 /// A failed command: etcdctl's exit code, and the message to print after `Error: `.
 #[derive(Debug, PartialEq, Eq)]

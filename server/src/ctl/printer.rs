@@ -1,13 +1,10 @@
 //! Prints responses in the output format that `--write-out` selects.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
-use corestone_client::{
-    ClusterMember, DeleteRangeResponse, Granted, LeaseTimeToLive, MemberAdded, MemberStatus,
-    PutResponse, RangeResponse, ResponseHeader, TxnResponse, Versions, WatchMessage,
-};
+use corestone_client::ResponseHeader;
 
+use super::printable::{Printable, Style};
 use super::{EXIT_BAD_FEATURE, Failure, fields, json, simple, table};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +29,7 @@ impl Format {
             _ => Err(Failure::new(EXIT_BAD_FEATURE, "unsupported output format")),
         }
     }
-}
 
-impl Format {
     pub(super) fn name(self) -> &'static str {
         match self {
             Format::Simple => "simple",
@@ -43,65 +38,6 @@ impl Format {
             Format::Table => "table",
         }
     }
-}
-
-/// The status that one endpoint reported.
-#[derive(Debug)]
-pub(super) struct EndpointStatus {
-    pub(super) endpoint: String,
-    pub(super) header: ResponseHeader,
-    pub(super) status: MemberStatus,
-    pub(super) versions: Versions,
-}
-
-/// The result of one endpoint's health check.
-#[derive(Debug)]
-pub(super) struct EndpointHealth {
-    pub(super) endpoint: String,
-    pub(super) took: Duration,
-    /// Why the check failed; empty if it succeeded.
-    pub(super) error: String,
-}
-
-impl EndpointHealth {
-    pub(super) fn is_healthy(&self) -> bool {
-        self.error.is_empty()
-    }
-}
-
-/// A completed change to a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MemberChange {
-    Removed,
-    Updated,
-    Promoted,
-}
-
-/// A response that can be printed.
-pub(super) enum Printable<'a> {
-    Put(&'a PutResponse),
-    Get(&'a RangeResponse),
-    Del(&'a DeleteRangeResponse),
-    Txn(&'a TxnResponse),
-    Watch(&'a WatchMessage),
-    LeaseGrant(Granted),
-    LeaseRevoke { id: i64 },
-    LeaseKeepAlive(Granted),
-    LeaseTimeToLive { lease: &'a LeaseTimeToLive, keys: bool },
-    Leases(&'a [i64]),
-    Statuses(&'a [EndpointStatus]),
-    Healths(&'a [EndpointHealth]),
-    Upgraded(&'a Versions),
-    Members(&'a [ClusterMember]),
-    MemberAdd { added: &'a MemberAdded, is_learner: bool },
-    MemberChange { id: u64, change: MemberChange, members: &'a [ClusterMember] },
-}
-
-/// Options for printing keys and values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Style {
-    pub(super) hex: bool,
-    pub(super) values_only: bool,
 }
 
 pub(super) struct Printer<W: Write> {

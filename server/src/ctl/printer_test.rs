@@ -8,7 +8,8 @@ use corestone_client::{
     ResponseOp, TxnResponse, WatchMessage,
 };
 
-use super::printer::{EndpointHealth, EndpointStatus, Format, MemberChange, Printable, Printer};
+use super::printable::{EndpointHealth, EndpointStatus, MemberChange, Printable};
+use super::printer::{Format, Printer};
 
 const HEADER: ResponseHeader = ResponseHeader {
     cluster_id: 13_455_796_455_940_752_355,

@@ -7,8 +7,9 @@ use std::time::Instant;
 use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
 
 use super::arguments::{EndpointArguments, EndpointCommand};
-use super::commands::connect;
-use super::printer::{EndpointHealth, EndpointStatus, Format, Printable, Printer};
+use super::connection::{connect, with_endpoint};
+use super::printable::{EndpointHealth, EndpointStatus, Printable};
+use super::printer::{Format, Printer};
 use super::security::enable_tls_for_https;
 use super::{EXIT_ERROR, Failure};
 
@@ -62,11 +63,6 @@ pub(super) async fn fetch_statuses(
             .push((endpoint.clone(), connect(with_endpoint(options, endpoint))?.status().await));
     }
     Ok(responses)
-}
-
-/// Returns a copy of `options` that connects only to `endpoint`.
-pub(super) fn with_endpoint(options: &Options, endpoint: &str) -> Options {
-    Options { endpoints: vec![endpoint.to_owned()], ..options.clone() }
 }
 
 pub(super) async fn run_status<W: Write>(

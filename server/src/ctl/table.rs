@@ -6,8 +6,8 @@ use std::io::{self, Write};
 
 use corestone_client::ClusterMember;
 
-use super::printer::{EndpointStatus, Printable};
-use super::simple::human_size;
+use super::printable::{EndpointStatus, Printable};
+use super::size::human_size;
 
 pub(super) fn show(out: &mut Vec<u8>, printable: &Printable<'_>) -> io::Result<()> {
     match printable {

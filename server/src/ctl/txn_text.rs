@@ -23,8 +23,8 @@ use clap::Parser;
 use corestone_client::{CompareResult, CompareTarget, Guard, Operand, RequestOp, TxnRequest};
 
 use super::arguments::{TxnLine, TxnOp};
-use super::commands::{OwnedDelete, OwnedPut, OwnedRange};
 use super::quoted::{unquote, words};
+use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
 use super::{EXIT_INVALID_INPUT, Failure};
 
 /// A parsed transaction.

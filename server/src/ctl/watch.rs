@@ -11,9 +11,10 @@ use corestone_client::{
 };
 
 use super::arguments::WatchArguments;
-use super::commands::key_range;
-use super::printer::{Printable, Printer};
+use super::printable::Printable;
+use super::printer::Printer;
 use super::quoted::quote;
+use super::requests::key_range;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
 
 pub(super) async fn run<W: Write>(
