@@ -43,6 +43,7 @@ use crate::error::{Fault, StartError};
 /// Examine a backup, restore a member from one, or salvage one from a stopped member.
 #[derive(Debug, Parser)]
 #[command(name = "corestone snapshot", subcommand_required = true, arg_required_else_help = true)]
+#[command(max_term_width = 100)]
 struct SnapshotArguments {
     #[command(subcommand)]
     command: SnapshotCommand,

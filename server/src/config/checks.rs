@@ -11,7 +11,7 @@ use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
 use net::http2::Limits;
 use shard::config::AutoCompaction;
 
-use super::flags::{self, FLAGS, Support};
+use super::flags::{self, Support};
 use super::values::{Values, parse_switch};
 use super::{ClusterState, ConfigError, duration, url};
 use crate::driver::wal::faults::WalFaults;
@@ -31,9 +31,9 @@ pub(super) fn check_support(
             || value.is_empty()
             || (is_switch && parse_switch(name, value) == parse_switch(name, flag.default))
             || (flag.syntax == flags::Syntax::Duration && is_equal_duration(value, flag.default));
-        match flag.support {
+        match flag.support() {
             _ if is_harmless => {}
-            Support::Implemented => {}
+            Support::Implemented | Support::Redundant | Support::TestOnly => {}
             Support::Ignored => {
                 warnings.push(format!("--{name}={value} has no effect in corestone"));
             }
@@ -234,7 +234,6 @@ fn parse_error(text: &str, name: &str) -> ConfigError {
 }
 
 pub(super) fn number(values: &Values, name: &str, min: i64, max: i64) -> Result<i64, ConfigError> {
-    assert!(FLAGS.iter().any(|flag| flag.name == name));
     let text = values.text(name);
     let parsed = text.parse::<i64>().map_err(|_| parse_error(text, name))?;
     if parsed < min || max < parsed {

@@ -9,6 +9,7 @@
 
 pub mod auth_token;
 mod checks;
+mod command;
 pub mod duration;
 mod error;
 pub mod flags;
@@ -147,8 +148,6 @@ pub struct Settings {
     pub auth_token_ttl_s: u32,
     /// Whether to set `SO_REUSEPORT` on listeners.
     pub reuse_port: bool,
-    /// Whether to set `SO_REUSEADDR` on listeners.
-    pub reuse_address: bool,
     /// The name of the lowest log level that is written.
     pub log_level: String,
     /// Whether log lines are JSON instead of console text.
@@ -301,7 +300,6 @@ impl Settings {
                 ttl_s => ttl_s,
             },
             reuse_port: switch("socket-reuse-port")?,
-            reuse_address: switch("socket-reuse-address")?,
             log_level: check_one_of(
                 &values,
                 "log-level",

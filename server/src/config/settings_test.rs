@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::flags::{FLAGS, Support};
+use super::flags::{self, Support};
 use super::*;
 
 fn settings(arguments: &[&str]) -> Result<Settings, ConfigError> {
@@ -51,14 +51,14 @@ fn the_default_binary_port_is_as_secure_as_the_client_port() {
 
 #[test]
 fn unsupported_security_settings_are_refused() {
-    for flag in FLAGS.iter().filter(|flag| flag.support == Support::Refused) {
+    for flag in flags::all().filter(|flag| flag.support() == Support::Refused) {
         let value = if flag.default == "true" { "false" } else { "true" };
         let text = refusal(&[&format!("--{}={value}", flag.name)]);
         assert!(text.contains(flag.name), "{text}");
         // A refused flag is accepted at its default value.
         settings(&[&format!("--{}={}", flag.name, flag.default)]).unwrap();
     }
-    for flag in FLAGS.iter().filter(|flag| flag.support == Support::RefusedAtBootstrap) {
+    for flag in flags::all().filter(|flag| flag.support() == Support::RefusedAtBootstrap) {
         let refusal = |value: &str| {
             let set = settings(&[&format!("--{}={value}", flag.name)]).unwrap();
             set.bootstrap_refusal.map(|error| error.to_string())
@@ -79,7 +79,7 @@ fn unsupported_security_settings_are_refused() {
 
 #[test]
 fn each_ignored_flag_causes_one_warning_naming_it() {
-    for flag in FLAGS.iter().filter(|flag| flag.support == Support::Ignored) {
+    for flag in flags::all().filter(|flag| flag.support() == Support::Ignored) {
         let value = if flag.default == "true" { "false" } else { "true" };
         let warnings = settings(&[&format!("--{}={value}", flag.name)]).unwrap().warnings;
         assert_eq!(warnings.len(), 1, "{}: {warnings:?}", flag.name);

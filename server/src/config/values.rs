@@ -11,12 +11,11 @@
 
 use std::collections::BTreeMap;
 
-use clap::builder::Str;
 use clap::error::{ContextKind, ContextValue};
-use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
-use super::flags::{self, ALIASES, FLAGS, HIDDEN_PREFIX, Syntax};
+use super::command::{command, is_switch};
+use super::flags::{self, ALIASES, GATE_PREFIX, Syntax};
 
 /// Where a value came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,8 +64,8 @@ impl Values {
 
     /// Records one value. An environment variable does not replace a value that is already set.
     fn put(&mut self, name: &str, value: &str, origin: Origin) -> Result<(), ConfigError> {
-        let target = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
-        if let Some(gate) = target.strip_prefix("feature-gates:") {
+        let target = flags::resolve_alias(name);
+        if let Some(gate) = target.strip_prefix(GATE_PREFIX) {
             self.gates.push((gate.to_owned(), parse_switch(name, value)?));
             return Ok(());
         }
@@ -155,7 +154,7 @@ fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
 }
 
 fn all_names() -> impl Iterator<Item = &'static str> {
-    FLAGS.iter().map(|flag| flag.name).chain(ALIASES.iter().map(|(old, _)| *old))
+    flags::all().map(|flag| flag.name).chain(ALIASES.iter().map(|(old, _)| *old))
 }
 
 /// Rewrites `-name` to `--name`: Go's `flag` package accepts both, clap only the second.
@@ -175,47 +174,6 @@ fn normalize_dashes(arguments: &[String]) -> Vec<String> {
         out.push(format!("--{name}"));
     }
     out
-}
-
-fn is_switch(name: &str) -> bool {
-    let old_gate = ALIASES.iter().any(|(old, new)| *old == name && new.starts_with("feature-"));
-    let target = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
-    old_gate
-        || matches!(name, "version" | "help" | "h")
-        || flags::find(target).is_some_and(|flag| flag.syntax == Syntax::Switch)
-}
-
-fn command() -> Command {
-    let mut command = Command::new("corestone")
-        .about("A key-value store for distributed systems that speaks the etcd v3 API")
-        .disable_version_flag(true)
-        .args_override_self(true)
-        .max_term_width(100)
-        .arg(Arg::new("version").long("version").action(ArgAction::SetTrue).help("Print it."))
-        .arg(Arg::new("config-file").long("config-file").help("YAML; all else is then ignored."));
-    for flag in FLAGS {
-        let help = if flag.default.is_empty() {
-            flag.help.to_owned()
-        } else {
-            format!("{} [{}]", flag.help, flag.default)
-        };
-        let argument = argument(flag.name, flag.syntax == Syntax::Switch).help(help);
-        command = command.arg(argument.hide(flag.name.starts_with(HIDDEN_PREFIX)));
-    }
-    for (old, new) in ALIASES {
-        let is_switch = is_switch(old) || new.starts_with("feature-gates:");
-        command = command.arg(argument(old, is_switch).hide(true));
-    }
-    command
-}
-
-fn argument(name: &'static str, is_switch: bool) -> Arg {
-    let base = Arg::new(Str::from(name)).long(name).value_name("VALUE");
-    if is_switch {
-        base.num_args(0..=1).require_equals(true).default_missing_value("true")
-    } else {
-        base.num_args(1).allow_hyphen_values(true)
-    }
 }
 
 fn read_environment(

@@ -13,6 +13,7 @@ use super::security::SecurityArguments;
 /// A command-line client for the binary protocol, with etcdctl's commands, flags and output.
 #[derive(Debug, Parser)]
 #[command(name = "corestone ctl", subcommand_required = true, arg_required_else_help = true)]
+#[command(max_term_width = 100)]
 pub struct CtlArguments {
     /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]

@@ -35,6 +35,8 @@ use crate::data_directory::DEFAULT_KEYSPACE;
 /// Print and verify a member's files without changing them. The member may be running.
 #[derive(Debug, Parser)]
 #[command(name = "corestone inspect", subcommand_required = true, arg_required_else_help = true)]
+#[command(max_term_width = 100)]
+#[command(after_help = "Exit status: 0 intact, 1 corruption was found, 2 the inspection failed")]
 struct InspectArguments {
     #[command(subcommand)]
     command: InspectCommand,

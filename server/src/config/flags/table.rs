@@ -1,0 +1,372 @@
+//! The table of all server flags, grouped as `--help` and docs/configuration.md list them.
+//!
+//! Each entry gives a flag's name, default and description. After changing one, update the manual
+//! with `UPDATE=1 cargo test -p corestone --lib reference`.
+
+use super::{Flag, Section, Support, Syntax};
+
+/// All flags, by section.
+#[rustfmt::skip]
+pub const SECTIONS: &[Section] = &[
+    section("Member", Support::Implemented, MEMBER),
+    section("Client and peer addresses", Support::Implemented, LISTENERS),
+    section("Cluster", Support::Implemented, CLUSTER),
+    section("Keyspaces", Support::Implemented, KEYSPACES),
+    section("Storage and compaction", Support::Implemented, STORAGE),
+    section("Requests and connections", Support::Implemented, REQUESTS),
+    section("TLS for clients", Support::Implemented, CLIENT_TLS),
+    section("TLS between members", Support::Implemented, PEER_TLS),
+    section("TLS for clients and members", Support::Implemented, COMMON_TLS),
+    section("Authentication", Support::Implemented, AUTHENTICATION),
+    section("Logging", Support::Implemented, LOGGING),
+    section("CPU and I/O", Support::Implemented, RUNTIME),
+    section("Ignored flags", Support::Ignored, IGNORED),
+    section("Flags ignored without a warning", Support::Redundant, REDUNDANT),
+    section("Refused flags", Support::Refused, REFUSED),
+    section("Discovery flags, refused on the first start", Support::RefusedAtBootstrap, DISCOVERY),
+    section("Flags for tests", Support::TestOnly, TESTING),
+];
+
+#[rustfmt::skip]
+const MEMBER: &[Flag] = &[
+    text("name", "default", "The member's name, which must be unique in its cluster."),
+    text("data-dir", "",
+        "The directory for the member's data. It is created if it does not exist.")
+        .defaults_to("`NAME.corestone`, or `corestone.data` for the name `default`"),
+    text("wal-dir", "",
+        "A separate directory for the write-ahead log (WAL), for example on a faster disk. Each \
+         member needs its own.")
+        .defaults_to("the data directory"),
+];
+
+#[rustfmt::skip]
+const LISTENERS: &[Flag] = &[
+    text("listen-client-urls", DEFAULT_CLIENT,
+        "Comma-separated URLs on which to serve gRPC and HTTP clients. A listen URL is http or \
+         https with an IP address or `localhost`, or `unix://PATH`. Setting this flag requires \
+         `--advertise-client-urls`."),
+    text("listen-client-http-urls", "", "More client URLs. Unlike in etcd, they serve gRPC too."),
+    text("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
+    text("listen-binary-urls", DEFAULT_BINARY,
+        "URLs on which to serve the binary protocol, which `corestone ctl` and the Rust client \
+         use. An empty value on the command line turns it off. The default address requires TLS \
+         if all client URLs do."),
+    text("advertise-binary-urls", "", "The binary protocol's URLs to publish in the member list.")
+        .defaults_to("derived from the listen URLs"),
+    text("listen-peer-urls", DEFAULT_PEER,
+        "URLs on which to accept connections from other members."),
+    text("initial-advertise-peer-urls", DEFAULT_PEER,
+        "The URLs at which other members reach this one. To change them later, use `member \
+         update`."),
+    text("listen-metrics-urls", "", "More URLs that serve only `/metrics` and the health checks."),
+    switch("socket-reuse-port", "false",
+        "Set `SO_REUSEPORT` on listeners, so that several processes can bind one port."),
+];
+
+#[rustfmt::skip]
+const CLUSTER: &[Flag] = &[
+    text("initial-cluster", "",
+        "All members of the cluster, as `NAME=PEER_URL,NAME=PEER_URL`. Used only on the first \
+         start.")
+        .defaults_to("this member alone"),
+    text("initial-cluster-state", "new",
+        "`new` to bootstrap a cluster, or `existing` to join one after `member add`. Used only on \
+         the first start."),
+    text("initial-cluster-token", "etcd-cluster",
+        "An input to the cluster and member IDs. Give each cluster its own. Used only on the \
+         first start."),
+    text("heartbeat-interval", "100", "Time between the leader's heartbeats, in milliseconds."),
+    text("election-timeout", "1000",
+        "Time without a heartbeat after which a follower starts an election, in milliseconds. It \
+         must be at least five heartbeat intervals, and at most 50000."),
+    switch("pre-vote", "true",
+        "Check that an election can be won before starting it, so that a reconnecting member does \
+         not depose the leader."),
+    switch("strict-reconfig-check", "true",
+        "Refuse membership changes that would leave the cluster without a quorum."),
+    text("max-learners", "1", "The most learners that the cluster may have at once."),
+    switch("force-new-cluster", "false",
+        "Start a one-member cluster from this data directory. For disaster recovery only: writes \
+         that this member lacks are lost. Remove the flag after that start."),
+    text("feature-gates", "",
+        "etcd's feature gates, as `NAME=true,NAME=false`. `InitialCorruptCheck=true` compares the \
+         store with the other members' before serving clients. etcd's other gates are ignored."),
+];
+
+#[rustfmt::skip]
+const KEYSPACES: &[Flag] = &[
+    text("listen-keyspace-urls", "",
+        "Additional independent stores and their client URLs, as `NAME=URL,NAME=URL`. Give every \
+         member the same names."),
+    text("listen-keyspace-binary-urls", "",
+        "The keyspaces' URLs for the binary protocol, as `NAME=URL,NAME=URL`."),
+    text("advertise-keyspace-urls", "",
+        "The keyspaces' client URLs to publish, as `NAME=URL,NAME=URL`.")
+        .defaults_to("derived from the listen URLs"),
+];
+
+#[rustfmt::skip]
+const STORAGE: &[Flag] = &[
+    text("quota-backend-bytes", "0",
+        "The store size at which the NOSPACE alarm stops writes. 0 means 2 GiB, and a negative \
+         value means no quota."),
+    text("space-reserve-bytes", "",
+        "Disk space to set aside, so that the member keeps running when the disk fills. 0 \
+         disables the reserve.")
+        .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk"),
+    text("auto-compaction-mode", "periodic",
+        "How `--auto-compaction-retention` is measured: `periodic` for time, or `revision` for \
+         revisions."),
+    text("auto-compaction-retention", "0",
+        "How much history automatic compaction keeps: a duration or a number of hours in \
+         `periodic` mode, a number of revisions in `revision` mode. 0 turns it off."),
+    text("log-retention", "bounded",
+        "`bounded` releases Raft log entries that are no longer needed. `all` keeps every entry \
+         for `corestone inspect log`, so disk use grows without limit."),
+];
+
+#[rustfmt::skip]
+const REQUESTS: &[Flag] = &[
+    text("max-request-bytes", "1572864",
+        "The size of the largest write request. Values above 16 MiB are lowered to that."),
+    text("max-txn-ops", "128",
+        "The most comparisons, or the most operations of one branch, in a transaction."),
+    text("response-memory-bytes", "",
+        "The memory budget for responses and watch events, at least 1 MiB.")
+        .defaults_to("1/8 of the machine's memory or of the cgroup's limit, whichever is lower"),
+    duration("watch-progress-notify-interval", "0",
+        "Time between progress notifications on idle watches that request them, at least 100ms. 0 \
+         means 10m."),
+    text("max-concurrent-streams", "4294967295",
+        "The most open HTTP/2 streams per client connection. 0 means no limit."),
+    duration("grpc-keepalive-min-time", "5s",
+        "Minimum interval between a client's pings. A client that keeps pinging faster is \
+         disconnected. 0 means 5m."),
+    duration("grpc-keepalive-interval", "2h",
+        "Idle time after which the member pings a client. 0 means the default."),
+    duration("grpc-keepalive-timeout", "20s",
+        "Time that a client has to acknowledge a ping before it is disconnected. 0 means the \
+         default."),
+    switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
+];
+
+#[rustfmt::skip]
+const CLIENT_TLS: &[Flag] = &[
+    text("cert-file", "",
+        "PEM file of the certificate to present on https client, binary and metrics URLs."),
+    text("key-file", "", "PEM file of the private key for `--cert-file`."),
+    switch("auto-tls", "false",
+        "Generate a self-signed certificate for clients, unless `--cert-file` is set."),
+    text("trusted-ca-file", "",
+        "PEM file of the CAs that sign client certificates. If it is set, every TLS client must \
+         present one."),
+    switch("client-cert-auth", "false",
+        "Use the common name of a client's certificate as its user name. Requires \
+         `--trusted-ca-file`."),
+    text("client-crl-file", "", "DER file of revoked client certificates."),
+    text("client-cert-allowed-hostname", "",
+        "Accept only client certificates that are valid for one of these comma-separated hosts."),
+];
+
+#[rustfmt::skip]
+const PEER_TLS: &[Flag] = &[
+    text("peer-cert-file", "", "PEM file of the certificate to present on https peer URLs."),
+    text("peer-key-file", "", "PEM file of the private key for `--peer-cert-file`."),
+    switch("peer-auto-tls", "false",
+        "Generate a self-signed certificate for peers, unless `--peer-cert-file` is set."),
+    text("peer-client-cert-file", "",
+        "PEM file of the certificate to present when connecting to a peer.")
+        .defaults_to("`--peer-cert-file`"),
+    text("peer-client-key-file", "", "PEM file of the private key for `--peer-client-cert-file`.")
+        .defaults_to("`--peer-key-file`"),
+    text("peer-trusted-ca-file", "",
+        "PEM file of the CAs that sign peer certificates. If it is set, every TLS peer must \
+         present one."),
+    switch("peer-client-cert-auth", "false",
+        "Require certificates from peers. Requires `--peer-trusted-ca-file`, which already has \
+         this effect."),
+    text("peer-crl-file", "", "DER file of revoked peer certificates."),
+    text("peer-cert-allowed-cn", "",
+        "Accept only peer certificates with one of these comma-separated common names."),
+    text("peer-cert-allowed-hostname", "",
+        "Accept only peer certificates that are valid for one of these comma-separated hosts. \
+         Cannot be combined with `--peer-cert-allowed-cn`."),
+    switch("peer-skip-client-san-verification", "false",
+        "Do not check that a peer's certificate matches the address it connects from, for example \
+         behind NAT."),
+    switch("peer-enforce-client-san-verification", "false",
+        "Refuse a peer whose certificate does not match its address, even in a cluster created by \
+         release 0.1, which otherwise only logs a warning."),
+];
+
+#[rustfmt::skip]
+const COMMON_TLS: &[Flag] = &[
+    text("tls-min-version", "TLS1.2", "The oldest TLS version to accept: `TLS1.2` or `TLS1.3`."),
+    text("tls-max-version", "", "The newest TLS version to accept: `TLS1.2` or `TLS1.3`.")
+        .defaults_to("`TLS1.3`"),
+    text("cipher-suites", "",
+        "Comma-separated cipher suites to allow with TLS 1.2. Only ECDHE with AES-GCM or \
+         ChaCha20-Poly1305 is supported.")
+        .defaults_to("all supported suites"),
+    text("self-signed-cert-validity", "1",
+        "Years for which a generated certificate is valid, from 1 to 1000."),
+];
+
+#[rustfmt::skip]
+const AUTHENTICATION: &[Flag] = &[
+    text("auth-token", "simple",
+        "The kind of token that a login returns: `simple`, or `jwt` with options, as in \
+         `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`."),
+    text("auth-token-ttl", "300",
+        "Seconds for which a simple token stays valid after its last use. 0 means the default."),
+    text("bcrypt-cost", "10",
+        "The bcrypt cost of new password hashes, from 4 to 31. Other values mean the default."),
+];
+
+#[rustfmt::skip]
+const LOGGING: &[Flag] = &[
+    text("log-level", "info",
+        "The lowest level to log: `debug`, `info`, `warn` or `error`. `panic` and `fatal` mean \
+         `error`."),
+    text("log-format", "json",
+        "`json` for one JSON object per line, or `console` for tab-separated text."),
+    text("log-outputs", "default",
+        "Comma-separated destinations: `stderr`, `stdout` or file paths. `default` and \
+         `systemd/journal` mean `stderr`."),
+    switch("enable-log-rotation", "false",
+        "Rotate the log file by size. `--log-outputs` must name exactly one file."),
+    text("log-rotation-config-json", LOG_ROTATION,
+        "Rotate at `maxsize` MiB, and keep at most `maxbackups` old files for at most `maxage` \
+         days, where 0 means no limit. `localtime` and `compress` are ignored."),
+    duration("warning-unary-request-duration", "300ms",
+        "Log a warning for a request that takes at least this long."),
+];
+
+#[rustfmt::skip]
+const RUNTIME: &[Flag] = &[
+    text("cores", "0",
+        "The number of threads that serve requests, at most 64. 0 means one per available CPU, at \
+         most 4. It is raised if needed to give each keyspace its own."),
+    switch("pin", "true", "Pin each of those threads to one CPU."),
+    text("io-driver", "auto",
+        "`uring` requires io_uring, `portable` uses epoll and threads, and `auto` uses io_uring \
+         if it is available."),
+];
+
+#[rustfmt::skip]
+const IGNORED: &[Flag] = &[
+    switch("unsafe-no-fsync", "false", "corestone syncs every commit."),
+    text("snapshot-count", "10000", "corestone schedules its own checkpoints."),
+    text("snapshot-catchup-entries", "5000",
+        "corestone decides how much log to keep for followers."),
+    text("max-snapshots", "5", "There are no snapshot files to retain."),
+    text("max-wals", "5", "WAL segments are released when they are no longer needed."),
+    switch("memory-mlock", "false", "The store's pages are not locked in memory."),
+    text("backend-bbolt-freelist-type", "map", "The store does not use bbolt."),
+    duration("backend-batch-interval", "0", "The store does not use bbolt."),
+    text("backend-batch-limit", "0", "The store does not use bbolt."),
+    text("bootstrap-defrag-threshold-megabytes", "0", "The store is not defragmented at startup."),
+    text("compaction-batch-limit", "0", "corestone paces compaction itself."),
+    duration("compaction-sleep-interval", "0", "corestone paces compaction itself."),
+    duration("compact-hash-check-time", "1m", "Members compare their stores at every checkpoint."),
+    switch("initial-election-tick-advance", "true",
+        "The first election's timing is not configurable."),
+    duration("raft-read-timeout", "5s", "Timeouts of peer connections are not configurable."),
+    duration("raft-write-timeout", "5s", "Timeouts of peer connections are not configurable."),
+    duration("downgrade-check-time", "5s", "There are no downgrades."),
+    text("discovery-fallback", "exit", "There is no v2 discovery."),
+    text("client-cert-file", "",
+        "The JSON gateway makes no connection of its own, so it needs no client certificate."),
+    text("client-key-file", "",
+        "The JSON gateway makes no connection of its own, so it needs no client key."),
+    duration("warning-apply-duration", "100ms",
+        "Use `--warning-unary-request-duration` to log slow requests."),
+    text("metrics", "basic", "There is only one set of metrics."),
+    switch("enable-pprof", "false", "There are no Go profiling endpoints."),
+    switch("enable-distributed-tracing", "false", "There is no tracing."),
+    text("distributed-tracing-address", "localhost:4317", "There is no tracing."),
+    text("distributed-tracing-service-name", "etcd", "There is no tracing."),
+    text("distributed-tracing-instance-id", "", "There is no tracing."),
+    text("distributed-tracing-sampling-rate", "0", "There is no tracing."),
+];
+
+#[rustfmt::skip]
+const REDUNDANT: &[Flag] = &[
+    duration("corrupt-check-time", "0s",
+        "Members always compare their stores, at every checkpoint."),
+    switch("socket-reuse-address", "false",
+        "Listeners can always rebind their port after a restart."),
+    text("logger", "zap",
+        "Log lines always have zap's layout. Values other than `zap` are an error."),
+    text("v2-deprecation", "write-only",
+        "There is no v2 store. Values other than `write-only`, `write-only-drop-data` and `gone` \
+         are an error."),
+];
+
+#[rustfmt::skip]
+const REFUSED: &[Flag] = &[
+    text("cors", "*", "Cross-origin requests cannot be restricted."),
+    text("host-whitelist", "*", "`Host` headers cannot be restricted."),
+];
+
+#[rustfmt::skip]
+const DISCOVERY: &[Flag] = &[
+    text("discovery-srv", "", NO_DNS_DISCOVERY),
+    text("discovery-srv-name", "", NO_DNS_DISCOVERY),
+    text("discovery-token", "", NO_DISCOVERY_SERVICE),
+    text("discovery-endpoints", "", NO_DISCOVERY_SERVICE),
+    duration("discovery-dial-timeout", "2s", NO_DISCOVERY_SERVICE),
+    duration("discovery-request-timeout", "5s", NO_DISCOVERY_SERVICE),
+    duration("discovery-keepalive-time", "2s", NO_DISCOVERY_SERVICE),
+    duration("discovery-keepalive-timeout", "6s", NO_DISCOVERY_SERVICE),
+    switch("discovery-insecure-transport", "true", NO_DISCOVERY_SERVICE),
+    switch("discovery-insecure-skip-tls-verify", "false", NO_DISCOVERY_SERVICE),
+    text("discovery-cert", "", NO_DISCOVERY_SERVICE),
+    text("discovery-key", "", NO_DISCOVERY_SERVICE),
+    text("discovery-cacert", "", NO_DISCOVERY_SERVICE),
+    text("discovery-user", "", NO_DISCOVERY_SERVICE),
+    text("discovery-password", "", NO_DISCOVERY_SERVICE),
+];
+
+#[rustfmt::skip]
+const TESTING: &[Flag] = &[
+    text("test-wal-sync-delay-ms", "0",
+        "Report each WAL write as durable this many milliseconds late, from 0 to 60000. \
+         Everything else keeps running, as it does with a slow disk."),
+    text("test-wal-hang-file", "",
+        "Report no WAL write as durable while this file exists, as if the disk hung. The member \
+         checks the file every 5 ms while a write is held back. If it is stopped meanwhile, it \
+         exits after its 5 s shutdown limit."),
+];
+
+const NO_DNS_DISCOVERY: &str = "There is no DNS discovery; use `--initial-cluster`.";
+const NO_DISCOVERY_SERVICE: &str = "There is no discovery service; use `--initial-cluster`.";
+
+const DEFAULT_CLIENT: &str = "http://localhost:2379";
+const DEFAULT_PEER: &str = "http://localhost:2380";
+const DEFAULT_BINARY: &str = "http://127.0.0.1:2378";
+const LOG_ROTATION: &str =
+    r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
+
+const fn section(title: &'static str, support: Support, flags: &'static [Flag]) -> Section {
+    Section { title, support, flags }
+}
+
+const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { name, default, computed_default: "", syntax: Syntax::Text, help }
+}
+
+const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { syntax: Syntax::Switch, ..text(name, default, help) }
+}
+
+const fn duration(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { syntax: Syntax::Duration, ..text(name, default, help) }
+}
+
+impl Flag {
+    /// Describes the value that is computed when the flag is empty.
+    const fn defaults_to(self, computed_default: &'static str) -> Flag {
+        Flag { computed_default, ..self }
+    }
+}
