@@ -84,7 +84,7 @@ struct RestoreArguments {
     /// An input to the new cluster's ID; change it to get a different ID than the old cluster's
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// The URLs at which the other members reach this one [default: http://localhost:2380]
+    /// The URLs at which the other members reach this one [default: `http://localhost:2380`]
     #[arg(long)]
     initial_advertise_peer_urls: Option<String>,
     /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Files are opened read-only and no lock is taken, so the member may be running, stopped or
 //!   killed.
-//! - Data that fails verification is read again, up to [`READ_ATTEMPTS_MAX`] times, because a
+//! - Data that fails verification is read again, up to `READ_ATTEMPTS_MAX` times, because a
 //!   running member may be writing it.
 //!
 //! Source: docs/format/wal.md, docs/format/page.md and docs/format/command.md.
