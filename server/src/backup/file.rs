@@ -61,7 +61,7 @@ impl BackupFile {
         SnapshotError::File(self.path.clone(), reason.to_string())
     }
 
-    /// Visits a bucket's records in order, up to the first error. Returns whether the bucket exists.
+    /// Visits a bucket's records in order, up to the first error. Returns whether it exists.
     pub(super) fn for_each(
         &self,
         bucket: &str,

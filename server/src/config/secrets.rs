@@ -1,7 +1,7 @@
 //! Keeps secrets out of log lines and error messages.
 //!
-//! Messages leave out the values that are known to be secret. [`redact`] is applied to every log line and
-//! configuration error as well, for secrets inside values that are normally shown.
+//! Messages leave out the values that are known to be secret. [`redact`] is also applied to every
+//! log line and configuration error, for secrets inside values that are normally shown.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -33,7 +33,8 @@ pub fn redact(text: &str) -> Cow<'_, str> {
     if !text.contains('@') {
         return Cow::Borrowed(text);
     }
-    // Passwords are often not percent-encoded, so only white space or the end of a JSON string ends a URL.
+    // Passwords are often not percent-encoded, so only white space or the end of a JSON string
+    // ends a URL.
     let (mut redacted, mut start, mut is_escaped) = (String::new(), 0, false);
     for (at, c) in text.char_indices() {
         if c.is_whitespace() || c == '"' && !is_escaped {

@@ -18,7 +18,8 @@ fn the_configuration_reference_is_current() {
     }
     assert!(
         page == expected,
-        "docs/configuration.md is out of date; run `UPDATE=1 cargo test -p corestone --lib reference`"
+        "docs/configuration.md is out of date; run \
+         `UPDATE=1 cargo test -p corestone --lib reference`"
     );
 }
 
@@ -54,16 +55,16 @@ fn explanation(support: Support) -> (&'static str, &'static str) {
             "why it is refused",
         ),
         Support::RefusedAtBootstrap => (
-            "If one of these has a value other than the default, a member without data exits with \
-             status 1. A member\nwith data already knows its cluster: it logs a warning and starts. \
-             The same holds for the configuration\nfile's `discovery-config` section.\n\n",
+            "If one of these has a value other than the default, a member without data exits \
+             with status 1. A member\nwith data already knows its cluster: it logs a warning and \
+             starts. The same holds for the configuration\nfile's `discovery-config` section.\n\n",
             "why it is refused",
         ),
         Support::TestOnly => (
-            "These flags simulate a faulty disk, with either I/O driver. `--help` omits them, and a \
-             member that has one\nlogs a warning. The data is still written and synced at once; only \
-             the completion is delayed. So a member\nthat is killed meanwhile may find more in its \
-             WAL than it acknowledged, but never less.\n\n",
+            "These flags simulate a faulty disk, with either I/O driver. `--help` omits them, and \
+             a member that has one\nlogs a warning. The data is still written and synced at once; \
+             only the completion is delayed. So a member\nthat is killed meanwhile may find more \
+             in its WAL than it acknowledged, but never less.\n\n",
             "meaning",
         ),
     }
@@ -87,8 +88,8 @@ fn gates_and_aliases() -> String {
     let ignored: Vec<_> = IGNORED_GATES.iter().map(|gate| format!("`{gate}`")).collect();
     text += &format!("| {} | None, apart from a warning. |\n", ignored.join(", "));
     text += "\n## Old flag names\n\n\
-        These names from earlier etcd releases work on the command line and in the environment, but \
-        not in a\nconfiguration file.\n\n\
+        These names from earlier etcd releases work on the command line and in the environment, \
+        but not in a\nconfiguration file.\n\n\
         | old name | current name |\n|---|---|\n";
     for (old, new) in ALIASES {
         let current = match new.strip_prefix(GATE_PREFIX) {
