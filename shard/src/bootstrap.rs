@@ -1,6 +1,7 @@
-//! The first entries of a group: what shapes its pages, and its first members.
+//! Builds the first two log entries of a new Raft group: the storage parameters and the initial
+//! members.
 //!
-//! Whoever brings a group up writes the same ones, a leader or who fills a store from a backup.
+//! The first leader of a new cluster and a restore from backup both write these entries.
 
 use api::{BootstrapMember, Command, VersionLayout};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
@@ -8,7 +9,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::config::{Config, InitialMember};
 
-/// The first one.
+/// The first entry, which fixes the parameters that determine the page layout.
 pub fn genesis(config: &Config) -> Command<'static> {
     Command::Genesis {
         page_size_bytes: PAGE_SIZE_BYTES as u32,
@@ -20,7 +21,7 @@ pub fn genesis(config: &Config) -> Command<'static> {
     }
 }
 
-/// The second one.
+/// The second entry, which lists the initial members.
 pub fn members(founders: &[InitialMember]) -> Command<'_> {
     let founders = founders.iter().map(|member| BootstrapMember {
         member_id: member.id,

@@ -1,4 +1,5 @@
-//! What a shard is told at its start; the server maps flags to it one to one.
+//! The configuration of a shard. The server builds it from the command-line flags and the member's
+//! stored identity.
 
 use api::MemoryBudget;
 use engine::wal::writer::SegmentSizes;
@@ -7,84 +8,86 @@ use net::http2::Limits;
 use crate::input::CoreId;
 use crate::keyspace::Keyspace;
 
-/// The core that has the default keyspace, and with it the peers' door.
+/// The core that owns the default keyspace and listens on the peer port.
 pub const DEFAULT_OWNER: CoreId = CoreId(0);
 
-/// The release of corestone that this is.
+/// The release number of this build.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// Tells a cluster's epoch to who is about to join, beside the list of members.
+/// The HTTP header of `/members` that gives the cluster's epoch to a joining member.
 pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
-/// Sent beside it if [`Config::checks_peer_addresses`] is set.
+/// The HTTP header of `/members` that is present if the cluster checks peer addresses.
 pub const ADDRESS_CHECK_HEADER: &str = "X-Corestone-Peer-Address-Check";
 
-/// Automatic compaction, as etcd's two modes.
+/// The automatic compaction mode, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// None.
+    /// No automatic compaction.
     Off,
-    /// Keep this much time.
+    /// Keep the history of a fixed period.
     Periodic {
-        /// Microseconds.
+        /// The period, in microseconds.
         retention_us: u64,
     },
-    /// Keep this many revisions.
+    /// Keep a fixed number of revisions.
     Revision {
-        /// How many.
+        /// The number of revisions.
         retention: i64,
     },
 }
 
-/// A member that a new cluster begins with.
+/// A member listed in `--initial-cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its id, by etcd's rule.
+    /// The member ID, derived as etcd derives it.
     pub id: u64,
-    /// Its name in --initial-cluster.
+    /// The member's name.
     pub name: String,
-    /// Its peer URLs there.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
 }
 
-/// How this member came into its cluster, decided once at its birth and kept in its identity.
+/// How this member entered its cluster. It is decided at the first start and stored with the
+/// member's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberOrigin {
-    /// One of those the cluster began with.
+    /// The member bootstrapped the cluster together with the other initial members.
     Initial {
-        /// All of them, this one too, ascending by id.
+        /// All initial members, including this one, sorted by ID.
         members: Vec<InitialMember>,
     },
-    /// Added to a cluster that lived already: whom to ask, as named by --initial-cluster.
+    /// The member was added to a running cluster.
     Joined {
-        /// The other members.
+        /// The other members listed in `--initial-cluster`, which it contacts first.
         members: Vec<InitialMember>,
     },
 }
 
-/// Configuration of one shard. The cores of a member get the same but for what
-/// [`Config::on_core`] says, and their own addresses for clients.
+/// The configuration of one shard. The cores of a member differ only in the fields that
+/// [`Config::on_core`] sets and in their client URLs.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This core.
     pub core: CoreId,
-    /// Cores of this member, at least as many as keyspaces.
+    /// The number of cores of this member, at least one per keyspace.
     pub cores: u16,
-    /// The keyspaces of this member, each owned by the core of its place: core 0 has the default one.
+    /// This member's keyspaces, indexed by the core that owns each. Core 0 owns the default
+    /// keyspace.
     pub keyspaces: Vec<Keyspace>,
     /// Raft group of the keyspace that this core serves.
     pub group: u64,
-    /// Cluster id of that keyspace.
+    /// The cluster ID of the keyspace that this core serves.
     pub cluster_id: u64,
-    /// Member id.
+    /// This member's ID.
     pub member_id: u64,
-    /// Random, drawn when the data directory was made: tells a member from another that was given
-    /// its id.
+    /// The data-directory ID, chosen at random when the directory was created. It distinguishes two
+    /// data directories with the same member ID.
     pub birth_id: u64,
-    /// Raised by each forced new cluster; members of different epochs do not talk.
+    /// Incremented by each `--force-new-cluster`. Members with different epochs refuse each other.
     pub epoch: u64,
     /// The cluster refuses peers whose certificates do not match their addresses; new members inherit this.
     pub checks_peer_addresses: bool,
-    /// How the member was born.
+    /// How this member entered its cluster.
     pub origin: MemberOrigin,
     /// Member name.
     pub name: String,
@@ -92,9 +95,9 @@ pub struct Config {
     pub peer_urls: Vec<String>,
     /// Advertised client URLs.
     pub client_urls: Vec<String>,
-    /// Advertised URLs of the binary protocol; none when it is not served.
+    /// Advertised URLs of the binary protocol. Empty if it is not served.
     pub binary_urls: Vec<String>,
-    /// Seed of everything that looks random (lease ids, timeouts).
+    /// The seed for all randomness, such as lease IDs and timeouts.
     pub seed: u64,
     /// etcd version whose API is served, as in `3.7.0`.
     pub server_version: String,
@@ -109,38 +112,40 @@ pub struct Config {
 /// Elections and membership changes.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
-    /// Learners of the cluster at one time (etcd's --max-learners); counts where one is added.
+    /// The maximum number of learners (`--max-learners`). The member that handles the add request
+    /// applies its own value.
     pub learners_max: usize,
-    /// Leader heartbeat, which is also the length of a tick.
+    /// The leader's heartbeat interval, which is also the length of a Raft tick.
     pub heartbeat_interval_us: u64,
     /// Election timeout.
     pub election_timeout_us: u64,
-    /// Refuse changes of members that would lose the quorum (etcd's --strict-reconfig-check).
+    /// Refuse membership changes that would lose the quorum (`--strict-reconfig-check`).
     pub is_strict_reconfig: bool,
-    /// Ask for an election before raising the term (etcd's --pre-vote).
+    /// Use Raft's PreVote phase (`--pre-vote`).
     pub is_pre_vote: bool,
-    /// Hand the group on with this member as its only voter (etcd's --force-new-cluster).
+    /// Restart the group with this member as its only voter (`--force-new-cluster`).
     pub is_force_new_cluster: bool,
 }
 
 /// Limits and features of the client API.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Operations of one transaction list.
+    /// The maximum number of operations in one branch of a transaction.
     pub max_txn_ops: usize,
-    /// Largest replicated request.
+    /// The maximum size of a replicated request.
     pub max_request_bytes: usize,
-    /// How long a token is good after its last use (etcd's --auth-token-ttl).
+    /// How long a token stays valid after its last use (`--auth-token-ttl`).
     pub auth_token_ttl_us: u64,
-    /// Tokens are signed and say by themselves whom they speak for (etcd's --auth-token=jwt).
+    /// Tokens are signed JWTs that name their user (`--auth-token=jwt`).
     pub has_signed_tokens: bool,
-    /// What clients' HTTP/2 connections are held to, but for the size of messages.
+    /// Limits for clients' HTTP/2 connections. The message size limit comes from
+    /// `max_request_bytes` instead.
     pub http2: Limits,
-    /// The log hears of unary calls that take as long (etcd's --warning-unary-request-duration).
+    /// Unary calls that take at least this long are logged (`--warning-unary-request-duration`).
     pub slow_call_us: u64,
-    /// Serve the JSON gateway (etcd's --enable-grpc-gateway).
+    /// Serve the JSON gateway (`--enable-grpc-gateway`).
     pub has_gateway: bool,
-    /// Period of watch progress notices.
+    /// The interval between watch progress notifications.
     pub watch_progress_interval_us: u64,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
     pub response_memory_bytes: usize,
@@ -149,33 +154,33 @@ pub struct ClientOptions {
 /// The store, its checkpoints and the WAL.
 #[derive(Clone, Debug)]
 pub struct StorageOptions {
-    /// Quota; 0 is 2 GiB, negative is none.
+    /// The storage quota. 0 means 2 GiB, and a negative value disables it.
     pub quota_backend_bytes: i64,
     /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
-    /// Serve nobody before the store was compared with those of the members that can be reached (etcd's
-    /// feature gate InitialCorruptCheck).
+    /// Compare the store with those of the reachable members before serving clients (the
+    /// `InitialCorruptCheck` feature gate).
     pub has_initial_corrupt_check: bool,
-    /// Keep every entry since the first start (--log-retention=all), for checkers: disk use then
-    /// has no bound but that of the WAL.
+    /// Keep every log entry since the first start, for checkers (`--log-retention=all`). Only the
+    /// WAL's maximum size then bounds disk use.
     pub is_log_retained: bool,
-    /// Bytes of the page file that may be in use by pages of two intervals (see engine limits).
+    /// A checkpoint interval ends after this many bytes of log entries.
     pub interval_bytes_max: u64,
-    /// Dirty pages after which a checkpoint interval ends.
+    /// A checkpoint interval ends after this many dirty pages.
     pub interval_pages_max: u32,
-    /// Deletions of so many keys and more take them away as a tree, if this member founds the group; 0
-    /// for none.
+    /// A deletion of at least this many keys becomes a range tombstone, and 0 disables that. Used
+    /// only if this member bootstraps the group.
     pub range_tombstone_keys_min: u32,
-    /// Applied entries kept in memory for followers that lag (etcd's --snapshot-catchup-entries);
-    /// who lags more is sent pages.
+    /// The number of applied entries kept in memory for lagging followers
+    /// (`--snapshot-catchup-entries`). A follower that lags further receives a snapshot.
     pub log_tail_entries: u64,
-    /// Sizes of WAL segments; files of another size are not started on.
+    /// The sizes of WAL segments. The member refuses to start on files of another size.
     pub wal_segment_sizes: SegmentSizes,
 }
 
 impl Config {
-    /// The same for another core: it serves the keyspace that it owns, or helps the owner of the
-    /// default one.
+    /// Returns this configuration for another core. A core serves the keyspace that it owns, or the
+    /// default keyspace if it owns none.
     #[must_use]
     pub fn on_core(self, core: CoreId) -> Config {
         assert!(core.0 < self.cores);
@@ -184,8 +189,8 @@ impl Config {
         Config { core, group, cluster_id, ..self }
     }
 
-    /// The cores that serve the keyspace which this one serves: its owner, then, for the default one, those
-    /// that own none.
+    /// The cores that serve this core's keyspace. The owner comes first. For the default keyspace,
+    /// the cores that own no keyspace follow.
     pub fn serving_cores(&self) -> Vec<CoreId> {
         if self.follows_default() {
             return vec![self.core];
@@ -194,21 +199,21 @@ impl Config {
         std::iter::once(DEFAULT_OWNER).chain(helpers).collect()
     }
 
-    /// A new budget for the responses of the keyspace that this core serves. Its reserve has room for
-    /// small responses beside the copies of one value of the largest size.
+    /// Creates the response memory budget for this core's keyspace. Its reserve holds small
+    /// responses in addition to the copies of one value of the maximum size.
     pub fn memory_budget(&self) -> MemoryBudget {
         let limit_bytes =
             self.clients.response_memory_bytes.saturating_mul(self.serving_cores().len());
         MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.clients.max_request_bytes)
     }
 
-    /// Whether this core has a group.
+    /// Whether this core owns a keyspace, and so runs a replica.
     pub fn is_owner(&self) -> bool {
         usize::from(self.core.0) < self.keyspaces.len()
     }
 
-    /// Whether the members of this core's group are those of the default keyspace, which another core
-    /// has (replication.md, Membership 3).
+    /// Whether this core owns a named keyspace, whose membership mirrors that of the default
+    /// keyspace.
     pub fn follows_default(&self) -> bool {
         self.is_owner() && self.core != DEFAULT_OWNER
     }

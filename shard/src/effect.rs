@@ -1,7 +1,9 @@
-//! Everything a shard asks of the world: a closed list, in the imperative.
+//! The output of a step: every action that a shard can request from the driver.
 //!
-//! Effects carry no conditions: what must wait for something durable is not emitted before. The
-//! driver submits them in order and decides nothing.
+//! Invariants:
+//! - Effects are unconditional. An effect that depends on a durable write is emitted only after the
+//!   input that reports that write.
+//! - The driver submits effects in order.
 
 use std::panic::Location;
 
@@ -13,7 +15,7 @@ use crate::call::Message;
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::io_policy::IoHint;
 
-/// How bad a log line is.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum LogLevel {
@@ -23,34 +25,34 @@ pub enum LogLevel {
     Error,
 }
 
-/// Where a segment's file comes from.
+/// How the file for a new WAL segment is obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentOrigin {
-    /// A new file.
+    /// Create a new file.
     Fresh,
-    /// The file of this released segment is renamed: its old frames stay in it, by design.
+    /// Rename the file of this released segment. Its old frames deliberately stay in it.
     Recycled(SegmentId),
 }
 
-/// What is done with a password. The hash is bcrypt's, as etcd's.
+/// A bcrypt operation, run off the core because it is slow. etcd uses the same hash.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PasswordJob {
-    /// A hash of it, with a salt of its own.
+    /// Hash a password with a fresh salt.
     Hash {
-        /// As typed.
+        /// The password in plain text.
         password: String,
     },
-    /// Whether it is the one of a hash.
+    /// Check a password against a hash.
     Compare {
-        /// As typed.
+        /// The password in plain text.
         password: String,
-        /// Of the right one.
+        /// The stored hash.
         password_hash: String,
     },
 }
 
 impl std::fmt::Debug for PasswordJob {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             PasswordJob::Hash { .. } => "Hash",
@@ -59,25 +61,25 @@ impl std::fmt::Debug for PasswordJob {
     }
 }
 
-/// What is done with a token that is signed.
+/// An operation on a signed token (JWT), run off the core.
 #[derive(Clone, PartialEq, Eq)]
 pub enum TokenJob {
-    /// One is made.
+    /// Create a token.
     Sign {
-        /// Whom it speaks for.
+        /// The user that the token authenticates.
         user: String,
-        /// Of the rules that its bearer knows.
+        /// The auth revision at which the token is issued.
         revision: u64,
     },
-    /// It is read.
+    /// Verify a token and read its claims.
     Verify {
-        /// As it came.
+        /// The token as the client sent it.
         token: Box<[u8]>,
     },
 }
 
 impl std::fmt::Debug for TokenJob {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             TokenJob::Sign { .. } => "Sign",
@@ -86,182 +88,183 @@ impl std::fmt::Debug for TokenJob {
     }
 }
 
-/// One thing asked.
+/// One action for the driver to perform.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send bytes, after all earlier ones of the connection. The driver takes as much as the
-    /// socket does now and keeps the rest; several of a step leave in one gathered send.
+    /// Send bytes after all earlier ones on the connection. The driver queues what the socket does
+    /// not accept at once, and combines one step's buffers into one vectored send.
     Transmit {
-        /// On which connection.
+        /// The connection.
         connection: ConnectionId,
-        /// The bytes; never empty. The buffer may be reused by the driver.
+        /// The bytes, never empty. The driver may reuse the buffer.
         bytes: Vec<u8>,
     },
-    /// Stop reading from a connection (back pressure).
+    /// Stop reading from a connection, for backpressure.
     PauseReceive {
-        /// Which one.
+        /// The connection.
         connection: ConnectionId,
-        /// Its client may close its sending half meanwhile and is answered all the same. Otherwise that
-        /// is the end of the connection.
+        /// If true, the client may shut down its sending half during the pause and still receives
+        /// its response. If false, that closes the connection.
         allows_half_close: bool,
     },
-    /// Read from it again.
+    /// Resume reading from a connection.
     ResumeReceive {
-        /// Which one.
+        /// The connection.
         connection: ConnectionId,
     },
-    /// Send what is still unsent, for at most a second, then close; answered by `Closed`.
+    /// Send the remaining output for at most a second, then close. Completed by `Closed`.
     Close {
-        /// Which one.
+        /// The connection.
         connection: ConnectionId,
     },
-    /// Connect to the host and port of a URL; answered by `Dialed` or `DialFailed` within
+    /// Connect to a URL's host and port. Completed by `Dialed` or `DialFailed` within
     /// `DIAL_TIMEOUT_US`.
     Dial {
-        /// Its number, named in the answer.
+        /// Identifies the dial in its completion.
         dial: DialId,
-        /// As advertised: `http://host:port`.
+        /// The advertised URL, such as `http://host:port`.
         url: String,
     },
-    /// Write and sync a sealed buffer; answered by `WalSynced`. A failure ends the process.
+    /// Write a finished buffer to the WAL and sync it. Completed by `WalSynced`. A failure ends the
+    /// process.
     WalWrite(WalWrite),
-    /// Make a segment file of full length, every byte written, synced, its directory entry too;
-    /// answered by `WalSegmentReady`.
+    /// Create a segment file with every byte written, then sync it and its directory entry.
+    /// Completed by `WalSegmentReady`.
     WalSegmentPrepare {
-        /// Which one.
+        /// The new segment.
         segment: SegmentId,
-        /// Its length.
+        /// The length of the file.
         size_bytes: u64,
-        /// Where its file comes from.
+        /// How the file is obtained.
         origin: SegmentOrigin,
     },
     /// Delete the file of a released segment.
     WalSegmentDelete {
-        /// Which one.
+        /// The segment.
         segment: SegmentId,
     },
-    /// Write pages to their places through the page cache, growing the file as needed.
+    /// Write pages to the page file through the page cache, growing the file as needed.
     PageWrite {
-        /// First page number.
+        /// The number of the first page.
         first: u64,
-        /// Whole pages.
+        /// One or more complete pages.
         bytes: PageBytes,
     },
-    /// Sync the page file; answered by `PagesSynced`.
+    /// Sync the page file. Completed by `PagesSynced`.
     PageSync {
         /// The checkpoint's interval.
         interval: u64,
     },
-    /// Write one meta page and sync; answered by `MetaSynced`.
+    /// Write one meta page and sync it. Completed by `MetaSynced`.
     MetaWrite {
         /// The checkpoint's interval.
         interval: u64,
-        /// 0 or 1: its page number.
+        /// The page number, 0 or 1.
         slot: u64,
-        /// One page.
+        /// The meta page.
         bytes: PageBytes,
     },
-    /// Write pages of a state transfer into the side file, at the offset that their numbers have
-    /// in the page file. The first one of a transfer makes the file.
+    /// Write snapshot or repair pages to the staging file, at the offsets that they have in the
+    /// page file. The first write creates the file.
     StagingWrite {
-        /// First page number.
+        /// The number of the first page.
         first: u64,
-        /// Whole pages.
+        /// One or more complete pages.
         bytes: PageBytes,
-        /// Space that is held back is given up for it if need be. What is not urgent is left out where
-        /// the disk has no room, and the next sync says so.
+        /// An urgent write may use the reserved disk space. Any other write is skipped if the disk
+        /// is full, and the next `StagingSync` reports that.
         is_urgent: bool,
     },
-    /// Sync the side file; answered by `SideSynced`, or by `SideShort` if something is not in it.
+    /// Sync the staging file. Completed by `StagingSynced`, or by `StagingOutOfSpace` if a write
+    /// was skipped.
     StagingSync {
-        /// Its number.
+        /// Identifies the sync in its completion.
         number: u64,
     },
-    /// Look whether the disk has room for a `PagesInstall` of the same; if not, the next sync of the side
-    /// file is answered by `SideShort`.
+    /// Check that there is disk space for a `PagesInstall` with the same arguments. If there is
+    /// not, the next `StagingSync` is completed by `StagingOutOfSpace`.
     CheckInstallSpace {
-        /// (first page, count), ascending.
+        /// Runs of pages as (first page, count), in ascending order.
         runs: Vec<(u64, u64)>,
         /// As in `PagesInstall`.
         checkpoint_pages: Option<u64>,
     },
-    /// Put these runs of pages from the side file into their places in the page file, growing it as
-    /// needed, durably; answered by `PagesInstalled`. The meta pages are not among them. Doing it
-    /// again does no harm, also after a crash in the middle.
+    /// Durably copy runs of pages from the staging file to the page file, growing it as needed. The
+    /// runs exclude the meta pages. The operation is idempotent, even after a crash in the middle.
+    /// Completed by `PagesInstalled`.
     PagesInstall {
-        /// (first page, count), ascending.
+        /// Runs of pages as (first page, count), in ascending order.
         runs: Vec<(u64, u64)>,
-        /// Pages of the checkpoint, where the runs and what else the page file has make one whose
-        /// meta page and directory are in the side file: then it may take the page file's place.
-        /// Nothing reads the page file until the meta page is written.
+        /// The checkpoint's size in pages, if the runs and the existing pages form a complete
+        /// checkpoint whose meta page and directory are in the staging file. The staging file may
+        /// then replace the page file. Nothing reads the page file until the meta page is written.
         checkpoint_pages: Option<u64>,
     },
-    /// Delete the side file, if there is one.
+    /// Delete the staging file, if it exists.
     StagingDiscard,
-    /// Give the space of free pages back.
+    /// Return the disk space of free pages to the file system.
     PunchHole {
-        /// First page number.
+        /// The number of the first page.
         first: u64,
-        /// How many pages.
+        /// The number of pages.
         pages: u64,
     },
-    /// Hand something to another core of this member. The queue has room: the sender holds a slot.
+    /// Send a message to another core of this member. The sender has reserved a slot in the queue.
     Forward {
-        /// Which core.
+        /// The destination core.
         to: CoreId,
-        /// What.
+        /// The message.
         message: Box<Message>,
     },
-    /// Hand a connection over to another core of this member, with what came by it so far: there it is
-    /// one that was just accepted.
+    /// Move a connection to another core of this member, which sees it as newly accepted.
     HandOver {
-        /// Which one; nothing was sent by it, and nothing more is heard of it here.
+        /// The connection. Nothing has been sent on it, and this core gets no further input for it.
         connection: ConnectionId,
-        /// Which core.
+        /// The destination core.
         to: CoreId,
-        /// What its other end said.
+        /// The bytes received so far.
         bytes: Vec<u8>,
     },
-    /// Write one log line: message and fields, rendered as JSON fields already.
+    /// Write one log line.
     Log {
-        /// Level.
+        /// The severity.
         level: LogLevel,
         /// The message.
         message: String,
         /// Pairs of field name and JSON value.
         fields: Vec<(&'static str, serde_json::Value)>,
-        /// Which line of the source says so.
+        /// The source location that logged the line.
         caller: &'static Location<'static>,
     },
-    /// Hash or compare a password, off the core; answered by `PasswordDone`.
+    /// Hash or check a password off the core. Completed by `PasswordDone`.
     Password {
-        /// Given back in the answer.
+        /// Identifies the job in its completion.
         number: u64,
-        /// What is to be done.
+        /// The job.
         job: PasswordJob,
     },
-    /// Do something with a signed token. Answered by `TokenDone`.
+    /// Sign or verify a token off the core. Completed by `TokenDone`.
     Token {
-        /// Of the answer.
+        /// Identifies the job in its completion.
         number: u64,
-        /// What.
+        /// The job.
         job: TokenJob,
     },
-    /// Render the metrics of all cores; answered by `MetricsRead`.
+    /// Render the metrics of all cores. Completed by `MetricsRead`.
     ReadMetrics {
-        /// Given back in the answer.
+        /// Identifies the request in its completion.
         token: u64,
     },
-    /// The shard serves: from now on clients may connect (the driver opens the doors).
+    /// The shard is ready, so the driver may start to accept client connections.
     Serve,
-    /// This member does not belong to the cluster any more: stop all cores as for SIGTERM.
+    /// This member was removed from the cluster. Stop all cores as for SIGTERM.
     EndProcess,
-    /// This member may not go on: end the process at once, as after a fault of the disk.
+    /// This member cannot continue safely. End the process at once, as after a disk fault.
     Fail {
-        /// For the operator.
+        /// The explanation for the operator.
         reason: String,
     },
-    /// A clean stop is complete on this core.
+    /// This core has finished a clean shutdown.
     Stop,
 }
 
@@ -270,23 +273,23 @@ pub(crate) fn hex_id(id: u64) -> serde_json::Value {
     format!("{id:x}").into()
 }
 
-/// What a step asked for. Reused from step to step.
+/// The effects of one step. The driver reuses the value from step to step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// In order.
+    /// The effects, in the order in which they must be submitted.
     pub list: Vec<Effect>,
     /// What the driver does before the next step.
     pub hint: IoHint,
-    /// Step again at this time (microseconds of the driver's monotonic clock) at the latest.
+    /// The latest time for the next step, in microseconds of the driver's monotonic clock.
     pub wake_at_us: Option<u64>,
-    /// Input buffers that may be filled again.
+    /// Consumed input buffers, which the driver may reuse.
     pub spent_inputs: Vec<Vec<u8>>,
-    /// Buffers whose bytes were sent, empty: the driver puts some here for the next steps to fill.
+    /// Empty output buffers, which the driver returns here for later steps to reuse.
     pub spare_outputs: Vec<Vec<u8>>,
 }
 
 impl Effects {
-    /// Forgets what the last step asked for and keeps the memory.
+    /// Clears the previous step's effects and keeps the allocations.
     pub fn begin_step(&mut self) {
         self.list.clear();
         self.hint = IoHint::Wait;
@@ -298,7 +301,7 @@ impl Effects {
         self.hint = self.hint.max(IoHint::Continue);
     }
 
-    /// Adds one.
+    /// Appends an effect.
     pub fn push(&mut self, effect: Effect) {
         self.list.push(effect);
     }
@@ -338,7 +341,7 @@ impl Effects {
         self.log(LogLevel::Error, message.to_owned(), fields);
     }
 
-    /// Asks to be stepped at `at_us` or before.
+    /// Requests a step at `at_us` or earlier.
     pub fn wake_at(&mut self, at_us: u64) {
         self.wake_at_us = Some(self.wake_at_us.map_or(at_us, |earlier| earlier.min(at_us)));
     }

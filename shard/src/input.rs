@@ -1,67 +1,69 @@
-//! Everything that can happen to a shard: a closed list, in the past tense.
+//! The input of a step: every event that the driver can report to a shard.
 //!
-//! Invariants: a connection's inputs come in the order of its bytes; after `Closed` nothing of that
-//! connection follows; `WalSynced` positions rise; each effect that names a completion gets exactly
-//! one.
+//! Invariants:
+//! - A connection's inputs arrive in the order of its bytes, and none follows `Closed`.
+//! - The positions in `WalSynced` increase.
+//! - Each effect that names a completion gets exactly one.
 
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
 
 use crate::call::Message;
 
-/// A connection of this core, numbered by the driver, never reused in a process.
+/// Identifies a connection on this core. The driver assigns it and never reuses it within a
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// A core of this member, from 0.
+/// Identifies a core of this member, counting from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u16);
 
-/// Which listener a connection came in by.
+/// The kind of listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// gRPC over HTTP/2 and plain HTTP/1.1, told apart by the first bytes.
+    /// gRPC over HTTP/2, or HTTP/1.1. The first bytes decide which.
     Client,
     /// The binary protocol.
     Binary,
-    /// /metrics, /health, /livez, /readyz only.
+    /// Metrics and health checks over HTTP/1.1.
     Metrics,
-    /// The peer protocol, and GET /members and /version for members that are about to join. Its
-    /// connections come to core 0, which hands on those that are meant for another keyspace.
+    /// The peer protocol, plus `GET /members` and `GET /version` for joining members. Core 0
+    /// accepts these connections and hands over those that are for another keyspace.
     Peer,
 }
 
-/// A dial of the shard's, never reused in a process.
+/// Identifies a dial. The shard assigns it and never reuses it within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DialId(pub u64);
 
-/// Why a dial came to nothing.
+/// Why a dial failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialFailure {
-    /// Nobody listens there: the peer's process is gone.
+    /// The connection was refused, which means that the peer's process is not running.
     Refused,
-    /// No answer in time, no route, no such name.
+    /// The dial timed out, there is no route, or the name did not resolve.
     Unreachable,
 }
 
-/// What came of a password.
+/// The result of a password job.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PasswordOutcome {
-    /// This is its hash.
+    /// The password's hash.
     Hashed(String),
-    /// It is the one of the hash.
+    /// The password matches the hash.
     Match {
-        /// Random bytes that nobody can foresee, for a token.
+        /// Cryptographically random bytes from which to make a token.
         secret: [u8; 16],
     },
-    /// It is not.
+    /// The password does not match the hash.
     Mismatch,
-    /// No hash is made of so long a one.
+    /// The password is too long for bcrypt.
     TooLong,
 }
 
 impl std::fmt::Debug for PasswordOutcome {
-    /// Without the hash and the secret.
+    /// Omits the hash and the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             PasswordOutcome::Hashed(_) => "Hashed",
@@ -72,28 +74,28 @@ impl std::fmt::Debug for PasswordOutcome {
     }
 }
 
-/// What came of a signed token.
+/// The result of a token job.
 #[derive(Clone, PartialEq, Eq)]
 pub enum TokenOutcome {
-    /// This is it.
+    /// The new token.
     Signed(String),
-    /// This member has no key to sign with.
+    /// This member has no private key, so it cannot sign.
     NoSigningKey,
-    /// It was signed by who may, and speaks for somebody.
+    /// The token has a valid signature and has not expired.
     Valid {
-        /// Whom.
+        /// The user that the token authenticates.
         user: String,
-        /// Of the rules that its bearer knew.
+        /// The auth revision at which the token was issued.
         revision: u64,
-        /// From now on.
+        /// The time from now until the token expires.
         valid_for_us: u64,
     },
-    /// It is nobody's, or its time is over.
+    /// The token is invalid or has expired.
     Invalid,
 }
 
 impl std::fmt::Debug for TokenOutcome {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             TokenOutcome::Signed(_) => "Signed",
@@ -105,7 +107,7 @@ impl std::fmt::Debug for TokenOutcome {
 }
 
 impl Input {
-    /// Whether it tells how the disk stands or what it has done.
+    /// Whether this input reports a completed disk operation or a change in free disk space.
     pub(crate) fn is_disk_event(&self) -> bool {
         matches!(
             self,
@@ -121,68 +123,68 @@ impl Input {
     }
 }
 
-/// One thing that happened.
+/// One event reported by the driver.
 #[derive(Debug)]
 pub enum Input {
     /// A connection was accepted and placed on this core.
     Accepted {
-        /// Its number.
+        /// The new connection.
         connection: ConnectionId,
-        /// Its listener.
+        /// The listener that accepted it.
         listener: ListenerKind,
     },
-    /// The other end has shown a certificate that names this user. Before its first `Received`, and only
-    /// where certificates stand for users.
+    /// The client presented a certificate that names a user. This precedes the connection's first
+    /// `Received`, and occurs only if certificate authentication is enabled.
     Certified {
-        /// On which connection.
+        /// The connection.
         connection: ConnectionId,
-        /// The name.
+        /// The user name.
         user: String,
     },
-    /// Bytes came in, in order. The buffer comes back through `Effects::spent`.
+    /// Bytes arrived. The shard returns the buffer through `Effects::spent_inputs`.
     Received {
-        /// On which connection.
+        /// The connection.
         connection: ConnectionId,
-        /// The bytes; never empty.
+        /// The bytes, never empty.
         bytes: Vec<u8>,
     },
-    /// The kernel took bytes of earlier `Transmit`s. May be told late, but is told whenever
-    /// nothing is left unsent.
+    /// The kernel accepted bytes of earlier `Transmit` effects. The driver may delay this input,
+    /// but always delivers it once nothing is left unsent.
     Transmitted {
-        /// On which connection.
+        /// The connection.
         connection: ConnectionId,
-        /// How many bytes since the last such input.
+        /// The number of bytes accepted since the previous `Transmitted`.
         size_bytes: usize,
     },
-    /// The connection is gone, by the peer, an error, or a finished `Close`.
+    /// The connection was closed by the other end, by an error, or by a `Close` effect.
     Closed {
-        /// Which one.
+        /// The connection.
         connection: ConnectionId,
     },
-    /// A dial succeeded: from now on this is a connection like any other.
+    /// A dial succeeded. The new connection behaves like any other.
     Dialed {
-        /// Which dial.
+        /// The dial.
         dial: DialId,
-        /// The number of the new connection.
+        /// The new connection.
         connection: ConnectionId,
     },
     /// A dial failed.
     DialFailed {
-        /// Which dial.
+        /// The dial.
         dial: DialId,
-        /// Why.
+        /// The reason.
         failure: DialFailure,
     },
-    /// A WAL write and the sync linked to it are done, and so is every earlier one.
+    /// A WAL write and all earlier ones are durable.
     WalSynced {
         /// The position up to which everything is durable.
         end: WalPosition,
-        /// The buffer, to be filled again.
+        /// The write's buffer, for reuse.
         buffer: WalBuffer,
     },
-    /// A segment file is pre-written and synced.
+    /// A segment file has been written in full and synced.
     WalSegmentReady {
-        /// Which one.
+        /// The segment.
         segment: SegmentId,
     },
     /// All page writes emitted before the `PageSync` of this interval are durable.
@@ -195,53 +197,52 @@ pub enum Input {
         /// The checkpoint's interval.
         interval: u64,
     },
-    /// Everything written to the side file before the `SideSync` of this number is durable.
+    /// Everything written to the staging file before a `StagingSync` is durable.
     StagingSynced {
-        /// Number of the sync.
+        /// The number given in the `StagingSync`.
         number: u64,
     },
-    /// The answer to the `SideSync` of this number where the disk had no room for something that was
-    /// written or looked for before: the side file is of no use any more.
+    /// A `StagingSync` failed because an earlier write or space check found the disk full. The
+    /// staging file is unusable.
     StagingOutOfSpace {
-        /// Number of the sync.
+        /// The number given in the `StagingSync`.
         number: u64,
     },
-    /// The pages of the side file lie in their places in the page file and are durable there.
+    /// The staged pages are durable in the page file.
     PagesInstalled,
-    /// The disk is full but for a reserve that is being used up, or is so no more; told when it
-    /// changes.
+    /// The disk became full apart from the reserve, or has free space again.
     DiskSpaceLow {
-        /// Whether it is.
+        /// Whether the reserve is now being used.
         is_low: bool,
     },
-    /// Another core of this member sent something.
+    /// Another core of this member sent a message.
     Forwarded {
-        /// Which core.
+        /// The sending core.
         from: CoreId,
-        /// What.
+        /// The message.
         message: Box<Message>,
     },
-    /// The text of all cores' metrics is ready.
+    /// The metrics of all cores have been rendered.
     MetricsRead {
         /// The token of the `ReadMetrics` effect.
         token: u64,
         /// Prometheus text.
         text: Vec<u8>,
     },
-    /// A password was hashed or compared.
+    /// A password job finished.
     PasswordDone {
         /// The number of the `Password` effect.
         number: u64,
-        /// What came of it.
+        /// The result.
         outcome: PasswordOutcome,
     },
-    /// A signed token is done with.
+    /// A token job finished.
     TokenDone {
-        /// Of the order.
+        /// The number of the `Token` effect.
         number: u64,
-        /// What came of it.
+        /// The result.
         outcome: TokenOutcome,
     },
-    /// SIGTERM or SIGINT: stop cleanly.
+    /// The process received SIGTERM or SIGINT and should shut down cleanly.
     ShutdownRequested,
 }

@@ -1,38 +1,41 @@
-//! A keyspace: a whole store of its own, with its own revisions, users and leases, in a Raft group
-//! of its own.
+//! Keyspace names and IDs. A keyspace is an independent store with its own revisions, users, leases
+//! and Raft group.
 //!
-//! Invariants: what tells keyspaces apart follows from their names and the cluster's id alone, so
-//! that all members agree on it without a word; to its clients and peers each is a cluster with an
-//! id of its own, and nothing meant for one gets into another.
-//! Source: docs/decisions/2026-12-21-a-keyspace-a-core.md.
+//! Invariants:
+//! - A keyspace's IDs are derived from its name and the cluster ID alone, so all members agree on
+//!   them without communicating.
+//! - Clients and peers see each keyspace as a cluster with its own cluster ID, so traffic for one
+//!   keyspace is never accepted by another.
+//!
+//! Source: docs/design/keyspaces.md.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::replica::DEFAULT_GROUP;
 
-/// Name of the keyspace that every member has.
+/// The name of the keyspace that every member has.
 pub const DEFAULT_NAME: &str = "default";
-/// A name of a keyspace is no longer than this, bytes.
+/// The maximum length of a keyspace name, in bytes.
 pub const NAME_SIZE_BYTES_MAX: usize = 32;
-/// Groups of named keyspaces have this bit, that of the default one has not.
+/// Set in the group ID of every named keyspace, and clear in that of the default keyspace.
 const NAMED_BIT: u64 = 1 << 63;
 
-/// See the file's head.
+/// The IDs of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyspace {
-    /// Number of its Raft group, in the WAL, in the page file and between members.
+    /// The ID of its Raft group, used in the WAL, the page file and the peer protocol.
     pub group: u64,
-    /// The cluster id that its clients and peers are told.
+    /// The cluster ID that its clients and peers see.
     pub cluster_id: u64,
 }
 
 impl Keyspace {
-    /// The one that plain clients of the cluster find.
+    /// The default keyspace of a cluster.
     pub fn default_of(cluster_id: u64) -> Keyspace {
         Keyspace { group: DEFAULT_GROUP, cluster_id }
     }
 
-    /// One that somebody named.
+    /// The keyspace called `name` in a cluster.
     pub fn named(name: &str, cluster_id: u64) -> Keyspace {
         assert!(is_valid_name(name));
         Keyspace {
@@ -42,8 +45,9 @@ impl Keyspace {
     }
 }
 
-/// Whether a keyspace may have this name, which goes into names of files: small letters, digits and
-/// dashes, a letter first, since `wal-0` is the default one's.
+/// Whether `name` is allowed for a named keyspace. It becomes part of file names, so it may contain
+/// only lowercase letters, digits and dashes. It must start with a letter, because `wal-0` belongs
+/// to the default keyspace.
 pub fn is_valid_name(name: &str) -> bool {
     let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let begins_well = name.starts_with(|first: char| first.is_ascii_lowercase());
@@ -55,7 +59,7 @@ pub fn is_valid_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Members of every version have to agree on these.
+    /// Members of all releases must agree on these values.
     #[test]
     fn keyspace_ids_never_change() {
         let events = Keyspace::named("events", 0xcdf8_1819_4e3a_8c32);

@@ -1,19 +1,21 @@
-//! Bounds log lines that others can cause, so that whoever knocks or asks often fills no log.
+//! Rate-limits log lines that clients or peers can trigger, so that they cannot flood the log.
 //!
-//! Invariant: a second has at most as many lines as there are in the budget, and the next line tells how
-//! many were left out.
+//! Invariants:
+//! - At most `LINES_PER_SECOND_MAX` lines are allowed in each second.
+//! - The next allowed line reports how many were suppressed.
 
-/// Lines of one kind.
+/// The rate limit for one kind of log line.
 #[derive(Debug, Default)]
 pub struct LogLimiter {
     second: u64,
-    /// Written in that second.
+    /// The number of lines allowed so far in `second`.
     lines: u32,
     suppressed: u64,
 }
 
 impl LogLimiter {
-    /// Asks for a line at `now_us`: how many were left out since the last, or none if this one is to be.
+    /// Requests permission to log a line. Returns the number of lines suppressed since the last
+    /// allowed one, or `None` if this line must be suppressed.
     pub fn take(&mut self, now_us: u64) -> Option<u64> {
         let second = now_us / 1_000_000;
         if second != self.second {

@@ -1,16 +1,18 @@
-//! Which core a new connection goes to.
+//! Chooses the core that serves each new client connection.
 //!
-//! Invariant: the owner of the default keyspace takes the first connections, so that one idle
-//! client sees the same latency however many cores there are; later ones go to the core with the
-//! least load, and each placement counts at once. Source: runtime laws, Cores 2: a request that
-//! must wake a sleeping core pays the wake-up twice.
+//! Invariants:
+//! - The core that owns the keyspace takes the first connections. A request that crosses to a
+//!   sleeping core pays for two wake-ups, so this gives a lone client the same latency however many
+//!   cores there are.
+//! - Later connections go to the least loaded core.
+//! - Each placement counts towards the load at once.
 
 use crate::input::CoreId;
 
-/// Connections that the owner of the default keyspace takes before others get any.
+/// The number of connections that the keyspace's owner takes before other cores get any.
 pub const OWNER_CONNECTIONS_FIRST: u32 = 8;
 
-/// Load of the cores as the acceptor knows it.
+/// The load of each core, as the acceptor knows it.
 #[derive(Clone, Debug)]
 pub struct Placement {
     cores: Vec<CoreLoad>,
@@ -19,13 +21,13 @@ pub struct Placement {
 #[derive(Clone, Copy, Debug, Default)]
 struct CoreLoad {
     connections: u32,
-    /// Busy share of the last second, in permille.
+    /// The share of the last second that the core was busy, in permille.
     busy_permille: u32,
 }
 
 impl Placement {
-    /// For this many cores that serve one keyspace, at least one; the first owns it. Cores are numbered by
-    /// their place among these.
+    /// Creates a placement for the cores that serve one keyspace. There must be at least one. They
+    /// are numbered from 0, and core 0 is the owner.
     pub fn new(cores: u16) -> Placement {
         assert!(1 <= cores);
         Placement { cores: vec![CoreLoad::default(); usize::from(cores)] }
@@ -38,7 +40,7 @@ impl Placement {
         } else {
             let load = |slot: &usize| {
                 let core = &self.cores[*slot];
-                // Busy shares are compared in tenths, so that noise does not override counts.
+                // Compare busy shares in steps of 10 %, so that noise does not override the counts.
                 (core.busy_permille / 100, core.connections, *slot)
             };
             (0..self.cores.len()).min_by_key(load).expect("there is at least one core")
@@ -47,14 +49,14 @@ impl Placement {
         CoreId(u16::try_from(chosen).expect("as many cores as a u16 counts"))
     }
 
-    /// A connection of that core is gone.
+    /// Records that a connection on `core` has closed.
     pub fn release(&mut self, core: CoreId) {
         let load = &mut self.cores[usize::from(core.0)];
         assert!(1 <= load.connections);
         load.connections -= 1;
     }
 
-    /// Tells the busy share of a core over the last second.
+    /// Records the share of the last second that `core` was busy.
     pub fn observe_busy(&mut self, core: CoreId, permille: u32) {
         assert!(permille <= 1000);
         self.cores[usize::from(core.0)].busy_permille = permille;

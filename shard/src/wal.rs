@@ -1,10 +1,15 @@
-//! The shard's WAL between Raft's demands and the driver's completions: what is being filled, what
-//! flies, which segments are prepared, recycled, deleted.
+//! Drives the write-ahead log. It appends what Raft must persist, issues the writes (group commit),
+//! tracks what is durable, and prepares, recycles and deletes segment files.
 //!
-//! Invariants: one write is in flight, the next one fills; a Ready is confirmed as soon as the last
-//! byte of it is synced, and everything before it is; no commit index is written down before the
-//! entries that it counts, since frames become durable one by one; after ten milliseconds without a
-//! next frame an empty one covers the last (storage.md, WAL rule 3).
+//! Invariants:
+//! - At most one write is in flight. Records appended in the meantime form the next write.
+//! - A Raft `Ready` is confirmed as soon as its last byte and everything before it are durable.
+//! - A commit index is never written before the entries that it covers, because frames become
+//!   durable one at a time.
+//! - If no frame follows the last one within 10 ms, a cover frame is written. It proves to recovery
+//!   that the frame before it was synced.
+//!
+//! Source: docs/design/write-path.md.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,43 +24,44 @@ use crate::config::Config;
 use crate::effect::{Effect, Effects, SegmentOrigin};
 use crate::metrics::{Histogram, Metrics, Scalar};
 
-/// A frame is covered by an empty one after this long without a next one.
+/// A cover frame is written after this long without another frame.
 const COVER_DELAY_US: u64 = 10_000;
-/// Released segment files kept for recycling; more are deleted.
+/// The number of released segment files kept for recycling. Further ones are deleted.
 const SPARE_SEGMENTS_MAX: usize = 2;
 
 /// The WAL of a shard.
 #[derive(Debug)]
 pub(crate) struct ShardWal {
     writer: Writer,
-    /// Whose log this is: a shard has one group.
+    /// The shard's only Raft group.
     group: GroupId,
-    /// No segment is released: the log is kept since the first start, as long as there is room.
+    /// Never release a segment, so that the log is kept from the first start.
     is_log_retained: bool,
     in_flight: Option<InFlightWrite>,
     appended: GroupProgress,
-    /// What is durable when the frame of that number is, oldest first.
+    /// For each unwritten frame number, the progress that is durable once that frame is. Oldest
+    /// first.
     marks: VecDeque<(u64, GroupProgress)>,
     durable_index: u64,
-    /// As it was appended last.
+    /// The hard state that was appended last.
     hard_state: raft::HardState,
-    /// Commit index now.
+    /// The current commit index, which may not have been appended yet.
     commit: u64,
-    /// Covers the hard state that was appended last; see [`ShardWal::is_note_durable`].
+    /// The record number of the last hard state, for [`ShardWal::is_record_durable`].
     commit_record: u64,
     spare: VecDeque<SegmentFile>,
-    /// Files that an earlier run prepared and never began.
+    /// Segment files that an earlier run prepared but never wrote to.
     unused_segments: Vec<SegmentFile>,
-    /// The segment that was asked for and is not there yet.
+    /// The segment that the driver is preparing.
     preparing: Option<SegmentId>,
     cover_at_us: Option<u64>,
     /// When the oldest record that is not in flight yet was appended.
     pending_since_us: Option<u64>,
-    /// How many notes are durable.
+    /// The number of the last durable hard-state or metadata record.
     records_durable: u64,
-    /// Something of this run is durable, and with it that there was one.
+    /// Whether any write of this run is durable.
     is_run_durable: bool,
-    /// Bytes of the log so far, those that this run found included.
+    /// The bytes written to the log, including those that this run recovered.
     size_bytes: u64,
     sync_median_us: u64,
 }
@@ -64,13 +70,14 @@ pub(crate) struct ShardWal {
 struct InFlightWrite {
     end: WalPosition,
     started_us: u64,
-    /// When the oldest record in it was appended.
+    /// When the oldest record in the write was appended.
     since_us: u64,
-    /// What is durable when it is; `None` where that is no more than before.
+    /// The progress that this write makes durable, or `None` if it adds none.
     progress: Option<GroupProgress>,
 }
 
-/// How far the group's log has got: the last Ready, the last entry, and how many notes there are.
+/// A position in the log: the last `Ready`, the last entry, and the number of hard-state and
+/// metadata records.
 #[derive(Clone, Copy, Debug)]
 struct GroupProgress {
     number: ReadyNumber,
@@ -79,7 +86,7 @@ struct GroupProgress {
 }
 
 impl ShardWal {
-    /// A WAL that goes on with `writer`: what was recovered of the group is durable.
+    /// Continues a recovered WAL. Everything that recovery found is durable.
     pub fn new(
         mut writer: Writer,
         config: &Config,
@@ -87,7 +94,7 @@ impl ShardWal {
         hard_state: raft::HardState,
     ) -> ShardWal {
         let is_log_retained = config.storage.is_log_retained;
-        // A log that is kept whole says nothing of the last interval.
+        // The size of a fully retained log says nothing about the last checkpoint interval.
         let size_bytes = if is_log_retained { 0 } else { writer.retained_bytes() };
         let unbegun = writer.take_unused();
         ShardWal {
@@ -117,7 +124,8 @@ impl ShardWal {
         }
     }
 
-    /// Lays out what a Ready wants to be durable; `install` names the pages of its snapshot.
+    /// Appends everything that `ready` needs persisted. `install` describes its snapshot, if it has
+    /// one.
     #[inline(never)]
     pub fn append(&mut self, ready: &Ready, install: Option<Install>) {
         assert!(ready.must_persist());
@@ -146,7 +154,7 @@ impl ShardWal {
         self.set_commit(ready.commit.0);
     }
 
-    /// What was appended so far is durable when the frame that holds the last of it is.
+    /// Records that everything appended so far becomes durable with the current last frame.
     fn mark(&mut self) {
         let frame = self.writer.last_frame();
         match self.marks.back_mut() {
@@ -155,8 +163,8 @@ impl ShardWal {
         }
     }
 
-    /// The highest commit index that is true of the log before a Ready changes it. What it replaces
-    /// was never committed, and lies there until the frame with the new entries is durable.
+    /// The highest commit index that is valid for the log before `ready` is appended. Entries that
+    /// `ready` replaces were never committed, and they stay on disk until the new ones are durable.
     fn commit_before(&self, ready: &Ready) -> Index {
         match (&ready.snapshot, ready.entries.first()) {
             (Some(_), _) => Index(self.commit.max(self.hard_state.commit.0)),
@@ -165,7 +173,7 @@ impl ShardWal {
         }
     }
 
-    /// A received state replaces the group's log: its pages may be copied when this is durable.
+    /// Records that a snapshot replaces the log. Its pages may be installed once this is durable.
     #[cold]
     #[inline(never)]
     pub fn append_install(&mut self, install: Install) {
@@ -175,7 +183,7 @@ impl ShardWal {
         self.appended.index = install.last.index;
     }
 
-    /// Writes down the group's hard state by itself.
+    /// Appends a hard state.
     pub fn append_hard_state(&mut self, state: raft::HardState) {
         self.appended.records += 1;
         self.hard_state = state;
@@ -184,8 +192,8 @@ impl ShardWal {
         self.mark();
     }
 
-    /// Writes an entry that a damaged log lacked: into its hole, or over all that stands at its
-    /// index and behind it.
+    /// Writes an entry that a corrupt log was missing. If `replaces` is set, it replaces all
+    /// entries from its index on. Otherwise it fills the gap.
     pub fn write_repaired_entry(&mut self, entry: &Entry, replaces: bool) {
         let record = record_of_entry(self.group, entry);
         if !replaces {
@@ -196,22 +204,21 @@ impl ShardWal {
         self.appended.index = entry.index.0;
     }
 
-    /// What recovery could not find of the group has been written again.
+    /// Records that everything recovery could not read has been written again.
     pub fn append_repaired(&mut self) {
         self.writer.append_repaired(self.group);
         self.clear_replacing();
     }
 
-    /// The group's commit index is this now. It goes to the WAL along with something else, or with
-    /// the frame that covers the last one: it need not be durable, but who looks at the files of a
-    /// killed member should see what was acknowledged.
+    /// Updates the commit index. It is written with the next append or cover frame. Raft does not
+    /// need it to be durable, but the files of a killed member should show what was acknowledged.
     pub fn set_commit(&mut self, commit: u64) {
-        // After a restart it begins at what is held here, which may be below what was written down.
+        // After a restart, Raft's commit index may start below the one in the WAL.
         self.commit = self.commit.max(commit);
     }
 
-    /// Writes down a commit index that rose. Most need not be durable; one that a change of members
-    /// has taken effect by is, since who left cannot tell it any more.
+    /// Appends the commit index if it has advanced. It must be durable before a membership change
+    /// takes effect, because removed members can no longer supply it.
     pub fn append_commit(&mut self) {
         if self.hard_state.commit.0 < self.commit {
             let commit = Index(self.commit);
@@ -219,12 +226,12 @@ impl ShardWal {
         }
     }
 
-    /// The commit index that was written down last, to be given to [`ShardWal::is_note_durable`].
+    /// The record number of the last appended commit index, for [`ShardWal::is_record_durable`].
     pub fn commit_record(&self) -> u64 {
         self.commit_record
     }
 
-    /// The frame that covers the last one: empty, unless a commit index rose meanwhile.
+    /// Finishes the cover frame, which is empty unless the commit index has advanced.
     #[cold]
     #[inline(never)]
     fn seal_cover(&mut self) -> Option<WalWrite> {
@@ -236,12 +243,12 @@ impl ShardWal {
         }
     }
 
-    /// Entries from `first` on are written again: what stood there does not count as durable, not
-    /// even when the write that carries it ends.
+    /// Notes that the entries from `first` on are being replaced. The old ones no longer count as
+    /// durable, even when a write that contains them completes.
     fn on_replaced(&mut self, first: u64) {
         let kept = first - 1;
         if self.appended.index < first {
-            // They go on from the end of what was appended: nothing that was said speaks of them.
+            // This is a plain append, so no recorded progress is affected.
             return;
         }
         self.durable_index = self.durable_index.min(kept);
@@ -252,8 +259,8 @@ impl ShardWal {
         }
     }
 
-    /// Writes down something small under `key`, which replaces what was there; the answer is given
-    /// to [`ShardWal::is_note_durable`].
+    /// Appends a small metadata record, which replaces any earlier one with the same key. Returns
+    /// its number, for [`ShardWal::is_record_durable`].
     pub fn append_metadata(&mut self, key: u64, value: &[u8]) -> u64 {
         self.writer.append_metadata(key, value);
         self.appended.records += 1;
@@ -261,29 +268,29 @@ impl ShardWal {
         self.appended.records
     }
 
-    /// Whether a note is durable.
+    /// Whether the hard-state or metadata record with this number is durable.
     pub fn is_record_durable(&self, note: u64) -> bool {
         note <= self.records_durable
     }
 
-    /// What was noted of members, as of the last write.
+    /// The latest metadata record for each member, keyed by member ID.
     pub fn metadata_records(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.writer.metadata().filter(|(key, _)| *key != REPLACING_KEY)
     }
 
-    /// Entries from `first` up to `last` are about to take the place of what the log holds: whoever finds it
-    /// before [`ShardWal::append_mended`] knows that nothing there is to be trusted.
+    /// Records that the entries from `first` to `last` are about to be replaced. If recovery finds
+    /// this before [`ShardWal::append_repaired`], it trusts none of them.
     pub fn mark_replacing(&mut self, first: u64, last: EntryId) {
         let words = [first, last.index, last.term].map(u64::to_le_bytes);
         self.append_metadata(REPLACING_KEY, words.as_flattened());
     }
 
-    /// What was to be replaced is replaced, or does not count any more.
+    /// Deletes the record written by [`ShardWal::mark_replacing`].
     pub fn clear_replacing(&mut self) {
         self.append_metadata(REPLACING_KEY, &[]);
     }
 
-    /// Bytes of the log since the first start that they are known of; only differences say something.
+    /// A running total of the bytes written to the log. Only differences are meaningful.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -294,7 +301,7 @@ impl ShardWal {
         flying_us.or(self.pending_since_us).map_or(0, |since_us| now_us - since_us)
     }
 
-    /// Begins a write if none is in flight and there is something to write.
+    /// Starts a write if none is in flight and there is something to write.
     pub fn maybe_write(&mut self, now_us: u64, metrics: &mut Metrics, fx: &mut Effects) {
         self.prepare_segment(fx);
         if self.pending_since_us.is_none() && !self.writer.is_empty() {
@@ -336,7 +343,7 @@ impl ShardWal {
         self.prepare_segment(fx);
     }
 
-    /// A write begins: with it everything is durable up to its frame, or all there is.
+    /// Returns the progress that the write now starting will make durable.
     fn take_progress(&mut self, is_all_sealed: bool) -> Option<GroupProgress> {
         if is_all_sealed {
             self.marks.clear();
@@ -347,7 +354,8 @@ impl ShardWal {
         self.marks.drain(..reached).next_back().map(|(_, progress)| progress)
     }
 
-    /// A write is durable: says up to which Ready everything is, if that is news.
+    /// Handles a completed write. Returns the last `Ready` that is now durable, if the write made
+    /// progress.
     pub fn on_synced(
         &mut self,
         end: WalPosition,
@@ -362,7 +370,7 @@ impl ShardWal {
         self.is_run_durable = true;
         let took_us = now_us - flight.started_us;
         metrics.observe_us(Histogram::WalSync, took_us);
-        // Half of the writes push it up and half down, so it settles at their median.
+        // Each sample moves the estimate one step towards itself, so it settles at the median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
             Ordering::Greater if self.sync_median_us == 0 => took_us,
             Ordering::Greater => self.sync_median_us + (self.sync_median_us / 16).max(1),
@@ -376,7 +384,7 @@ impl ShardWal {
         Some(progress.number)
     }
 
-    /// Whether a later start will know that there was this one.
+    /// Whether a later start will find evidence of this run in the WAL.
     pub fn is_run_durable(&self) -> bool {
         self.is_run_durable
     }
@@ -396,50 +404,51 @@ impl ShardWal {
         index <= self.durable_index
     }
 
-    /// About the median time of a write and its sync, microseconds.
+    /// The estimated median duration of a write and its sync, in microseconds.
     pub fn sync_median_us(&self) -> u64 {
         self.sync_median_us
     }
 
-    /// Whether there is something to write, and no write in flight for it to wait for.
+    /// Whether records are waiting and no write is in flight.
     pub fn is_write_due(&self) -> bool {
         self.in_flight.is_none() && !self.writer.is_empty()
     }
 
-    /// Whether half of what may wait to be written waits.
+    /// Whether the unwritten records fill half of the space allowed for them.
     pub fn is_half_full(&self) -> bool {
         self.writer.is_half_full()
     }
 
-    /// Whether nothing more should be proposed before something is written or released.
+    /// Whether proposals must wait until a write completes or a segment is released.
     pub fn is_full(&self) -> bool {
         self.writer.is_full()
     }
 
-    /// A segment file is there.
+    /// Handles a segment file that the driver has finished preparing.
     pub fn on_segment_ready(&mut self, segment: SegmentId) {
         assert!(self.preparing == Some(segment));
         self.preparing = None;
         self.writer.segment_ready(segment);
     }
 
-    /// A checkpoint is durable: what lies at or below the older one may go.
+    /// Handles a durable checkpoint. Entries up to `older`, the previous checkpoint, may be
+    /// released.
     pub fn on_checkpoint(&mut self, older: EntryId) {
         if 0 < older.index {
             self.writer.append_checkpoint(self.group, older);
         }
     }
 
-    /// The pages of the last install lie in their places, durable.
+    /// Records that the pages of the last snapshot are durable in the page file.
     pub fn append_installed(&mut self) {
         self.writer.append_installed(self.group);
     }
 
-    /// Lets go of segments that nobody needs: what says so is durable. A log that is to be kept
-    /// whole keeps them all; where [`engine::wal::limits::SEGMENTS_MAX`] are used up it is full, and
+    /// Releases the segments that a durable checkpoint record has made obsolete. A retained log
+    /// releases none: once it has [`engine::wal::limits::SEGMENTS_MAX`] segments it is full, and
     /// proposals are refused.
     pub fn release(&mut self, fx: &mut Effects) {
-        // The run has begun its first segment and asked for the next: they took what they could.
+        // By now this run has recycled as many of these files as it can use.
         for file in self.unused_segments.drain(..) {
             fx.push(Effect::WalSegmentDelete { segment: file.id });
         }
@@ -447,7 +456,7 @@ impl ShardWal {
             return;
         }
         while let Some(file) = self.writer.release() {
-            // The oldest go first: what is left is one piece of the log without a hole.
+            // Delete the oldest first, so that the remaining segments have no gap.
             self.spare.push_back(file);
             if SPARE_SEGMENTS_MAX < self.spare.len()
                 && let Some(oldest) = self.spare.pop_front()
@@ -473,7 +482,7 @@ impl ShardWal {
         fx.push(Effect::WalSegmentPrepare { segment: file.id, size_bytes, origin });
     }
 
-    /// A file that nobody needs becomes the new segment, if one is as large.
+    /// Recycles an unneeded file for the new segment, if one has the right size.
     fn segment_origin(&mut self, size_bytes: u64, fx: &mut Effects) -> SegmentOrigin {
         let fits = |file: &SegmentFile| file.size_bytes == size_bytes;
         if let Some(slot) = self.unused_segments.iter().position(fits) {
@@ -489,10 +498,11 @@ impl ShardWal {
     }
 }
 
-/// From where and up to where the log is being replaced, if it is; no member has this id.
+/// The metadata key for the range of entries being replaced. Other keys are member IDs, which are
+/// never 0.
 const REPLACING_KEY: u64 = 0;
 
-/// What a note says of a log that was being replaced.
+/// The range of entries that was being replaced when the member stopped, if any.
 pub(crate) fn interrupted_replacement(notes: &BTreeMap<u64, Vec<u8>>) -> Option<(u64, EntryId)> {
     let (words, []) = notes.get(&REPLACING_KEY)?.as_chunks::<8>() else { return None };
     let [first, index, term] = words else { return None };

@@ -1,35 +1,37 @@
-//! What a core counts about the versions that gRPC clients say they are made for.
+//! Counts gRPC calls by the etcd API version that the client reports.
 //!
-//! Invariant: a client may say anything, so whatever is no version of etcd's third API counts as unknown
-//! and takes no room of its own. The name and its labels are etcd's (fact sheet of operations, section 4).
+//! Invariants:
+//! - A client can report any version, so everything other than 3.0 to 3.15 is counted as `unknown`.
+//!   The table therefore has a fixed size.
+//! - The metric's name and labels are etcd's.
 
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
 
-/// Calls with one message each way, and all others.
+/// Values of the `type` label, indexed by whether the call is unary.
 const KINDS: [&str; 2] = ["stream", "unary"];
-/// Minor versions that are told apart.
+/// The number of minor versions that are counted separately.
 const MINORS: usize = 16;
-/// A cell for each, and one for what is unknown.
+/// One counter per minor version, and one for unknown versions.
 const PER_KIND: usize = MINORS + 1;
-/// Cells of the table.
+/// The number of counters in the table.
 pub(crate) const COUNTERS: usize = KINDS.len() * PER_KIND;
 
-/// A call began, in the table that begins at `start`.
+/// Counts one call in the table that begins at index `start`.
 pub(crate) fn count(cells: &Counters, start: usize, is_unary: bool, minor: Option<u8>) {
     let slot = minor.map_or(MINORS, |minor| usize::from(minor).min(MINORS));
     cells.add(start + usize::from(is_unary) * PER_KIND + slot, 1);
 }
 
-/// Adds the family to the text, from the tables of all cores.
+/// Appends the metric to `text`, summed over the tables of all cores.
 pub(crate) fn render(text: &mut String, tables: &[&[u64]]) {
     let name = "etcd_server_client_requests_total";
     let _ =
         write!(text, "# HELP {name} Calls by their clients' versions.\n# TYPE {name} counter\n");
     for at in 0..COUNTERS {
         let value = tables.iter().map(|cells| cells[at]).sum::<u64>();
-        // Most versions are never seen.
+        // Most versions never occur, so zero counts are omitted.
         if value == 0 {
             continue;
         }
@@ -54,7 +56,7 @@ mod tests {
         }
         count(&cells, 3, false, Some(0));
         let (mut text, copied) = (String::new(), cells.snapshot());
-        // Two cores count alike.
+        // Two cores with the same counts.
         render(&mut text, &[&copied[3..], &copied[3..]]);
         let name = "etcd_server_client_requests_total";
         let lines: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(name)).collect();

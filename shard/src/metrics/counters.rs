@@ -1,45 +1,48 @@
-//! The figures of one core, in memory that everybody may read.
+//! One core's metric values, in an array of atomics that any thread can read.
 //!
-//! A copy for readers after every step would touch more memory than most steps do otherwise.
-//! Invariants: only the core that they are of writes them, so that adding needs no locked instruction;
-//! each figure that is read is whole, several together need not be of one moment.
+//! Sharing the array avoids publishing a copy after every step, which would touch more memory than
+//! most steps do.
+//!
+//! Invariants:
+//! - Only the owning core writes, so an increment needs no locked instruction.
+//! - Each value is read atomically, but several values are not a consistent snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the file's head. Clones are the same figures.
+/// A fixed-size array of metric values. Clones share the same values.
 #[derive(Clone, Debug)]
 pub struct Counters {
     values: Arc<[AtomicU64]>,
 }
 
 impl Counters {
-    /// All zero.
+    /// Creates `count` counters, all zero.
     pub fn new(count: usize) -> Counters {
         Counters { values: (0..count).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// How many there are.
+    /// The number of counters.
     pub fn count(&self) -> usize {
         self.values.len()
     }
 
-    /// One of them.
+    /// The value at index `at`.
     pub fn get(&self, at: usize) -> u64 {
         self.values[at].load(Ordering::Relaxed)
     }
 
-    /// All of them.
+    /// Copies all values. The owning core may be writing at the same time.
     pub fn snapshot(&self) -> Vec<u64> {
         self.values.iter().map(|cell| cell.load(Ordering::Relaxed)).collect()
     }
 
-    /// For the core that they are of.
+    /// Sets a value. Only the owning core may call this.
     pub fn set(&self, at: usize, value: u64) {
         self.values[at].store(value, Ordering::Relaxed);
     }
 
-    /// For the core that they are of.
+    /// Adds to a value. Only the owning core may call this.
     pub fn add(&self, at: usize, n: u64) {
         self.set(at, self.get(at) + n);
     }

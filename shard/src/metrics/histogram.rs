@@ -1,13 +1,15 @@
-//! Histograms within a core's cells, and as Prometheus shows them.
+//! Stores latency histograms in a core's counters and renders them in the Prometheus text format.
 //!
-//! Invariant: one has a cell for each bound, one for what lies above all of them, and one for the sum, in
-//! microseconds.
+//! Invariants:
+//! - A histogram with `n` bounds occupies `n + 2` consecutive counters: one per bound, one for
+//!   `+Inf`, and the sum in microseconds.
+//! - Buckets are stored individually and made cumulative only when they are rendered.
 
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
 
-/// Bounds of which each is twice the one before, as most of etcd's are.
+/// Returns `count` bucket bounds, each twice the previous one, as in most of etcd's histograms.
 pub(crate) fn exponential_bounds(
     start_us: u64,
     count: usize,
@@ -15,7 +17,7 @@ pub(crate) fn exponential_bounds(
     (0..count).map(move |slot| start_us << slot)
 }
 
-/// Counts something that took so long, in the histogram that begins `at` a cell.
+/// Records a duration of `us` microseconds in the histogram that begins at index `at`.
 pub(crate) fn observe(
     cells: &Counters,
     at: usize,
@@ -28,8 +30,8 @@ pub(crate) fn observe(
     cells.add(at + count + 1, us);
 }
 
-/// Adds the lines of one to the text. `labels` stand without braces and may be none; `cell` is one of its
-/// cells, over all cores.
+/// Appends one histogram's lines to `text`. `labels` has no braces and may be empty. The closure
+/// returns the histogram's counter at an offset, summed over all cores.
 pub(crate) fn render(
     text: &mut String,
     name: &str,

@@ -1,7 +1,9 @@
-//! What a core counts about each gRPC method: calls, messages, how they ended and how long they took.
+//! Metrics per gRPC method: calls, messages, status codes and latency.
 //!
-//! Invariant: a method's cells stand together, in the order of the methods' numbers. Names, labels and
-//! buckets are etcd's (fact sheet of operations, section 4). Calls of the binary protocol are none of these.
+//! Invariants:
+//! - Each method has one contiguous block of counters, and the blocks are ordered by method ID.
+//! - Names, labels and buckets are etcd's.
+//! - Requests of the binary protocol are not counted here.
 
 use std::fmt::Write;
 
@@ -10,7 +12,7 @@ use crate::metrics::histogram;
 
 /// gRPC status codes, 0 to 16.
 const CODES: usize = 17;
-/// Names of the gRPC codes as grpc's Prometheus libraries write them.
+/// The names of the gRPC codes, spelled as gRPC's Prometheus libraries spell them.
 const CODE_NAMES: [&str; CODES] = [
     "OK",
     "Canceled",
@@ -31,12 +33,13 @@ const CODE_NAMES: [&str; CODES] = [
     "Unauthenticated",
 ];
 
-/// Bounds of the time that a call takes, microseconds: those of grpc's Prometheus libraries.
+/// Bucket bounds of `grpc_server_handling_seconds` in microseconds, as in gRPC's Prometheus
+/// libraries.
 const HANDLING_US: [u64; 11] = [
     5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,
 ];
-/// The same for requests by their kind: etcd's.
+/// Bucket bounds of `etcd_server_request_duration_seconds` in microseconds, as in etcd.
 const REQUEST_US: [u64; 14] = {
     let mut bounds = [1_000; 14];
     let mut slot = 1;
@@ -47,16 +50,16 @@ const REQUEST_US: [u64; 14] = {
     bounds
 };
 
-/// A method's cells: started, received, sent, one for each code, then the histograms: each has its
-/// buckets, the one without a bound, and the sum in microseconds.
+/// Offsets in a method's block. The block holds calls started, messages received, messages sent,
+/// one counter per status code, and three histograms.
 const CODES_AT: usize = 3;
 const HANDLING_AT: usize = CODES_AT + CODES;
 const SUCCEEDED_AT: usize = HANDLING_AT + HANDLING_US.len() + 2;
 const FAILED_AT: usize = SUCCEEDED_AT + REQUEST_US.len() + 2;
-/// Cells of one method.
+/// The number of counters per method.
 pub(crate) const PER_METHOD: usize = FAILED_AT + REQUEST_US.len() + 2;
 
-/// A gRPC method, as its metrics are labelled.
+/// The labels that identify a gRPC method in metrics.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodLabels {
     /// `unary`, `server_stream` or `bidi_stream`.
@@ -73,7 +76,8 @@ impl MethodLabels {
         format!("grpc_method=\"{method}\",grpc_service=\"{service}\",grpc_type=\"{grpc_type}\"")
     }
 
-    /// What etcd calls a request of this method; none for what it does not measure so.
+    /// The `type` label in `etcd_server_request_duration_seconds`, or `None` if etcd does not
+    /// report this method there.
     fn request_type(&self) -> Option<&'static str> {
         match self.method {
             "Compact" => Some("Compaction"),
@@ -85,28 +89,28 @@ impl MethodLabels {
     }
 }
 
-/// The cells of one method.
+/// One method's block of counters.
 pub(crate) struct MethodCounters<'a> {
     counters: &'a Counters,
     start: usize,
 }
 
 impl<'a> MethodCounters<'a> {
-    /// Those of the method `slot` of a table that begins at `start`.
+    /// The block of method `slot` in the table that begins at index `start`.
     pub fn new(cells: &'a Counters, start: usize, slot: usize) -> MethodCounters<'a> {
         let start = start + slot * PER_METHOD;
         assert!(start + PER_METHOD <= cells.count());
         MethodCounters { counters: cells, start }
     }
 
-    /// Enters what was counted of the method's calls.
+    /// Adds buffered counts to the shared counters.
     pub fn add_tally(&self, tally: &Tally) {
         self.counters.add(self.start, tally.started);
         self.counters.add(self.start + 1, tally.received);
         self.counters.add(self.start + 2, tally.sent);
     }
 
-    /// A call ended with a code after so long.
+    /// Records that a call ended with `code` after `spent_us`.
     pub fn handled(&self, code: u32, spent_us: u64) {
         let code = (code as usize).min(CODES - 1);
         self.counters.add(self.start + CODES_AT + code, 1);
@@ -119,28 +123,28 @@ impl<'a> MethodCounters<'a> {
     }
 }
 
-/// What was counted of one method's calls and does not stand in its cells yet. Mostly a call is followed by
-/// others of the same method, and to count here is one addition.
+/// Counts for one method that have not been added to the shared counters yet. Consecutive calls
+/// usually have the same method, and counting here costs a single addition.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    /// Which method.
+    /// The index of the method.
     pub slot: usize,
-    /// Calls begun.
+    /// Calls started.
     pub started: u64,
-    /// Messages that came in.
+    /// Messages received.
     pub received: u64,
-    /// Messages that went out.
+    /// Messages sent.
     pub sent: u64,
 }
 
 impl Tally {
-    /// Whether there is nothing to enter.
+    /// Whether all counts are zero.
     pub fn is_empty(&self) -> bool {
         self.started + self.received + self.sent == 0
     }
 }
 
-/// Adds the families to the text, from the tables of all cores.
+/// Appends the metrics of all methods to `text`, summed over the tables of all cores.
 pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabels]) {
     let cell = |slot: usize, offset: usize| {
         let at = slot * PER_METHOD + offset;
@@ -157,7 +161,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
             let _ = writeln!(text, "{name}{{{}}} {}", method.text(), cell(slot, offset));
         }
     }
-    // Codes that never came stand there too: a rate needs a beginning.
+    // Codes that never occurred are rendered as zero, because `rate()` needs a first sample.
     let name = "grpc_server_handled_total";
     let _ = write!(text, "# HELP {name} RPCs ended.\n# TYPE {name} counter\n");
     for (slot, method) in methods.iter().enumerate() {
@@ -184,7 +188,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     }
 }
 
-/// What was never observed is left out: most methods are never called.
+/// Renders a histogram unless it is empty. Most methods are never called.
 fn render_observed(
     text: &mut String,
     name: &str,
@@ -210,7 +214,7 @@ mod tests {
         let cells = Counters::new(3 + METHODS.len() * PER_METHOD);
         count(&cells);
         let (mut text, copied) = (String::new(), cells.snapshot());
-        // Two cores count alike.
+        // Two cores with the same counts.
         render(&mut text, &[&copied[3..], &copied[3..]], &METHODS);
         text
     }

@@ -1,8 +1,14 @@
-//! What a core counts, and how it is shown: one list of names, from which everything else follows.
+//! Defines the metrics, stores each core's values, and renders the text of `/metrics`.
 //!
-//! Invariants: plain integers, written by the core alone; who renders copies the cells of all cores
-//! without asking any. Names, labels and buckets are etcd's
-//! (fact sheet of operations, section 4), so that its dashboards and alerts work.
+//! The tables in this folder are the only definition of the metrics. docs/metrics.md is generated
+//! from them.
+//!
+//! Invariants:
+//! - Values are plain integers that only their own core writes.
+//! - Rendering copies the counters of all cores without messaging them, so a busy core cannot delay
+//!   it.
+//! - Names, labels and buckets are etcd's wherever etcd has the metric, so that its dashboards and
+//!   alerts work.
 
 pub(crate) mod client;
 pub mod counters;
@@ -16,20 +22,21 @@ use crate::metrics::counters::Counters;
 use crate::metrics::method::{MethodCounters, MethodLabels, PER_METHOD, Tally};
 use crate::metrics::peer::{PeerHistogram, PeerScalar, PeerTable};
 
-/// How the figures of several cores become one.
+/// A metric's type, and how the values of several cores are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Rises only; summed.
+    /// A counter, summed over all cores.
     Counter,
-    /// Summed.
+    /// A gauge, summed over all cores.
     Gauge,
-    /// Known to the owner of the keyspace alone; the largest counts.
+    /// A gauge that only the core that owns the keyspace sets. The largest value is reported.
     OwnerGauge,
 }
 
 macro_rules! scalars {
     ($($variant:ident, $kind:ident, $name:literal, $help:expr;)*) => {
-        /// The plain figures. A name may end in labels; those of a family stand together.
+        /// The counters and gauges. A name may end in labels. Entries with the same name must be
+        /// adjacent.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub enum Scalar { $($variant),* }
@@ -122,14 +129,14 @@ scalars! {
     Reseeds, Counter, "corestone_store_reseeds_total", "Times the store was given up and fetched again.";
 }
 
-/// The histograms, in microseconds, shown in seconds.
+/// The histograms. They are recorded in microseconds and rendered in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Histogram {
-    /// Time of a WAL write with its sync.
+    /// The duration of a WAL write and its sync.
     WalSync,
-    /// Time from a checkpoint's boundary until it is durable.
+    /// The time from the start of a checkpoint until it is durable.
     BackendCommit,
-    /// Time of a step.
+    /// The duration of a step.
     Step,
 }
 
@@ -161,11 +168,11 @@ const HISTOGRAMS: &[Buckets] = &[
     },
 ];
 
-/// The figures of one core.
+/// The metrics of one core.
 #[derive(Debug)]
 pub struct Metrics {
     counters: Counters,
-    /// The last calls.
+    /// Buffered counts for the most recently used gRPC method.
     tally: Tally,
 }
 
@@ -186,23 +193,23 @@ fn methods_start() -> usize {
 }
 
 impl Metrics {
-    /// All zero, for this many gRPC methods.
+    /// Creates zeroed metrics for `methods` gRPC methods.
     pub fn new(methods: usize) -> Metrics {
         let cells = Counters::new(methods_start() + methods * PER_METHOD);
         Metrics { counters: cells, tally: Tally::default() }
     }
 
-    /// The raw figures, to be read by others.
+    /// The raw values, for other threads to read.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// One more.
+    /// Adds `n` to a counter or gauge.
     pub fn add(&mut self, scalar: Scalar, n: u64) {
         self.counters.add(scalar as usize, n);
     }
 
-    /// One less, of a gauge.
+    /// Subtracts `n` from a gauge.
     pub fn subtract(&mut self, scalar: Scalar, n: u64) {
         assert!(SCALARS[scalar as usize].0 != Kind::Counter);
         let value = self.value(scalar);
@@ -216,27 +223,27 @@ impl Metrics {
         self.counters.set(scalar as usize, value);
     }
 
-    /// The value now.
+    /// The current value of a counter or gauge.
     pub fn value(&self, scalar: Scalar) -> u64 {
         self.counters.get(scalar as usize)
     }
 
-    /// Counts these other members, ascending by id, and no others.
+    /// Sets the peers for which metrics are kept. `members` must be sorted.
     pub fn set_peers(&mut self, members: &[u64]) {
         self.peers().set_members(members);
     }
 
-    /// More of a figure about another member.
+    /// Adds `n` to a peer's metric.
     pub fn add_for_peer(&mut self, member: u64, scalar: PeerScalar, n: u64) {
         self.peers().add(member, scalar, n);
     }
 
-    /// Sets a gauge about another member.
+    /// Sets a peer's gauge.
     pub fn set_for_peer(&mut self, member: u64, scalar: PeerScalar, value: u64) {
         self.peers().set(member, scalar, value);
     }
 
-    /// Adds how long something with another member took.
+    /// Records a duration in a peer's histogram.
     pub fn observe_for_peer_us(&mut self, member: u64, histogram: PeerHistogram, us: u64) {
         self.peers().observe_us(member, histogram, us);
     }
@@ -245,7 +252,7 @@ impl Metrics {
         PeerTable::new(&self.counters, peers_start())
     }
 
-    /// Adds an observation.
+    /// Records a duration in a histogram.
     pub fn observe_us(&mut self, histogram: Histogram, us: u64) {
         let slot = histogram as usize;
         let buckets = &HISTOGRAMS[slot];
@@ -254,17 +261,17 @@ impl Metrics {
         histogram::observe(&self.counters, start, bounds_us, us);
     }
 
-    /// A gRPC client began a call; it may have said which minor version of etcd's it is made for.
+    /// Counts a gRPC call. `minor` is the minor version of the etcd API that the client reported.
     pub fn client_request(&mut self, is_unary: bool, minor: Option<u8>) {
         client::count(&self.counters, clients_start(), is_unary, minor);
     }
 
-    /// What is counted about the gRPC method `slot`.
+    /// The counters of the gRPC method `slot`.
     fn method(&self, slot: usize) -> MethodCounters<'_> {
         MethodCounters::new(&self.counters, methods_start(), slot)
     }
 
-    /// Where calls of the method `slot` are counted at first.
+    /// The buffered counts of method `slot`. Counts buffered for another method are flushed first.
     #[inline]
     fn tally(&mut self, slot: usize) -> &mut Tally {
         if self.tally.slot != slot {
@@ -274,8 +281,7 @@ impl Metrics {
         &mut self.tally
     }
 
-    /// Shows all that was counted of gRPC methods: until then it may be missing in the raw figures. A step ends
-    /// with it.
+    /// Makes the buffered gRPC counts visible to readers. Every step ends with this.
     pub fn flush_tally(&mut self) {
         if !self.tally.is_empty() {
             let tally = std::mem::take(&mut self.tally);
@@ -283,41 +289,42 @@ impl Metrics {
         }
     }
 
-    /// A call of method `slot` began.
+    /// Counts a started call of method `slot`.
     pub fn grpc_started(&mut self, slot: usize) {
         self.tally(slot).started += 1;
     }
 
-    /// A message of it came in.
+    /// Counts a message received for method `slot`.
     pub fn grpc_received(&mut self, slot: usize) {
         self.tally(slot).received += 1;
     }
 
-    /// A message of it went out.
+    /// Counts a message sent for method `slot`.
     pub fn grpc_sent(&mut self, slot: usize) {
         self.tally(slot).sent += 1;
     }
 
-    /// A call of it ended with a code after so long.
+    /// Records that a call of method `slot` ended with `code` after `spent_us`.
     pub fn grpc_handled(&mut self, slot: usize, code: u32, spent_us: u64) {
         self.method(slot).handled(code, spent_us);
     }
 }
 
-/// What is the same for all figures of a member.
+/// What [`render`] needs besides the counters.
 #[derive(Clone, Debug)]
 pub struct Identity<'a> {
-    /// Member id.
+    /// This member's ID.
     pub member_id: u64,
-    /// Version served.
+    /// The etcd version whose API is served.
     pub server_version: &'a str,
     /// The gRPC methods, in the order of their slots.
     pub methods: &'a [MethodLabels],
-    /// Further lines, rendered: figures of the process.
+    /// The metrics of the process, already rendered.
     pub process: &'a str,
 }
 
-/// Prometheus text of the copies of all cores' `cells`.
+/// Renders the Prometheus text from a copy of each core's counters. The keyspace's owner must be
+/// first.
 pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     assert!(!cores.is_empty());
     let mut text = String::with_capacity(64 * 1024);
@@ -332,7 +339,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         if slot == 0 || family_of(SCALARS[slot - 1].1) != family {
             let _ = write!(text, "# HELP {family} {help}\n# TYPE {family} {type_name}\n");
         }
-        // A quota that is none is -1.
+        // Signed, so that a disabled quota is shown as -1.
         let _ = match kind {
             Kind::OwnerGauge => writeln!(text, "{name} {}", value as i64),
             Kind::Counter | Kind::Gauge => writeln!(text, "{name} {value}"),
@@ -341,7 +348,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     for slot in 0..HISTOGRAMS.len() {
         render_histogram(&mut text, slot, cores);
     }
-    // The keyspace's owner comes first, and has the peers' connections.
+    // Only the keyspace's owner has connections to peers.
     let peers = &cores[0][peers_start()..clients_start()];
     peer::render(&mut text, peers, identity.member_id);
     let clients: Vec<_> =
@@ -363,17 +370,17 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     text
 }
 
-/// A figure's name without its labels.
+/// A metric's name without its labels.
 fn family_of(name: &str) -> &str {
     name.split_once('{').map_or(name, |(family, _)| family)
 }
 
-/// The cluster version of a server version: its patch level is left out.
+/// The etcd cluster version for a server version: the patch level is set to 0.
 pub fn cluster_version(server_version: &str) -> String {
     format!("{}.0", minor_version(server_version))
 }
 
-/// What is in front of the patch level.
+/// The version without its patch level.
 fn minor_version(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
@@ -417,7 +424,7 @@ mod tests {
         assert_eq!(text.matches(&format!("# TYPE {name} counter\n")).count(), 1);
         assert_eq!(text.matches(&format!("\n{name}{{Reason=\"")).count(), 5);
         assert!(text.contains("which is in sync with leader\"} 3\n"), "{text}");
-        // The text format allows a family once: no name heads two.
+        // The text format allows only one header per metric name.
         let mut heads: Vec<_> = text.lines().filter(|line| line.starts_with("# TYPE ")).collect();
         let count = heads.len();
         heads.sort_unstable();

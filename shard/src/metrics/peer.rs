@@ -1,60 +1,61 @@
-//! What a core counts about each other member: a small table of slots, one a member, within the
-//! core's cells, so that it is read with the rest.
+//! Metrics per peer: traffic, round-trip time and snapshots. They are kept in a fixed table within
+//! the core's counters, with one slot per peer.
 //!
-//! Invariants: a slot is one member's until that leaves the configuration, then starts from zero; a
-//! member beyond the table is not counted. Names and labels are etcd's (fact sheet of operations,
-//! section 4): the ids are hexadecimal.
+//! Invariants:
+//! - A peer keeps its slot until it leaves the cluster. The slot is then zeroed.
+//! - Peers that do not fit in the table are not counted.
+//! - Names and labels are etcd's, with member IDs in hexadecimal.
 
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
 use crate::metrics::histogram;
 
-/// Members that are counted; a cluster of more is shown without the rest.
+/// The maximum number of peers that have metrics.
 const SLOTS: usize = 16;
-/// A slot's cells: the member's id, 0 when it is free, one for each figure, and the histograms: each
-/// has its buckets, the one without a bound, and the sum in microseconds.
+/// The number of counters in a slot. A slot holds the member ID (0 if the slot is free), one
+/// counter per [`PeerScalar`], and the histograms.
 const PER_SLOT: usize = histogram_start(HISTOGRAMS.len());
-/// Cells of the whole table.
+/// The number of counters in the table.
 pub(crate) const COUNTERS: usize = SLOTS * PER_SLOT;
 
-/// A figure about another member.
+/// A counter or gauge that is kept per peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerScalar {
-    /// Whether there is a connection, 1 or 0.
+    /// 1 if the peer is connected, otherwise 0.
     Active,
-    /// Connections that ended.
+    /// Connections to the peer that closed.
     Disconnects,
-    /// Bytes handed to its connections.
+    /// Bytes handed to the driver for the peer.
     SentBytes,
     /// Messages that could not be sent.
     SentFailures,
-    /// Bytes that came from it.
+    /// Bytes received from the peer.
     ReceivedBytes,
-    /// Connections that ended because what came was not the protocol.
+    /// Connections closed because of a protocol error.
     ReceivedFailures,
-    /// Transfers of the state to it.
+    /// Snapshots sent to the peer.
     SnapshotSendSuccess,
-    /// Those that came to nothing.
+    /// Snapshot sends that failed.
     SnapshotSendFailures,
-    /// Those under way.
+    /// Snapshot sends in progress.
     SnapshotSendInflights,
-    /// Transfers of the state from it.
+    /// Snapshots received from the peer.
     SnapshotReceiveSuccess,
-    /// Those that came to nothing.
+    /// Snapshot receives that failed.
     SnapshotReceiveFailures,
-    /// Those under way.
+    /// Snapshot receives in progress.
     SnapshotReceiveInflights,
 }
 
-/// How long something with another member takes.
+/// A histogram that is kept per peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerHistogram {
-    /// A heartbeat and its answer.
+    /// The time from a heartbeat to its response.
     RoundTrip,
-    /// Sending it the state.
+    /// The time to send a snapshot.
     SnapshotSend,
-    /// Receiving the state from it, until it is in place.
+    /// The time to receive and install a snapshot.
     SnapshotReceive,
 }
 
@@ -62,7 +63,7 @@ struct Buckets {
     label: Label,
     name: &'static str,
     help: &'static str,
-    /// The first bound; each is twice the one before.
+    /// The first bucket bound. Each further bound is twice the previous one.
     start_us: u64,
     count: usize,
 }
@@ -92,7 +93,7 @@ const HISTOGRAMS: &[Buckets] = &[
     },
 ];
 
-/// Where a histogram begins in a slot; behind the last one, the slot's size.
+/// The offset of a histogram in a slot. For `HISTOGRAMS.len()` this is the size of a slot.
 const fn histogram_start(histogram: usize) -> usize {
     let mut start = 1 + FAMILIES.len();
     let mut before = 0;
@@ -103,7 +104,7 @@ const fn histogram_start(histogram: usize) -> usize {
     start
 }
 
-/// How the member is named in a label.
+/// The labels that name the peer.
 enum Label {
     LocalAndRemote,
     To,
@@ -111,7 +112,7 @@ enum Label {
 }
 
 impl Label {
-    /// The labels of another member's figure, braces included.
+    /// The labels for `member`, including the braces.
     fn render(&self, own_id: u64, member: u64) -> String {
         match self {
             Label::LocalAndRemote => format!("{{Local=\"{own_id:x}\",Remote=\"{member:x}\"}}"),
@@ -137,10 +138,10 @@ const FAMILIES: &[(&str, Label, &str, &str)] = &[
     ("gauge", Label::From, "snapshot_receive_inflights_total", "States being received."),
 ];
 
-/// The table within the cells.
+/// A view of the table within a core's counters.
 pub(crate) struct PeerTable<'a> {
     counters: &'a Counters,
-    /// Where it begins.
+    /// The index of the table's first counter.
     start: usize,
 }
 
@@ -150,7 +151,7 @@ impl<'a> PeerTable<'a> {
         PeerTable { counters: cells, start }
     }
 
-    /// Counts these members, ascending by id, and no others.
+    /// Gives each of `members` a slot and frees all other slots. `members` must be sorted.
     pub fn set_members(&mut self, members: &[u64]) {
         assert!(members.is_sorted());
         for slot in self.slots() {
@@ -167,7 +168,7 @@ impl<'a> PeerTable<'a> {
         }
     }
 
-    /// More of a figure, if the member is counted.
+    /// Adds `n` to a metric, if the member has a slot.
     pub fn add(&mut self, member: u64, scalar: PeerScalar, n: u64) {
         assert!(member != 0);
         if let Some(slot) = self.slot_of(member) {
@@ -175,7 +176,7 @@ impl<'a> PeerTable<'a> {
         }
     }
 
-    /// Sets a figure, if the member is counted.
+    /// Sets a metric, if the member has a slot.
     pub fn set(&mut self, member: u64, scalar: PeerScalar, value: u64) {
         assert!(member != 0);
         if let Some(slot) = self.slot_of(member) {
@@ -183,7 +184,7 @@ impl<'a> PeerTable<'a> {
         }
     }
 
-    /// Counts something that took so long.
+    /// Records a duration, if the member has a slot.
     pub fn observe_us(&mut self, member: u64, histogram: PeerHistogram, us: u64) {
         assert!(member != 0);
         let Some(slot) = self.slot_of(member) else { return };
@@ -197,18 +198,18 @@ impl<'a> PeerTable<'a> {
         );
     }
 
-    /// Where each slot begins.
+    /// The index of each slot's first counter.
     fn slots(&self) -> impl Iterator<Item = usize> + use<> {
         (self.start..self.start + COUNTERS).step_by(PER_SLOT)
     }
 
-    /// The slot of a member, or with 0 a free one.
+    /// The slot of `member`. Member 0 finds a free slot.
     fn slot_of(&self, member: u64) -> Option<usize> {
         self.slots().find(|slot| self.counters.get(*slot) == member)
     }
 }
 
-/// Adds the families to the text, from the cells of the core that has the peers.
+/// Appends the peer metrics to `text`, from the table of the core that owns the keyspace.
 pub(crate) fn render(text: &mut String, cells: &[u64], own_id: u64) {
     assert!(cells.len() == COUNTERS);
     let slots: Vec<_> = cells.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
@@ -254,7 +255,7 @@ mod tests {
         table.set_members(&[5, 9]);
         table.add(9, PeerScalar::SentBytes, 70);
         table.set(5, PeerScalar::Active, 1);
-        // A slot starts from zero, and who is not counted changes nothing.
+        // A reused slot starts at zero, and a member without a slot is ignored.
         table.set_members(&[3, 9]);
         table.add(5, PeerScalar::SentBytes, 1);
         let mut text = String::new();

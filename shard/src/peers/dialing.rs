@@ -1,8 +1,10 @@
-//! When which member is dialed.
+//! Decides when to dial each peer, and times out handshakes.
 //!
-//! Invariants: one dial of a member at a time; after a failure the next one waits longer, up to a
-//! bound, and a lost connection is dialed again at once: that is how a dead process is told from a
-//! slow one.
+//! Invariants:
+//! - At most one dial per peer is in progress for Raft traffic.
+//! - After a failed dial the next one waits exponentially longer, up to a bound.
+//! - A lost connection is redialed at once. If that dial is refused, the peer's process has exited
+//!   and is not merely slow.
 
 use api::random::Random;
 use net::peer::Purpose;
@@ -13,9 +15,9 @@ use super::{Dialing, HANDSHAKE_US_MAX, LINKS_MAX, Peer, PeerEvent, Peers};
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::{ConnectionId, DialFailure, DialId};
 
-/// First wait after a failed dial.
+/// The backoff after the first failed dial.
 const BACKOFF_US_MIN: u64 = 50_000;
-/// Longest wait between dials of a member.
+/// The maximum backoff.
 const BACKOFF_US_MAX: u64 = 1_000_000;
 
 impl Peer {
@@ -27,9 +29,8 @@ impl Peer {
 }
 
 impl Peers {
-    /// A start that found notes lost says so, once: it still knows each member as it was noted
-    /// before, and notes anew what it meets, but a disk that was wiped or put back meanwhile would
-    /// not be told from the one it was.
+    /// Warns once that recovery lost WAL metadata records. The records about peers may then be out
+    /// of date, so a peer's disk that was wiped or restored from an old copy could go undetected.
     #[cold]
     #[inline(never)]
     fn warn_of_lost_metadata(&mut self, fx: &mut Effects) {
@@ -40,12 +41,12 @@ impl Peers {
         let message = message.to_string();
         fx.log(LogLevel::Warn, message, fields);
         for peer in self.peers.values_mut() {
-            // Written down again with its next hello, whether it is news or not.
+            // Rewrite the record at the peer's next hello, even if nothing has changed.
             peer.is_record_stale = true;
         }
     }
 
-    /// Dials who is to be dialed, and ends handshakes that take too long.
+    /// Dials the peers that are due, and closes connections whose handshake has timed out.
     pub fn tick(&mut self, now_us: u64, fx: &mut Effects) {
         assert!(self.now_us <= now_us);
         self.now_us = now_us;
@@ -101,13 +102,14 @@ impl Peers {
         }
     }
 
-    /// Dials a member for a state transfer. The answer is `TransferOpened` or `TransferClosed`.
+    /// Dials a dedicated connection for a snapshot. Returns false if no dial could be started.
+    /// Otherwise `SnapshotLinkOpened` or `SnapshotLinkClosed` follows.
     pub fn dial_for_snapshot(&mut self, member: u64, fx: &mut Effects) -> bool {
         self.dial(member, Purpose::Snapshot, fx).is_some()
     }
 
     fn dial(&mut self, member: u64, purpose: Purpose, fx: &mut Effects) -> Option<DialId> {
-        // Who came in without a name keeps this member from nobody.
+        // Unidentified inbound connections do not count, so they cannot block outbound dials.
         let known = self.links.values().filter(|link| link.member.is_some()).count();
         if LINKS_MAX <= known + self.dials.len() {
             return None;
@@ -121,7 +123,7 @@ impl Peers {
         Some(dial)
     }
 
-    /// A dial succeeded: the hello leaves at once.
+    /// Handles a successful dial by queueing this member's hello.
     pub fn on_dialed(&mut self, dial: DialId, connection: ConnectionId) {
         let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
         let peer = net::peer::PeerConnection::dialer(&self.hello_for(member, purpose));
@@ -135,7 +137,7 @@ impl Peers {
         }
     }
 
-    /// A dial failed.
+    /// Handles a failed dial.
     pub fn on_dial_failed(&mut self, dial: DialId, failure: DialFailure) {
         let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
         if purpose == Purpose::Snapshot {
@@ -149,7 +151,7 @@ impl Peers {
         peer.dialing = None;
         match failure {
             DialFailure::Refused => self.on_dial_rejected(member),
-            // Silence says nothing about the process: the election timeout decides.
+            // An unreachable peer may still be running, so the election timeout decides.
             DialFailure::Unreachable => peer.back_off(self.now_us, &mut self.random),
         }
     }

@@ -1,9 +1,17 @@
-//! Who is let in: the checks of a hello, and what has to be durable before anything is heard.
+//! The peer handshake: validates a peer's hello, records the peer's identity in the WAL, and then
+//! opens the connection.
 //!
-//! Invariants: another cluster, another epoch, a removed id, a known id with another data directory and
-//! a release too old for the cluster version are refused with a log line. A member that is not known yet is
-//! admitted on the addresses it brings. A member with an old copy of its directory learns so from the hello
-//! and recovers (`replica/rollback.rs`); one of release 0.1 cannot, and is refused.
+//! Invariants:
+//! - A hello is refused, with a log line, if it has another cluster ID or epoch, comes from a
+//!   removed member, has a known member ID with another data-directory ID, or comes from a release
+//!   that is too old for the cluster version.
+//! - No message is delivered before the peer's data-directory ID and incarnation (its start count)
+//!   are durable here.
+//! - A member that is not in the configuration yet is admitted, with the URLs from its hello.
+//! - A member that runs on an old copy of its data directory learns this from the hello and
+//!   recovers. Release 0.1 cannot recover, so it is refused.
+//!
+//! Source: docs/design/replication.md.
 
 use api::ClusterVersion;
 use engine::wal::limits::METADATA_RECORDS_MAX;
@@ -16,9 +24,10 @@ use crate::effect::{Effect, Effects, LogLevel};
 use crate::input::ConnectionId;
 use crate::wal::ShardWal;
 
-/// A connection on which nothing came for so long may be replaced by another of the same member.
+/// A connection that has been silent for this long may be replaced by a new one from the same peer.
 const SILENCE_US: u64 = 1_000_000;
-/// Members whose birth is noted. Some notes are left for the log's own.
+/// The maximum number of peers with a WAL metadata record. A few records are reserved for other
+/// uses.
 const RECORDED_PEERS_MAX: usize = METADATA_RECORDS_MAX - 8;
 
 impl Peers {
@@ -64,7 +73,7 @@ impl Peers {
         let link = &self.links[&connection];
         let is_other = link.member != Some(hello.from_member) || link.purpose != hello.purpose;
         if link.is_dialed && is_other {
-            // Somebody else answers at that address, or for something else.
+            // Another member listens at that address, or it responded for another purpose.
             let refusal = Refusal::WrongMember { member_id: hello.from_member };
             self.log_refusal_once("a peer's answer is another's", hello.from_member, refusal, fx);
             return self.close(connection, fx);
@@ -83,7 +92,7 @@ impl Peers {
             peer.urls.clone_from(&hello.peer_urls);
             peer.url_next = 0;
         }
-        // What is known of earlier starts outlives the note of this one.
+        // Carry what is known of earlier incarnations over into the new record.
         peer.watermark = peer.witnessed();
         let met = PeerIdentity { birth_id: hello.birth_id, incarnation: hello.incarnation };
         let is_noted = peer.identity == Some(met) && !std::mem::take(&mut peer.is_record_stale);
@@ -99,7 +108,7 @@ impl Peers {
         self.close_previous_incarnation(connection, hello.from_member, met, fx);
         let peer = self.peers.get_mut(&hello.from_member).expect("just made");
         if peer.identity != Some(met) && (peer.is_link_lost || peer.link.is_some()) {
-            // Answered by a later life of it.
+            // The peer has restarted, so its previous process is gone.
             peer.is_link_lost = false;
             self.events.push(PeerEvent::Gone { member: hello.from_member });
         }
@@ -109,7 +118,7 @@ impl Peers {
         link.phase = Phase::Recording { record: note, hello: Box::new(hello), held: Vec::new() };
     }
 
-    /// What belongs to an earlier start of a member ends before the new one is heard.
+    /// Closes the connections of a peer's previous incarnation before the new one is admitted.
     fn close_previous_incarnation(
         &mut self,
         connection: ConnectionId,
@@ -158,7 +167,7 @@ impl Peers {
             return Err(Refusal::Version { min: version, max: version });
         }
         let Some(peer) = self.peers.get(&hello.from_member) else {
-            // Who was removed is refused above, and takes nobody's place.
+            // Removed members were refused above and do not count against the limit.
             let is_removed = |member: &u64| roll.removed_ids.binary_search(member).is_ok();
             let strangers = self.peers.iter().filter(|(id, it)| !it.is_member && !is_removed(id));
             let strangers = strangers.count();
@@ -172,7 +181,8 @@ impl Peers {
             if hello.cluster_version_max < ClusterVersion::V2.number() {
                 return Err(Refusal::Incarnation { known: met.incarnation });
             }
-            // While the later start is heard from, this is a late hello and no rolled-back directory.
+            // While the newer incarnation is still sending, this is a delayed hello and not a
+            // rolled-back data directory.
             let link = peer.link.map(|connection| &self.links[&connection]);
             if link.is_some_and(|link| self.now_us < link.received_us + SILENCE_US) {
                 return Err(Refusal::Busy);
@@ -181,8 +191,9 @@ impl Peers {
         Ok(())
     }
 
-    /// Whoever is met is noted in the WAL, which holds a bounded number of notes: that of a member that was
-    /// removed is given up for another's. It is refused for that.
+    /// Makes sure that the WAL, which holds a bounded number of metadata records, can take one for
+    /// `member`. If necessary the record of a removed member is deleted, which is safe because
+    /// removed members are refused anyway.
     fn reserve_metadata_record(
         &mut self,
         member: u64,
@@ -202,7 +213,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Notes that became durable let their connections in.
+    /// Opens the connections whose peer records have become durable.
     pub fn on_metadata_durable(&mut self, wal: &ShardWal, fx: &mut Effects) {
         if !self.unopened.is_empty() {
             self.admit_recorded(wal, fx);
@@ -234,7 +245,8 @@ impl Peers {
         }
     }
 
-    /// The other side is who it says: the connection opens, unless another one is kept.
+    /// Opens a validated connection, unless an existing connection to the same peer takes
+    /// precedence.
     fn admit(&mut self, connection: ConnectionId, hello: &Hello, fx: &mut Effects) {
         let member = hello.from_member;
         let link = self.links.get_mut(&connection).expect("it is being admitted");
@@ -274,8 +286,8 @@ impl Peers {
         fx.log(LogLevel::Info, message, fields);
     }
 
-    /// Whether the open connection with `member` is given up for a new one. Both sides decide
-    /// alike: what the smaller id dialed is kept, unless it says nothing any more.
+    /// Whether a new connection to `member` replaces the open one. Both sides apply the same rule:
+    /// keep the connection that the smaller member ID dialed, unless it has gone silent.
     fn is_replaced_by_new(&self, open: ConnectionId, is_new_dialed: bool, member: u64) -> bool {
         let link = &self.links[&open];
         let is_own_smaller = self.own_hello.from_member < member;
@@ -296,7 +308,7 @@ impl Peers {
         self.touch(connection);
     }
 
-    /// This side does not want the connection.
+    /// Refuses a peer's hello and closes the connection.
     fn refuse(
         &mut self,
         connection: ConnectionId,
@@ -320,7 +332,7 @@ impl Peers {
         self.close(connection, fx);
     }
 
-    /// The other side does not want the connection.
+    /// Handles a peer's refusal of this member's hello.
     #[cold]
     #[inline(never)]
     fn on_refused(&mut self, connection: ConnectionId, refusal: Refusal, fx: &mut Effects) {
@@ -347,7 +359,7 @@ impl Peers {
         self.close(connection, fx);
     }
 
-    /// One line for each new reason.
+    /// Logs a refusal, unless the last one logged for this peer had the same reason.
     fn log_refusal_once(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
         let last = self.peers.get(&member).and_then(|peer| peer.last_logged_refusal);
         if last != Some(refusal)
@@ -358,7 +370,7 @@ impl Peers {
         }
     }
 
-    /// Says whether there was room for the line.
+    /// Logs a refusal. Returns false if the rate limit suppressed the line.
     fn log_refusal(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) -> bool {
         let mut fields = vec![
             ("remote-peer-id", json!(format!("{member:x}"))),
@@ -389,13 +401,13 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
     }
 }
 
-/// The WAL's note on a member: the id of its data directory, its incarnation, its watermark.
+/// Encodes the WAL metadata record for a peer: its data-directory ID, incarnation and watermark.
 pub(super) fn encode_peer_record(met: PeerIdentity, watermark: Watermark) -> Vec<u8> {
     [&met.birth_id.to_le_bytes()[..], &met.incarnation.to_le_bytes(), &watermark.to_bytes()]
         .concat()
 }
 
-/// Reads such a note. Release 0.1 wrote it without a watermark.
+/// Decodes the WAL metadata record for a peer. Release 0.1 wrote it without a watermark.
 pub(super) fn decode_peer_record(value: &[u8]) -> (Option<PeerIdentity>, Watermark) {
     let ([birth_id, incarnation, rest @ ..], _) = value.as_chunks() else {
         return (None, Watermark::default());

@@ -1,7 +1,10 @@
-//! One connection with another member, from the first byte to the last.
+//! The state of one connection to a peer, from protocol detection through the handshake to normal
+//! traffic.
 //!
-//! Invariants: unsent bytes handed to the driver are bounded; what is heard before the other side's
-//! birth and start are durable here waits, and the connection is not read meanwhile.
+//! Invariants:
+//! - The unsent bytes handed to the driver are bounded.
+//! - Messages that arrive before the peer's identity is durable are held back, and the socket is
+//!   not read during that time.
 
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
 
@@ -11,7 +14,7 @@ use crate::limits::UNSENT_BYTES_MAX;
 
 #[derive(Debug)]
 pub(super) struct Link {
-    /// The other side, once it is known.
+    /// The peer's member ID, once it is known.
     pub member: Option<u64>,
     pub purpose: Purpose,
     pub is_dialed: bool,
@@ -24,24 +27,24 @@ pub(super) struct Link {
 
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// Accepted, and too few bytes came to tell what it speaks.
+    /// Accepted, but too few bytes have arrived to detect the protocol.
     Sniffing(Vec<u8>),
-    /// It is another core's: it leaves with the end of the step.
+    /// The connection is for another keyspace and moves to its core at the end of the step.
     HandingOver {
-        /// Which one.
+        /// The core that owns that keyspace.
         to: CoreId,
-        /// What came so far.
+        /// The bytes received so far.
         bytes: Vec<u8>,
     },
-    /// Nobody has decided yet.
+    /// Waiting for the peer's hello.
     Handshake,
-    /// What the other side is has to become durable first.
+    /// Waiting for the record of the peer's identity to become durable.
     Recording {
-        /// Number of the note in the WAL.
+        /// The number of the WAL metadata record.
         record: u64,
-        /// Its hello.
+        /// The peer's hello.
         hello: Box<Hello>,
-        /// What it said since.
+        /// The messages received since the hello.
         held: Vec<Event>,
     },
     Open,
@@ -78,8 +81,8 @@ impl Link {
         matches!(self.phase, Phase::Open)
     }
 
-    /// Whether such a message may come by this connection: who transfers the state speaks of nothing
-    /// else.
+    /// Whether `message` is allowed on this connection. A snapshot connection carries only snapshot
+    /// messages.
     pub fn expects(&self, message: &PeerMessage) -> bool {
         let is_transfer = matches!(
             message,
@@ -91,7 +94,7 @@ impl Link {
         is_transfer || self.purpose == Purpose::Raft
     }
 
-    /// Hands frames to the driver while it takes them; says how many bytes.
+    /// Hands frames to the driver, up to the limit on unsent bytes. Returns the number of bytes.
     pub fn flush(&mut self, connection: ConnectionId, fx: &mut Effects) -> u64 {
         let before = self.unsent_bytes;
         while self.unsent_bytes < UNSENT_BYTES_MAX && self.peer.has_output() {

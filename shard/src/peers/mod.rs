@@ -1,11 +1,17 @@
-//! The other members as this core reaches them: one connection for each, dialed by either side.
+//! Manages the connections to the other members: one per peer for Raft, dialed by either side, and
+//! extra ones for snapshots. Messages are delivered to the replica as [`PeerEvent`]s and are not
+//! interpreted here.
 //!
-//! Invariants: nothing of a member is heard before its birth and its start are durable here
-//! (replication.md, Membership 4); of two connections with one member the one that the smaller id
-//! dialed is kept; what belongs to an earlier start of either side never comes through; a member
-//! is dialed again and again, at a bounded rate. What is said is not looked at here. All keyspaces
-//! share one port: who dialed for another one is handed on before it is answered.
-//! Source: replication.md, "Elections and slow disks" 1, "Membership" 2 and 4.
+//! Invariants:
+//! - No message from a peer is delivered before its data-directory ID and incarnation are durable
+//!   here.
+//! - Of two connections between the same members, the one dialed by the smaller member ID is kept.
+//! - A message from an earlier incarnation of either side is never delivered.
+//! - A disconnected member is redialed indefinitely, at a bounded rate.
+//! - All keyspaces share one peer port. A connection for another keyspace moves to that keyspace's
+//!   core before anything is sent on it.
+//!
+//! Source: docs/design/replication.md.
 
 mod dialing;
 mod handshake;
@@ -31,86 +37,87 @@ use crate::limits::UNSENT_BYTES_MAX;
 use crate::log_limiter::LogLimiter;
 use crate::wal::ShardWal;
 
-/// Members known here that the configuration does not name; more are refused until it does.
+/// The maximum number of known peers that are not in the configuration. Further ones are refused.
 const NON_MEMBERS_MAX: usize = 16;
-/// Connections of peers in all, state transfers and handshakes too; more are closed.
+/// The maximum number of peer connections, including snapshot connections and handshakes.
 const LINKS_MAX: usize = 128;
-/// Those of them whose other end has not said who it is.
+/// The maximum number of connections that have not sent a hello yet.
 const UNIDENTIFIED_LINKS_MAX: usize = 32;
-/// A handshake takes no longer than this.
+/// The time limit for a handshake.
 const HANDSHAKE_US_MAX: u64 = 2_000_000;
 
-/// What the peers bring to the replica.
+/// An event for the replica.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
-    /// A member can be talked to.
+    /// The Raft connection to a member is open.
     Opened { member: u64, cluster_version_max: u16 },
-    /// A member has once seen this one at `watermark`. Comes before its `Opened`.
+    /// A member reports the furthest watermark that it has seen from this one. Precedes its
+    /// `Opened`.
     Witnessed { member: u64, watermark: Watermark },
-    /// A member knows this one with another data directory.
+    /// A member has recorded another data-directory ID for this one.
     DataDirectoryMismatch { member: u64 },
-    /// A member says that this one was removed from the cluster.
+    /// A member reports that this one was removed from the cluster.
     Removed,
-    /// The connection with a member ended: what was on its way is lost.
+    /// The Raft connection to a member closed. Messages in flight are lost.
     Closed { member: u64 },
-    /// A member's process seems to be gone (see replication.md, "Elections", 1).
+    /// A member's process seems to have exited: it refused a redial, or it has restarted.
     Gone { member: u64 },
-    /// A message. It came by the connection of the member, or by one for a state transfer.
+    /// A message arrived on a member's Raft connection or on a snapshot connection.
     Message { member: u64, connection: ConnectionId, message: PeerMessage },
-    /// A connection for a state transfer is open.
+    /// A snapshot connection is open.
     SnapshotLinkOpened { member: u64, connection: ConnectionId },
-    /// It ended, or came to nothing.
+    /// A snapshot connection closed, or could not be established.
     SnapshotLinkClosed { member: u64, connection: Option<ConnectionId> },
 }
 
-/// What the handshake has to know of the group.
+/// The group's state that the handshake checks a hello against.
 pub(crate) struct HandshakeContext<'a> {
-    /// Members that were removed.
+    /// The IDs of removed members, sorted.
     pub removed_ids: &'a [u64],
-    /// A peer has to support it.
+    /// The cluster version, which a peer must support.
     pub cluster_version: ClusterVersion,
 }
 
-/// A member as it was last met; durable before it is heard.
+/// Identifies a peer's data directory and one start of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PeerIdentity {
     birth_id: u64,
     incarnation: u64,
 }
 
-/// One other member.
+/// What this member knows about one peer.
 #[derive(Debug, Default)]
 struct Peer {
     urls: Vec<String>,
-    /// Which URL is dialed next.
+    /// The index of the URL to dial next.
     url_next: usize,
-    /// The configuration names it.
+    /// Whether the peer is in the configuration.
     is_member: bool,
     identity: Option<PeerIdentity>,
-    /// The last watermark that it sent; stored in the same note.
+    /// The last watermark that the peer sent. It is stored in the same record as `identity`.
     watermark: Watermark,
-    /// The note that says so.
+    /// The number of the WAL metadata record that holds `identity`.
     record: u64,
-    /// What is noted of it may be lost: it is noted again.
+    /// The record may have been lost, so it is rewritten at the next hello.
     is_record_stale: bool,
-    /// The open connection.
+    /// The open Raft connection.
     link: Option<ConnectionId>,
-    /// A dial, or a dialed connection before its handshake is over.
+    /// The dial or outbound handshake in progress.
     dialing: Option<Dialing>,
     redial_at_us: u64,
     backoff_us: u64,
-    /// The connection was lost and the member not met since.
+    /// The connection was lost, and the peer has neither reconnected nor been reported as gone.
     is_link_lost: bool,
-    /// The last thing logged about it, so that it is not said again and again.
+    /// The last refusal logged for this peer, so that it is not repeated.
     last_logged_refusal: Option<Refusal>,
     traffic: Traffic,
-    /// Whether there is a connection, as the figures say; `None` if they do not.
+    /// The published value of the "connected" gauge, or `None` if it must be published again.
     published_active: Option<bool>,
     timed_heartbeat: Option<TimedHeartbeat>,
 }
 
 impl Peer {
-    /// The furthest that this member is known to have come.
+    /// The furthest watermark that the peer is known to have reached.
     fn witnessed(&self) -> Watermark {
         match self.identity {
             Some(PeerIdentity { incarnation, .. }) if self.watermark.incarnation < incarnation => {
@@ -127,48 +134,48 @@ enum Dialing {
     Handshake(ConnectionId),
 }
 
-/// All other members.
+/// The connections to all other members of one Raft group.
 pub(crate) struct Peers {
     own_hello: Hello,
-    /// The group that is spoken of.
+    /// The Raft group whose messages are carried.
     group: u64,
-    /// Other keyspaces whose connections come in here: cluster id and core.
+    /// The cluster ID and core of each other keyspace whose connections are accepted here.
     other_keyspaces: Vec<(u64, CoreId)>,
     peers: BTreeMap<u64, Peer>,
     links: BTreeMap<ConnectionId, Link>,
-    /// Links that were not open when they were last looked at. Each begins here, and none that is open
-    /// comes back: mostly there is none, and a step need not go through all links to know it.
+    /// Links that were not open when last checked. Every link starts here and never returns once it
+    /// is open. The list is usually empty, which saves each step a scan of all links.
     unopened: Vec<ConnectionId>,
-    /// What each dial is for.
+    /// The member and purpose of each dial in progress.
     dials: BTreeMap<DialId, (u64, Purpose)>,
     next_dial: u64,
-    /// Links that may have output.
+    /// Links that may have output to flush.
     touched: Vec<ConnectionId>,
     events: Vec<PeerEvent>,
-    /// Members whose watermark is not yet in the WAL.
+    /// Peers whose latest watermark is not in the WAL yet.
     unstored_watermarks: Vec<u64>,
-    /// Reused.
+    /// A reusable buffer for decoded events.
     received: Vec<Event>,
-    /// What is known of the members may be older than what was noted.
+    /// Recovery lost WAL metadata records, and this has not been logged yet.
     is_metadata_lost: bool,
-    /// The figures name other members than before.
+    /// The member list changed since metrics were last published.
     have_members_changed: bool,
-    /// Lines of the log that anybody who reaches the door can bring about.
+    /// Limits the log lines that any host with access to the peer port can cause.
     log_limiter: LogLimiter,
     random: Random,
     now_us: u64,
 }
 
-/// A connection on the peers' port that does not speak their protocol.
+/// A connection on the peer port that does not use the peer protocol.
 #[derive(Debug)]
 pub(crate) struct NonPeerConnection {
-    /// What it said so far.
+    /// The bytes received so far.
     pub bytes: Vec<u8>,
 }
 
 impl Peers {
-    /// Nobody is known yet but those whose birth is in the WAL's notes.
-    /// `are_notes_lost` if some of these lay in a part of the WAL that cannot be read any more.
+    /// Starts with the peers that have a WAL metadata record. `is_metadata_lost` means that some
+    /// records were in an unreadable part of the WAL.
     pub fn new(config: &Config, incarnation: u64, wal: &ShardWal, are_notes_lost: bool) -> Peers {
         let own = Hello {
             cluster_id: config.cluster_id,
@@ -212,7 +219,7 @@ impl Peers {
         }
     }
 
-    /// Who belongs to the group and where each is reached.
+    /// Sets the group's members and their peer URLs.
     pub fn set_members<'a>(&mut self, members: impl Iterator<Item = (u64, &'a [String])>) {
         self.have_members_changed = true;
         for peer in self.peers.values_mut() {
@@ -229,21 +236,21 @@ impl Peers {
         }
     }
 
-    /// Ends the connections of members that were removed. Nothing is sent to them any more, so one
-    /// that lagged would wait for ever; when it dials again it is told.
+    /// Closes the connections of removed members. They get no more entries, so one that lags would
+    /// wait forever. When it redials, the refusal notifies it of its removal.
     pub fn disconnect_removed(&mut self, removed_ids: &[u64], fx: &mut Effects) {
         let is_removed =
             |link: &Link| link.member.is_some_and(|id| removed_ids.binary_search(&id).is_ok());
         let parted = self.links.iter().filter(|(_, link)| is_removed(link));
         let parted: Vec<_> = parted.map(|(connection, _)| *connection).collect();
         for connection in parted {
-            // What it is still told may spare it the way by a refusal.
+            // The queued messages may notify the member of its removal sooner than a refusal would.
             self.flush_link(connection, fx);
             self.close(connection, fx);
         }
     }
 
-    /// A connection came in by the peers' door.
+    /// Handles a connection accepted on the peer port.
     pub fn on_accepted(&mut self, connection: ConnectionId, fx: &mut Effects) {
         let unknown = self.links.values().filter(|link| link.member.is_none()).count();
         let is_full = LINKS_MAX <= self.links.len() || UNIDENTIFIED_LINKS_MAX <= unknown;
@@ -253,7 +260,7 @@ impl Peers {
         self.add_link(connection, Link::accepted(self.now_us));
     }
 
-    /// Whoever has not said who it is makes room for who may; false if there is nobody like that.
+    /// Closes the oldest connection that has not sent a hello. Returns false if there is none.
     #[cold]
     #[inline(never)]
     fn close_oldest_unidentified(&mut self, fx: &mut Effects) -> bool {
@@ -271,19 +278,20 @@ impl Peers {
         self.unopened.push(connection);
     }
 
-    /// There may be output: `flush` is to come by.
+    /// Marks a connection for the next `flush`.
     fn touch(&mut self, connection: ConnectionId) {
         if !self.touched.contains(&connection) {
             self.touched.push(connection);
         }
     }
 
-    /// Whether a connection is one of a peer's.
+    /// Whether `connection` is a peer connection.
     pub fn has(&self, connection: ConnectionId) -> bool {
         self.links.contains_key(&connection)
     }
 
-    /// Bytes of a peer. Gives the connection back if it does not speak the peers' protocol.
+    /// Handles received bytes. Returns the connection to the caller if it does not use the peer
+    /// protocol.
     pub fn on_received(
         &mut self,
         connection: ConnectionId,
@@ -301,7 +309,7 @@ impl Peers {
         None
     }
 
-    /// Finds out who is meant by the first bytes of a connection.
+    /// Detects a new connection's protocol and keyspace from its first bytes.
     #[cold]
     #[inline(never)]
     fn sniff(
@@ -344,11 +352,11 @@ impl Peers {
         None
     }
 
-    /// The kernel took bytes.
+    /// Records that the kernel accepted `size_bytes` of a connection's output.
     pub fn on_transmitted(&mut self, connection: ConnectionId, size_bytes: usize) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         assert!(size_bytes <= link.unsent_bytes);
-        // Only then has anything waited for this.
+        // Output can be waiting only if the limit was reached.
         let was_full = UNSENT_BYTES_MAX <= link.unsent_bytes;
         link.unsent_bytes -= size_bytes;
         if was_full {
@@ -356,16 +364,16 @@ impl Peers {
         }
     }
 
-    /// A connection is gone.
+    /// Handles a closed connection.
     pub fn on_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else { return };
         self.on_link_removed(connection, &link);
     }
 
-    /// Sends a message to a member by its connection.
+    /// Sends a message on a member's Raft connection.
     ///
     /// # Errors
-    /// It was not taken: there is no connection, or too much waits on it.
+    /// The connection is not open, or its send queue is full.
     pub fn send(&mut self, member: u64, message: &PeerMessage) -> Result<(), SendError> {
         let connection = self.peers.get(&member).and_then(|peer| peer.link);
         let sent = connection
@@ -386,7 +394,7 @@ impl Peers {
         matches!(self.send_on(connection, message), Ok(()) | Err(SendError::Version))
     }
 
-    /// A member has sent its watermark.
+    /// Records a watermark that a member sent.
     pub fn on_watermark(&mut self, member: u64, watermark: Watermark) {
         if let Some(peer) = self.peers.get_mut(&member) {
             peer.watermark = watermark;
@@ -403,10 +411,10 @@ impl Peers {
         }
     }
 
-    /// Sends a message by a given connection, if that is still there.
+    /// Sends a message on a specific connection.
     ///
     /// # Errors
-    /// As [`Peers::send`].
+    /// As for [`Peers::send`].
     pub fn send_on(
         &mut self,
         connection: ConnectionId,
@@ -421,28 +429,28 @@ impl Peers {
         Ok(())
     }
 
-    /// The number of the next proposal sent to a member.
+    /// The sequence number of the next proposal forwarded to a member.
     pub fn next_sequence(&self, member: u64) -> Option<u64> {
         let link = self.links.get(&self.peers.get(&member)?.link?)?;
         Some(link.peer.next_sequence())
     }
 
-    /// Whether this side dialed a connection.
+    /// Whether this member dialed the connection.
     pub fn is_dialed(&self, connection: ConnectionId) -> bool {
         self.links.get(&connection).is_some_and(|link| link.is_dialed)
     }
 
-    /// Whether a connection is there for a state transfer alone.
+    /// Whether the connection is dedicated to a snapshot.
     pub fn is_snapshot_link(&self, connection: ConnectionId) -> bool {
         self.links.get(&connection).is_some_and(|link| link.purpose == Purpose::Snapshot)
     }
 
-    /// Whether a member can be talked to.
+    /// Whether the Raft connection to a member is open.
     pub fn is_open(&self, member: u64) -> bool {
         self.peers.get(&member).is_some_and(|peer| peer.link.is_some())
     }
 
-    /// Ends a connection.
+    /// Closes a connection.
     pub fn close(&mut self, connection: ConnectionId, fx: &mut Effects) {
         if let Some(link) = self.links.remove(&connection) {
             fx.push(Effect::Close { connection });
@@ -450,17 +458,17 @@ impl Peers {
         }
     }
 
-    /// Whether something came since the last time.
+    /// Whether any events are waiting.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// What came since the last time, in order.
+    /// Takes the waiting events, oldest first.
     pub fn take_events(&mut self) -> Vec<PeerEvent> {
         std::mem::take(&mut self.events)
     }
 
-    /// Takes the list back, to be filled again.
+    /// Returns the emptied list from `take_events`, so that its allocation is reused.
     pub fn recycle_events(&mut self, events: Vec<PeerEvent>) {
         assert!(events.is_empty());
         if self.events.is_empty() {
@@ -485,7 +493,7 @@ impl Peers {
             traffic.received_failures += u64::from(is_error);
         }
         if !is_open {
-            // Its handshake may have something to say.
+            // The handshake may have produced output.
             self.touch(connection);
         }
         for event in received.drain(..) {
@@ -506,7 +514,7 @@ impl Peers {
         self.close(connection, fx);
     }
 
-    /// Writes a line as long as there are not too many; says whether it did.
+    /// Logs a warning, subject to the rate limit. Returns false if the line was suppressed.
     fn warn(
         &mut self,
         message: &str,
@@ -521,7 +529,7 @@ impl Peers {
         true
     }
 
-    /// A link that is no longer in the table: what depended on it.
+    /// Updates the peer's state and emits events after a link was removed from the table.
     #[cold]
     #[inline(never)]
     fn on_link_removed(&mut self, connection: ConnectionId, link: &Link) {
@@ -546,7 +554,7 @@ impl Peers {
         }
     }
 
-    /// A dial of a member came to nothing.
+    /// Handles a dial that was refused, or that closed during the handshake.
     fn on_dial_rejected(&mut self, member: u64) {
         let peer = self.peers.get_mut(&member).expect("a dialed member is known");
         peer.back_off(self.now_us, &mut self.random);
@@ -556,7 +564,7 @@ impl Peers {
         }
     }
 
-    /// Hands output over, as far as the bounds allow.
+    /// Hands pending output to the driver, up to each connection's limit.
     pub fn flush(&mut self, fx: &mut Effects) {
         while !self.touched.is_empty() {
             let mut touched = std::mem::take(&mut self.touched);
@@ -565,7 +573,7 @@ impl Peers {
                 self.flush_link(connection, fx);
             }
             if self.touched.is_empty() {
-                // Nobody was touched meanwhile: the memory is used again.
+                // No link was marked during the flush, so the allocation can be reused.
                 return self.touched = touched;
             }
         }
@@ -596,7 +604,8 @@ impl Peers {
     }
 }
 
-/// The keyspaces whose peers are handed on: the peers' door is at the default one's core.
+/// The keyspaces whose connections this core hands over. Only the default keyspace's core listens
+/// on the peer port.
 fn other_keyspaces_of(config: &Config) -> Vec<(u64, CoreId)> {
     if config.core != DEFAULT_OWNER {
         return Vec::new();

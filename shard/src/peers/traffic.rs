@@ -1,13 +1,15 @@
-//! What goes to and comes from each member, on its way to the core's figures.
+//! Counts the traffic to and from each peer, measures heartbeat round trips, and publishes both as
+//! metrics.
 //!
-//! Invariants: counted where it happens, told once a step; what is told is zero again. One heartbeat
-//! a member is timed at a time: those behind it find out nothing more.
+//! Invariants:
+//! - Counts accumulate during a step and are reset when they are published at its end.
+//! - At most one heartbeat per peer is timed at a time.
 
 use super::Peers;
 use crate::metrics::Metrics;
 use crate::metrics::peer::{PeerHistogram, PeerScalar};
 
-/// Since it was last told.
+/// One peer's traffic since it was last published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Traffic {
     pub sent_bytes: u64,
@@ -15,11 +17,11 @@ pub(super) struct Traffic {
     pub received_bytes: u64,
     pub received_failures: u64,
     pub disconnects: u64,
-    /// How long a heartbeat's answer took.
+    /// The round-trip time of the timed heartbeat.
     pub round_trip_us: Option<u64>,
 }
 
-/// A heartbeat that is timed.
+/// A heartbeat whose round trip is being measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedHeartbeat {
     round: u64,
@@ -27,7 +29,7 @@ pub(super) struct TimedHeartbeat {
 }
 
 impl Peers {
-    /// Tells the figures of the step.
+    /// Adds this step's traffic to the metrics.
     pub fn publish(&mut self, metrics: &mut Metrics) {
         if std::mem::take(&mut self.have_members_changed) {
             let members = self.peers.iter().filter(|(_, peer)| peer.is_member);
@@ -62,7 +64,7 @@ impl Peers {
         }
     }
 
-    /// A heartbeat leaves; timed, unless one is already. One whose answer was lost gives way.
+    /// Starts timing a heartbeat, unless an earlier one is still being timed and has not timed out.
     #[inline(never)]
     pub fn on_heartbeat_sent(&mut self, member: u64, round: u64) {
         let now_us = self.now_us;
@@ -72,7 +74,7 @@ impl Peers {
         }
     }
 
-    /// The answer to a heartbeat came.
+    /// Completes the measurement if this is the response to the timed heartbeat.
     #[inline(never)]
     pub fn on_heartbeat_response(&mut self, member: u64, round: u64) {
         let Some(peer) = self.peers.get_mut(&member) else { return };
@@ -81,11 +83,11 @@ impl Peers {
         }
     }
 
-    /// The traffic of a member that is known.
+    /// The traffic counts of a member, if it is known.
     pub(super) fn traffic(&mut self, member: Option<u64>) -> Option<&mut Traffic> {
         self.peers.get_mut(&member?).map(|peer| &mut peer.traffic)
     }
 }
 
-/// An answer is waited for this long.
+/// A timed heartbeat without a response for this long counts as lost.
 const ROUND_TRIP_US_MAX: u64 = 5_000_000;

@@ -1,9 +1,11 @@
-//! The door: a decoded request is checked as etcd checks it before replication, and becomes a call
-//! to the owner of its group. Both protocols come through here, so that they cannot differ.
+//! Validates decoded requests and turns them into calls to the replica. gRPC and the binary
+//! protocol both use this module, so they accept the same requests.
 //!
-//! Invariants: a call that leaves here is well-formed; refusals carry etcd's texts, in etcd's order
-//! (fact sheet of semantics, sections 2 to 4 and 7); whatever apply needs (ids, clamped TTLs) is in
-//! the command.
+//! Invariants:
+//! - Every call built here is well-formed.
+//! - An invalid request gets etcd's error text, and the checks run in etcd's order.
+//! - A command contains everything that applying it needs, such as a lease's ID and its clamped
+//!   TTL.
 
 use api::status::Status;
 use api::{
@@ -21,9 +23,9 @@ use crate::call::{Call, OwnedRange, ProposalClass};
 use crate::input::ConnectionId;
 use crate::replica::lease::clock::{TTL_S_MAX, ttl_s_min};
 
-/// What a put costs against the quota besides its key and value, as etcd counts.
+/// The quota cost of a put besides its key and value, as in etcd.
 const PUT_COST_BYTES: u64 = 256;
-/// What a lease costs against the quota.
+/// The quota cost of a lease.
 const LEASE_COST_BYTES: u64 = 64;
 
 pub(super) fn range(request: &RangeRequest<'_>) -> Result<Call, Status> {
@@ -36,8 +38,8 @@ pub(super) fn put(context: &mut Context, request: &PutRequest<'_>) -> Result<Cal
     Ok(Call::Propose { command, class })
 }
 
-/// Makes the call of a put. Most calls are these: they are written where they wait to be routed, and
-/// not handed from one to the other until then.
+/// Validates a put and queues its call. Puts are the most common call, so this builds the call
+/// directly in the queue instead of returning it.
 pub(super) fn call_put(
     context: &mut Context,
     (connection, stream): (ConnectionId, u64),
@@ -80,7 +82,7 @@ pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, St
     check_txn_storable(&request, 1)?;
     if is_read_only(&request) {
         let ranges = || request.success.iter().chain(&request.failure);
-        // A transaction of guards alone may be stale in etcd; here it is linearizable.
+        // A transaction with only comparisons may be stale in etcd. Here it is linearizable.
         let serializable = ranges().next().is_some()
             && ranges().all(|op| matches!(op, RequestOp::Range(range) if range.serializable));
         let mut bytes = Vec::new();
@@ -89,7 +91,8 @@ pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, St
         return Ok(Call::ReadTxn { command: bytes, serializable });
     }
     if has_list(&request) && context.is_response_memory_low() {
-        // Once it is applied, there is nothing left to refuse.
+        // Refuse now, because an applied transaction cannot be refused for the size of its
+        // response.
         return Err(status::TOO_MANY_REQUESTS);
     }
     let cost_bytes = txn_cost_bytes(&request);
@@ -146,12 +149,12 @@ fn encode(context: &Context, command: &Command<'_>, class: ProposalClass) -> Res
 
 fn propose(context: &Context, command: Vec<u8>, class: ProposalClass) -> Result<Call, Status> {
     check_size(context, command.len())?;
-    // The only owner's bytes are taken over as they are.
+    // The buffer has a single owner, so this conversion does not copy.
     Ok(Call::Propose { command: Bytes::from(command).into(), class })
 }
 
-/// Bounds the entry. etcd's limit is on its own message, which has no room for fields that are not set:
-/// what that lets in may be larger here.
+/// Bounds the size of the log entry. etcd's limit applies to the protobuf message, which omits
+/// unset fields, so the entry for a request that etcd accepts may be larger than that limit.
 fn check_size(context: &Context, command_size_bytes: usize) -> Result<(), Status> {
     let limit_bytes = context.config.clients.max_request_bytes;
     if limit_bytes + limit_bytes / 2 < command_size_bytes {
@@ -160,17 +163,17 @@ fn check_size(context: &Context, command_size_bytes: usize) -> Result<(), Status
     Ok(())
 }
 
-/// What a page file can hold, however large a request the member takes: a larger one must not reach
-/// the log, since every member would have to apply it.
+/// Checks that the page file can hold the key and value, whatever the request size limit is. An
+/// oversized put must not reach the log, because every member would have to apply it.
 fn check_storable(request: &PutRequest<'_>) -> Result<(), Status> {
     let fits =
         request.key.len() <= PUT_KEY_SIZE_BYTES_MAX && request.value.len() <= VALUE_SIZE_BYTES_MAX;
     if fits { Ok(()) } else { Err(status::REQUEST_TOO_LARGE) }
 }
 
-/// The same of all puts, nested ones included, of a transaction at `depth`. One that is nested deeper than
-/// an entry can be read would end every member too, whatever was decoded and how many operations are
-/// allowed.
+/// Applies `check_storable` to every put of a transaction at `depth`, and bounds the nesting. An
+/// entry nested too deeply to decode would crash every member, so this check does not rely on the
+/// protocol's decoder or on the operation limit.
 fn check_txn_storable(request: &TxnRequest<'_>, depth: usize) -> Result<(), Status> {
     if TXN_DEPTH_MAX < depth {
         return Err(status::TOO_MANY_OPS);
@@ -192,7 +195,7 @@ fn is_read_only(request: &TxnRequest<'_>) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// Whether a transaction reads more than single keys, which is what an answer may become long by.
+/// Whether a transaction can return a list of key-values, which can make its response large.
 fn has_list(request: &TxnRequest<'_>) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match op {
         RequestOp::Range(range) => {
@@ -213,7 +216,8 @@ fn put_cost_bytes(request: &PutRequest<'_>) -> u64 {
     PUT_COST_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// The larger branch counts, nested ones included; 0 when nothing is put.
+/// The quota cost of the larger branch, including nested transactions. It is 0 if there are no
+/// puts.
 fn txn_cost_bytes(request: &TxnRequest<'_>) -> u64 {
     let branch = |ops: &[RequestOp<'_>]| {
         ops.iter()
@@ -239,7 +243,7 @@ mod tests {
                 ..TxnRequest::default()
             };
             let txn = (1..levels).fold(TxnRequest::default(), nest);
-            // The last level has no operation, for which etcd's budget has room.
+            // The innermost transaction is empty, so etcd's operation limit allows it.
             assert_eq!(check::check_txn(&txn, levels - 1), Ok(()));
             let verdict = check_txn_storable(&txn, 1);
             let mut entry = Vec::new();

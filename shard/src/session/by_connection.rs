@@ -1,24 +1,26 @@
-//! What a core keeps of its connections, found by a hash of their numbers: every answer looks for its own.
+//! A hash map keyed by connection ID, with a cheap deterministic hash. Every response looks up its
+//! connection in one.
 //!
-//! Invariant: such a map has no order, so who goes through all of it takes [`connections_of`].
+//! Invariants:
+//! - The map has no defined order, so code that visits every entry uses [`connections_of`].
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use crate::input::ConnectionId;
 
-/// See the file's head.
+/// A map from connection ID to `T`.
 pub(super) type ByConnection<T> = HashMap<ConnectionId, T, BuildHasherDefault<ConnectionHasher>>;
 
-/// The connections of a map, in their order.
+/// The map's connection IDs in ascending order.
 pub(super) fn connections_of<T>(map: &ByConnection<T>) -> Vec<ConnectionId> {
     let mut connections: Vec<ConnectionId> = map.keys().copied().collect();
     connections.sort_unstable();
     connections
 }
 
-/// A fixed hash: nobody outside chooses the numbers of connections, and those that live at a time differ in
-/// their low bits, which is where the map looks for its places.
+/// A multiplicative hash without a random key. Clients cannot choose connection IDs, and live IDs
+/// differ in the low bits that the map uses to pick a bucket.
 #[derive(Default)]
 pub(super) struct ConnectionHasher(u64);
 

@@ -1,7 +1,8 @@
-//! What all sessions of a core share while a step runs: the time, the calls they make, the figures
-//! they count, the memory they may still take.
+//! The state that all sessions of a core share: the time, the queue of calls, the metrics, the
+//! memory budgets and the latest leader state.
 //!
-//! Invariant: what is reserved of the input budget is given back exactly once.
+//! Invariants:
+//! - Every reservation from the input budget is released exactly once.
 
 use api::MemoryBudget;
 use api::random::Random;
@@ -17,49 +18,49 @@ use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
 
-/// Input that unfinished requests of a core may hold, bytes.
+/// The memory that incomplete requests may hold on one core.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
 
-/// Shared by the sessions of a core.
+/// The state shared by the sessions of a core.
 pub(crate) struct Context {
-    /// Configuration of the shard.
+    /// The shard's configuration.
     pub config: Config,
-    /// Those of the configuration, for headers.
+    /// The cluster and member IDs, for response headers.
     pub ids: Ids,
-    /// Now, microseconds.
+    /// The time of the current step, in microseconds.
     pub now_us: u64,
-    /// Where entries are laid out.
+    /// Allocates the buffers for proposed commands.
     pub entries: EntryArena,
-    /// Calls made in this step, to be routed.
+    /// The calls made in this step, which the shard routes to the replica.
     pub calls: Vec<(Origin, Call)>,
-    /// Bytes that compressed messages became in this step.
+    /// The bytes decompressed in this step.
     pub inflated_bytes: usize,
-    /// Metrics requests made in this step: tokens.
+    /// The tokens of the `/metrics` requests made in this step.
     pub metrics_reads: Vec<u64>,
-    /// The core's figures.
+    /// This core's metrics.
     pub metrics: Metrics,
-    /// Calls that the log is to hear of.
+    /// Slow calls that have not been logged yet.
     pub slow_calls: SlowCalls,
-    /// This member is a learner.
+    /// Whether this member is a learner.
     pub is_learner: bool,
     /// The cluster version of this core's keyspace.
     pub cluster_version: api::ClusterVersion,
-    /// Store revision last heard of, for answers that need no replica.
+    /// The last known store revision, for responses that do not involve the replica.
     pub revision: i64,
-    /// Since when none is.
+    /// Since when no leader has been known.
     leaderless_since_us: Option<u64>,
-    /// The member is stopping: nothing new is taken.
+    /// Whether the member is shutting down and refuses new requests.
     pub is_stopping: bool,
-    /// Raft term last heard of, for answers that need no replica.
+    /// The last known Raft term, for responses that do not involve the replica.
     pub raft_term: u64,
-    /// What all output counts against.
+    /// The budget that all responses are charged to.
     pub memory: MemoryBudget,
     input_reserved_bytes: usize,
     random: Random,
 }
 
 impl Context {
-    /// A context with nothing in it.
+    /// Creates the context, with metrics for `methods` gRPC methods.
     pub fn new(config: Config, methods: usize) -> Context {
         let random = Random::new(config.seed ^ u64::from(config.core.0).rotate_left(32));
         let ids = Ids::new(config.cluster_id, config.member_id);
@@ -85,14 +86,14 @@ impl Context {
         }
     }
 
-    /// Calls the owner of the keyspace that this core serves.
+    /// Queues a call to the owner of this core's keyspace.
     #[inline]
     pub fn call(&mut self, connection: ConnectionId, stream: u64, call: Call) {
         let origin = Origin { core: self.core(), connection, stream };
         self.calls.push((origin, call));
     }
 
-    /// The same for somebody who says who it is.
+    /// Queues a call with the caller's credentials.
     pub fn call_as(&mut self, connection: ConnectionId, stream: u64, claim: &Claim, call: Call) {
         let call = match claim {
             Claim::Anonymous => call,
@@ -101,12 +102,12 @@ impl Context {
         self.call(connection, stream, call);
     }
 
-    /// Whether no more input is to be taken in this step.
+    /// Whether this step has reached its input limit.
     pub fn is_step_full(&self) -> bool {
         STEP_CALLS_MAX <= self.calls.len() || STEP_INFLATED_BYTES_MAX <= self.inflated_bytes
     }
 
-    /// What the owner of the keyspace knows of the leader.
+    /// Records the leader state that the keyspace's owner reported.
     pub fn observe_leader(&mut self, news: LeaderState) {
         let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner } = news;
         self.cluster_version = cluster_version;
@@ -120,13 +121,14 @@ impl Context {
         };
     }
 
-    /// Whether a call that needs a leader is refused. One that hands over is gone for some milliseconds
-    /// only, and a client whose watch is refused for that reads everything anew.
+    /// Whether to refuse a new call that requires a leader. A leadership transfer leaves a gap of
+    /// only milliseconds. That gap is tolerated, because a client whose watch is refused rereads
+    /// all its data.
     pub fn lacks_leader(&self) -> bool {
         self.is_leaderless_for(self.config.raft.election_timeout_us)
     }
 
-    /// Whether streams that need a leader are to be cut: etcd waits three election timeouts.
+    /// Whether to end the streams that require a leader. etcd waits three election timeouts.
     pub fn is_leader_lost(&self) -> bool {
         self.is_leaderless_for(3 * self.config.raft.election_timeout_us)
     }
@@ -135,7 +137,7 @@ impl Context {
         self.leaderless_since_us.is_some_and(|since_us| since_us + bound_us <= self.now_us)
     }
 
-    /// Whether a list that a write returns would probably find no memory.
+    /// Whether a list returned by a write would probably not fit in the memory budget.
     pub fn is_response_memory_low(&self) -> bool {
         self.memory.is_low()
     }
@@ -145,13 +147,13 @@ impl Context {
         self.config.core
     }
 
-    /// A positive id that nobody will have chosen before.
+    /// A random positive lease ID.
     pub fn random_lease_id(&mut self) -> i64 {
         let id = (self.random.bits() >> 1) as i64;
         if id == 0 { 1 } else { id }
     }
 
-    /// A call that began at `since_us` has ended with a status: counts it, and notes it if it was slow.
+    /// Counts a finished call that began at `since_us`, and queues a log line if it was slow.
     pub fn on_call_ended(&mut self, method: Method, code: u32, since_us: u64) {
         let spent_us = self.now_us.saturating_sub(since_us);
         self.metrics.grpc_handled(method.id() as usize - 1, code, spent_us);
@@ -160,7 +162,7 @@ impl Context {
         }
     }
 
-    /// What the step found for the log and for readers of metrics.
+    /// Emits the step's slow-call log lines and metrics requests.
     pub fn flush_effects(&mut self, fx: &mut Effects) {
         if !self.slow_calls.is_empty() {
             self.slow_calls.flush(fx);
@@ -172,7 +174,7 @@ impl Context {
         }
     }
 
-    /// Takes from the input budget; refused when it is used up.
+    /// Reserves memory from the input budget. Returns false if too little is left.
     pub fn reserve_input(&mut self, size_bytes: usize) -> bool {
         if INPUT_BUDGET_BYTES - self.input_reserved_bytes < size_bytes {
             return false;
@@ -181,7 +183,7 @@ impl Context {
         true
     }
 
-    /// Gives back what was taken.
+    /// Returns memory to the input budget.
     pub fn release_input(&mut self, size_bytes: usize) {
         assert!(size_bytes <= self.input_reserved_bytes);
         self.input_reserved_bytes -= size_bytes;

@@ -1,20 +1,24 @@
-//! Where the entries of a core's calls are laid out: many share one allocation.
+//! Allocates the buffers for proposed log entries from shared chunks, to avoid one allocation per
+//! put.
 //!
-//! Entries of a step go the same way, into the log's tail or to the leader, and are let go one soon
-//! after the other; so the memory of a chunk is rarely held for a single one of them.
-//! Invariants: an entry's bytes are never moved or shared with another's; what is held for an entry
-//! is at most a chunk, and no more than itself where it is not much smaller.
+//! The entries of one step travel together, into the log or to the leader, and are freed at about
+//! the same time. A single entry therefore rarely keeps a chunk alive.
+//!
+//! Invariants:
+//! - An entry's bytes never move and never overlap another entry's.
+//! - An entry keeps at most one chunk alive. A large entry gets an allocation of its own size.
 
 use bytes::BytesMut;
 
-/// The rest of the chunk that is being filled.
+/// The unused remainder of the current chunk.
 #[derive(Debug, Default)]
 pub(crate) struct EntryArena {
     chunk: BytesMut,
 }
 
 impl EntryArena {
-    /// The bytes of an entry, which `encode` appends where they are to stay, with an owner of their own.
+    /// Returns a buffer with the entry that `encode` appends, which must be exactly `size_bytes`
+    /// long.
     pub fn allocate(&mut self, size_bytes: usize, encode: impl FnOnce(&mut BytesMut)) -> BytesMut {
         if SHARED_SIZE_BYTES_MAX < size_bytes {
             let mut entry = BytesMut::with_capacity(size_bytes);
@@ -28,15 +32,15 @@ impl EntryArena {
         let room = self.chunk.capacity();
         encode(&mut self.chunk);
         let entry = self.chunk.split();
-        // It has kept to its size, so that the chunk was not moved.
+        // `encode` stayed within its size, so the chunk was not reallocated.
         assert!(entry.len() == size_bytes && self.chunk.capacity() == room - size_bytes);
         entry
     }
 }
 
-/// Memory that entries share.
+/// The size of a shared chunk.
 const CHUNK_SIZE_BYTES: usize = 16 << 10;
-/// Longer entries have their own.
+/// Larger entries get their own allocation.
 const SHARED_SIZE_BYTES_MAX: usize = CHUNK_SIZE_BYTES / 8;
 
 #[cfg(test)]

@@ -1,8 +1,12 @@
-//! The front of a core: its connections, from bytes to calls and from answers to bytes.
+//! The session layer: a core's client connections. It decodes received bytes into calls for the
+//! replica, and encodes the replica's responses and watch events.
 //!
-//! Invariants: what a connection sends is handled in order; unsent bytes of a connection are
-//! bounded, and beyond the bound nothing more is read from it; a session that is gone is told to
-//! the replica, so that no watch outlives its stream.
+//! Each protocol has a submodule: `grpc`, `binary` and `http`.
+//!
+//! Invariants:
+//! - A connection's input is handled in order.
+//! - A connection's unsent output is bounded, and a client that does not read it gets backpressure.
+//! - The replica is notified when a session closes, so no watch outlives its stream.
 
 mod admission;
 mod binary;
@@ -37,31 +41,33 @@ use crate::input::{ConnectionId, ListenerKind};
 use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
 
-/// A connection that has not said by then what it speaks is closed. TLS shakes hands before.
+/// A connection is closed if its protocol is still unknown after this long. The TLS handshake
+/// happens earlier and does not count.
 const SILENCE_US_MAX: u64 = 1_000 * net::http2::limits::PREFACE_MS_MAX;
-/// Connections at the peers' door that speak HTTP.
+/// The maximum number of HTTP connections on the peer port.
 const PEER_PORT_SESSIONS_MAX: usize = 32;
-/// The answer to bytes that are none of the protocols of the client port, a TLS hello above all.
+/// The response to bytes that match no protocol of the port, typically a TLS hello on a plaintext
+/// port.
 const UNKNOWN_PROTOCOL_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 61\r\nConnection: close\r\n\r\n\
     this port speaks gRPC and HTTP without TLS; these are others\n";
-/// A connection that is to end is closed all the same when its client takes nothing for so long.
+/// A closing connection is dropped if its client reads nothing for this long.
 const LINGER_US_MAX: u64 = 20_000_000;
-/// The same while the member stops.
+/// Replaces `LINGER_US_MAX` while the member shuts down.
 const SHUTDOWN_LINGER_US_MAX: u64 = 1_000_000;
-/// How often sessions are told the time.
+/// How often sessions check their timeouts.
 const SESSION_TICK_US: u64 = 250_000;
 
 /// All sessions of a core.
 pub(crate) struct SessionLayer {
-    /// Shared by the sessions.
+    /// The state shared by the sessions.
     pub context: Context,
     sessions: ByConnection<Session>,
-    /// Sessions that may have output.
+    /// Sessions that may have output to flush.
     touched: Vec<ConnectionId>,
-    /// Input beyond the step's budget.
+    /// Input that exceeded a step's limit and waits for the next step.
     deferred: VecDeque<(ConnectionId, Vec<u8>)>,
-    /// Who came by the peers' door and speaks HTTP, the oldest first; some may be gone.
+    /// The HTTP connections on the peer port, oldest first. Some may have closed.
     peer_port_sessions: VecDeque<ConnectionId>,
     next_tick_us: u64,
     /// At the last tick, at least half of the memory for responses was in use.
@@ -70,15 +76,15 @@ pub(crate) struct SessionLayer {
 
 struct Session {
     listener: ListenerKind,
-    /// The user that the other end's certificate names.
+    /// The user named in the client's certificate.
     caller: Claim,
     opened_us: u64,
     codec: Codec,
     unsent_bytes: usize,
     output: OutputMeter,
-    /// When the client last took some of them, or they began to wait.
+    /// When the client last read output, or when output began to wait.
     taken_us: u64,
-    /// A step is to tell whether they are sent, for a connection that waits for nothing else.
+    /// Whether a closing connection has requested a step to learn that its output was sent.
     is_step_requested: bool,
     is_touched: bool,
     is_paused: bool,
@@ -86,11 +92,11 @@ struct Session {
     is_close_sent: bool,
 }
 
-/// What a connection speaks.
+/// A connection's protocol, with that protocol's state.
 enum Codec {
-    /// Too few bytes to tell.
+    /// Too few bytes have arrived to detect the protocol.
     Unknown(Vec<u8>),
-    /// Nothing that is spoken here: what is still to be said before the end.
+    /// The protocol is not served. Holds the error response to send before closing.
     Refused(Vec<u8>),
     Grpc(Box<GrpcSession>),
     Http(Box<HttpSession>),
@@ -98,7 +104,7 @@ enum Codec {
 }
 
 impl SessionLayer {
-    /// No sessions yet.
+    /// Creates a session layer with no sessions.
     pub fn new(context: Context) -> SessionLayer {
         SessionLayer {
             context,
@@ -111,7 +117,8 @@ impl SessionLayer {
         }
     }
 
-    /// One connection more; beyond the bound it is closed at once.
+    /// Creates the session for a new connection. It is closed at once if the core has too many or
+    /// is stopping.
     pub fn on_accepted(&mut self, connection: ConnectionId, door: ListenerKind) {
         let dialect = match door {
             ListenerKind::Binary => Codec::Binary(Box::new(BinarySession::new(&self.context))),
@@ -139,8 +146,9 @@ impl SessionLayer {
         self.touch(connection);
     }
 
-    /// Somebody at the peers' door who is no peer. Connections there are not counted as clients' are, and take
-    /// files all the same: beyond a few, the oldest makes room.
+    /// Takes over a connection on the peer port that does not use the peer protocol. Such
+    /// connections use file descriptors but do not count against the client limit, so the oldest is
+    /// closed when there are too many.
     pub fn on_peer_port_accepted(&mut self, connection: ConnectionId) {
         self.on_accepted(connection, ListenerKind::Peer);
         self.peer_port_sessions.push_back(connection);
@@ -153,7 +161,7 @@ impl SessionLayer {
         }
     }
 
-    /// Who is at the other end, by its certificate; told before its first word.
+    /// Sets the caller from the client's certificate. Must be called before any bytes are received.
     pub fn on_certified(&mut self, connection: ConnectionId, user: String) {
         if let Some(session) = self.sessions.get_mut(&connection) {
             let caller = Claim::Certified(user.into());
@@ -165,7 +173,7 @@ impl SessionLayer {
         }
     }
 
-    /// Bytes came. Beyond the step's budget they wait for the next one.
+    /// Handles received bytes, or defers them if the step has reached its input limit.
     pub fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
         if self.context.is_step_full() || !self.deferred.is_empty() {
             self.deferred.push_back((connection, bytes));
@@ -180,7 +188,7 @@ impl SessionLayer {
         !self.deferred.is_empty()
     }
 
-    /// Input that an earlier step did not get to.
+    /// Processes the input that earlier steps deferred.
     pub fn run_deferred(&mut self, fx: &mut Effects) {
         self.context.inflated_bytes = 0;
         while !self.context.is_step_full() {
@@ -192,7 +200,7 @@ impl SessionLayer {
         }
     }
 
-    /// Hands bytes to their session. What it leaves of them is the first that the next step sees.
+    /// Passes bytes to their session. Any that it leaves are processed first in the next step.
     fn feed(&mut self, connection: ConnectionId, mut bytes: Vec<u8>, fx: &mut Effects) {
         let left_bytes = self.feed_session(connection, &bytes);
         if left_bytes == 0 {
@@ -203,7 +211,7 @@ impl SessionLayer {
         fx.step_again();
     }
 
-    /// Returns how many bytes at the end are left.
+    /// Returns the number of unprocessed bytes at the end.
     fn feed_session(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
         let Some(session) = self.sessions.get_mut(&connection) else { return 0 };
         if session.is_closing {
@@ -244,7 +252,8 @@ impl SessionLayer {
         }
     }
 
-    /// An answer of a replica. It is read where it lies; only a big one is taken out of its message.
+    /// Handles a message from the replica. It is borrowed to avoid a move, and only a large
+    /// response is taken out of it.
     pub fn on_message(&mut self, message: &mut Message) {
         match message {
             Message::Response(answer) => self.on_response(answer),
@@ -264,7 +273,8 @@ impl SessionLayer {
         }
     }
 
-    /// An answer that is small whatever was asked for, and needs no room to be looked for.
+    /// The fast path for a put's response, which is too small to need charging to the memory
+    /// budget.
     fn on_put(&mut self, answer: &PutAck) {
         let connection = answer.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
@@ -282,7 +292,7 @@ impl SessionLayer {
 
     fn on_response(&mut self, answer: &mut CallResponse) {
         if let Outcome::LeaseTimeToLive(_) = answer.outcome {
-            // A list that the leader sent is not charged yet.
+            // A key list that came from the leader has not been charged yet.
             match self.context.memory.admit(&mut answer.charge, answer.outcome.size()) {
                 Ok(()) => {}
                 Err(OverBudget::TooLarge) => {
@@ -328,7 +338,8 @@ impl SessionLayer {
                     unreachable!("they have no watches")
                 }
             }
-            // Before the batch returns its charge: another core may take what is free at once.
+            // Charge before the batch releases its own charge, because another core may take the
+            // freed budget at once.
             session.charge_output(&self.context);
             self.touch(connection);
         }
@@ -349,7 +360,7 @@ impl SessionLayer {
         self.touch(connection);
     }
 
-    /// The text of all metrics: the token is the connection that asked.
+    /// Delivers rendered metrics. The token is the ID of the connection that requested them.
     pub fn on_metrics(&mut self, token: u64, text: Vec<u8>) {
         let connection = ConnectionId(token);
         let Some(session) = self.sessions.get_mut(&connection) else { return };
@@ -363,7 +374,7 @@ impl SessionLayer {
         self.touch(connection);
     }
 
-    /// Tells sessions the time, when it is due.
+    /// Runs the sessions' timeout checks if they are due.
     pub fn tick(&mut self, fx: &mut Effects) {
         if self.next_tick_us <= self.context.now_us {
             self.tick_sessions();
@@ -427,7 +438,7 @@ impl SessionLayer {
         }
     }
 
-    /// SIGTERM: what runs is finished, nothing new is taken.
+    /// Starts a graceful shutdown: requests in progress finish, and new ones are refused.
     pub fn on_shutdown(&mut self) {
         self.context.is_stopping = true;
         for connection in connections_of(&self.sessions) {
@@ -442,7 +453,7 @@ impl SessionLayer {
         }
     }
 
-    /// Ends every stream with etcd's text for a member that stops.
+    /// Ends every stream with etcd's error for a stopping member.
     pub fn end_streams(&mut self) {
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("just listed");
@@ -456,12 +467,12 @@ impl SessionLayer {
         }
     }
 
-    /// How many connections there are.
+    /// The number of open sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Hands the output of touched sessions over, as far as the bounds allow.
+    /// Hands the output of marked sessions to the driver, up to each connection's limit.
     pub fn flush(&mut self, fx: &mut Effects) {
         for connection in self.touched.drain(..) {
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
@@ -500,7 +511,7 @@ impl Session {
         self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
     }
 
-    /// There may be output: `flush` is to come by.
+    /// Marks the session for the next `flush`.
     fn touch(&mut self, connection: ConnectionId, touched: &mut Vec<ConnectionId>) {
         if !self.is_touched {
             self.is_touched = true;
@@ -508,7 +519,7 @@ impl Session {
         }
     }
 
-    /// Returns how many bytes at the end are left.
+    /// Returns the number of unprocessed bytes at the end.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         if let Codec::Unknown(sniffed) = &mut self.codec {
             sniffed.extend_from_slice(bytes);
@@ -560,7 +571,8 @@ impl Session {
         if self.is_closing {
             return self.close(connection, context, fx);
         }
-        // On a connection of gRPC others wait for their keep-alives while a big answer is on its way.
+        // gRPC multiplexes streams, so keep-alives must still be read while a large response is
+        // being sent.
         let is_shared = matches!(self.codec, Codec::Grpc(_));
         let has_room = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
         let wants_input = has_room && self.codec.wants_input();
@@ -576,15 +588,15 @@ impl Session {
         }
     }
 
-    /// Asks for the end once the driver has sent everything: it gives what is left then a second only,
-    /// and what is still in the dialect would be lost.
+    /// Closes the connection once the driver has sent everything. Closing earlier would give the
+    /// driver only a second to finish, and would lose the output that is still in the codec.
     fn close(&mut self, connection: ConnectionId, context: &Context, fx: &mut Effects) {
         let patience_us = match context.is_stopping {
             true => SHUTDOWN_LINGER_US_MAX,
             false => LINGER_US_MAX,
         };
         if 0 < self.unsent_bytes && context.now_us < self.taken_us + patience_us {
-            // The driver makes no step of its own to tell that little was sent at once.
+            // The driver does not run a step just to report a small send that completed at once.
             if !std::mem::replace(&mut self.is_step_requested, true) {
                 fx.step_again();
             }
@@ -596,7 +608,7 @@ impl Session {
 }
 
 impl Codec {
-    /// Returns how many bytes at the end are left: only of gRPC any.
+    /// Returns the number of unprocessed bytes at the end. Only gRPC leaves any.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         match self {
             Codec::Unknown(_) => unreachable!("the session has sniffed"),
@@ -628,7 +640,8 @@ impl Codec {
         }
     }
 
-    /// Whether a probe waits for its answer: some ask, close their sending half and listen.
+    /// Whether a probe is waiting for its response. Some probing clients half-close after their
+    /// request.
     fn has_pending_probe(&self) -> bool {
         matches!(self, Codec::Http(http) if http.has_pending_probe())
     }
@@ -644,17 +657,17 @@ impl Codec {
     }
 }
 
-/// Where the output after this one goes: mostly it is as long, and need not grow to that step by
-/// step.
+/// Allocates the next output buffer. It will probably be as long as `output`, so this avoids
+/// growing it repeatedly.
 fn next_output_buffer(output: &[u8]) -> Vec<u8> {
     Vec::with_capacity((output.len() + OUTPUT_SPARE_BYTES).min(OUTPUT_CAPACITY_BYTES_MAX))
 }
 
-/// Whoever writes an answer asks for more room than it takes in the end: without that the last one of each
-/// output would have its buffer moved.
+/// Encoders reserve more than they finally use. Without this spare capacity, the last response in
+/// each buffer would cause a reallocation.
 const OUTPUT_SPARE_BYTES: usize = 128;
 
-/// A silent connection keeps no more.
+/// Bounds the buffer that an idle connection keeps.
 const OUTPUT_CAPACITY_BYTES_MAX: usize = 4 << 10;
 
 const RESPONSE_TOO_LARGE: Status = Status::fixed(
@@ -663,7 +676,7 @@ const RESPONSE_TOO_LARGE: Status = Status::fixed(
      page",
 );
 
-/// A write cannot be taken back for what it reads.
+/// An applied write cannot be undone because its response is too large.
 const RESPONSE_LOST: Status = Status::fixed(
     Code::Unavailable,
     "corestone: the transaction is done, but there is no memory for what it has read: read it with a \
@@ -676,7 +689,7 @@ const PREV_KV_LOST: Status = Status::fixed(
      prev_kv on smaller ranges",
 );
 
-/// etcd knows no such bound.
+/// etcd has no such limit.
 const TOO_MANY_MEMBERS: Status =
     Status::fixed(Code::FailedPrecondition, "etcdserver: too many members in cluster");
 
@@ -698,7 +711,7 @@ fn upgrade_refused(member_id: u64, why: &str) -> Status {
     Status { code: Code::FailedPrecondition, message: message.into() }
 }
 
-/// etcd's status for what a replica could not do.
+/// The gRPC status for a failed call, with etcd's text where etcd has the same error.
 pub(super) fn status_of(why: Unavailable) -> Status {
     match why {
         Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,

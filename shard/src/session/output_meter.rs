@@ -1,19 +1,20 @@
-//! Charges a connection's output buffers to the memory budget, and notices a client that stopped
-//! reading them.
+//! Charges a connection's output buffers to the memory budget, and detects a client that has
+//! stopped reading.
 
 use api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
 
 use crate::limits::{STALLED_CLIENT_BYTES, STALLED_CLIENT_US_MAX};
 
-/// The output of one connection.
+/// The accounting for one connection's output.
 #[derive(Default)]
 pub(super) struct OutputMeter {
     charge: Charge,
-    /// The last buffer handed to the driver, which frees it only when all of it is sent.
+    /// The size of the last buffer handed to the driver, which frees it only when all of it is
+    /// sent.
     last_buffer_bytes: usize,
-    /// Since when memory is short and output waits for the client.
+    /// Since when output has been waiting while memory is short.
     stalled_since_us: Option<u64>,
-    /// What the client read since then.
+    /// The bytes that the client has read since `stalled_since_us`.
     read_bytes: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Unary calls whose answer took long, for the log: what an operator looks for when clients complain.
-//! Source: etcd's "request stats" (--warning-unary-request-duration).
+//! Logs slow unary calls, at a limited rate. The line matches etcd's "request stats" warning, and
+//! `--warning-unary-request-duration` sets the threshold.
 
 use net::etcd::method::{Kind, Method};
 use serde_json::json;
@@ -7,25 +7,25 @@ use serde_json::json;
 use crate::effect::{Effects, LogLevel};
 use crate::log_limiter::LogLimiter;
 
-/// Those of a core that the log does not have yet.
+/// A core's slow calls that have not been logged yet.
 #[derive(Debug, Default)]
 pub(crate) struct SlowCalls {
     limiter: LogLimiter,
-    /// Fields of lines.
+    /// The fields of each pending log line.
     pending: Vec<Vec<(&'static str, serde_json::Value)>>,
 }
 
 impl SlowCalls {
-    /// Whether the log has all.
+    /// Whether no line is pending.
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// A call has taken too long.
+    /// Queues a log line for a call that exceeded the threshold.
     #[cold]
     #[inline(never)]
     pub fn on_end(&mut self, method: Method, code: u32, spent_us: u64, now_us: u64) {
-        // Who waits for a lock or an office has asked for just that.
+        // Lock and Campaign are meant to block.
         let is_patient = matches!(method, Method::Lock | Method::Campaign);
         if is_patient || method.kind() != Kind::Unary {
             return;
@@ -43,7 +43,7 @@ impl SlowCalls {
         self.pending.push(fields);
     }
 
-    /// Writes them down.
+    /// Emits the pending lines.
     #[cold]
     #[inline(never)]
     pub fn flush(&mut self, fx: &mut Effects) {

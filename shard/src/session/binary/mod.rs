@@ -1,7 +1,12 @@
-//! A connection of the binary protocol: requests to calls, answers to frames.
+//! Serves one connection of the binary protocol: turns its requests into calls, and responses into
+//! frames.
 //!
-//! Invariants: every request is answered once; events that a watch has no credit for wait here, in
-//! order, bounded by the credit that the replica gave; a watch's end overtakes none of its events.
+//! Invariants:
+//! - Every request gets exactly one response.
+//! - Events for which a watch has no client credit wait here in order. The replica's own credit
+//!   limit bounds them.
+//! - A watch's cancellation is sent after all its events.
+//!
 //! Source: docs/format/wire.md.
 
 mod watch;
@@ -26,15 +31,15 @@ use crate::call::{
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 
-/// A binary session.
+/// The state of one binary-protocol connection.
 pub(super) struct BinarySession {
     session: WireSession,
-    /// The user that its certificate names, or whose password it gave last.
+    /// The user from the client's certificate, or from its most recent login.
     caller: Claim,
     watches: Watches,
-    /// Watches that wait for credit or room.
+    /// Watches that wait for client credit or output capacity.
     backlogged: BTreeSet<u64>,
-    /// The session stopped before the end of its input: it goes on when there is room.
+    /// Decoding stopped before the end of the input, and resumes when the output drains.
     is_input_paused: bool,
 }
 
@@ -62,7 +67,7 @@ impl BinarySession {
         }
     }
 
-    /// Who is at the other end, by its certificate; told before its first word.
+    /// Sets the caller from the client's certificate. Must be called before the client's hello.
     pub fn on_certified(&mut self, caller: Claim) {
         assert!(!self.session.is_open());
         self.caller = caller;
@@ -74,7 +79,7 @@ impl BinarySession {
         self.is_input_paused = outcome == FeedOutcome::Paused;
     }
 
-    /// The session, and who executes its requests.
+    /// Splits the session into the protocol state and the handler for its requests.
     fn handler<'a>(
         &'a mut self,
         connection: ConnectionId,
@@ -84,7 +89,7 @@ impl BinarySession {
         (session, Handler { connection, caller, watches, backlogged, context })
     }
 
-    /// Bytes to send, and input that waited for room.
+    /// Takes the bytes to send, then resumes the watches and input that waited for output capacity.
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let outbox = self.session.outbox();
         let bytes = match outbox.output() {
@@ -112,13 +117,13 @@ impl BinarySession {
         }
     }
 
-    /// Bytes of answers that wait for the client.
+    /// The bytes of responses and events that wait here for the client.
     pub fn held_bytes(&self) -> usize {
         let backlogged = self.backlogged.iter().filter_map(|id| self.watches.get(id));
         self.buffered_bytes() + backlogged.map(Watch::backlog_bytes).sum::<usize>()
     }
 
-    /// Those of them that are encoded in the connection's own buffer.
+    /// The part of `held_bytes` that is encoded in the connection's own buffer.
     pub fn buffered_bytes(&self) -> usize {
         self.session.unsent_bytes()
     }
@@ -127,7 +132,7 @@ impl BinarySession {
         !self.is_input_paused && !self.session.congested()
     }
 
-    /// Whether hello is done.
+    /// Whether the hello exchange is complete.
     pub fn is_open(&self) -> bool {
         self.session.is_open()
     }
@@ -167,7 +172,7 @@ impl BinarySession {
         }
     }
 
-    /// The answer to anything but a command.
+    /// Encodes every outcome other than an applied command.
     #[inline(never)]
     fn on_other_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
         let id = answer.origin.stream;
@@ -234,7 +239,8 @@ impl BinarySession {
             Outcome::Done => outbox.respond(id, term, WireResponse::MoveLeader),
             Outcome::Refused(reject) => {
                 if *reject == Reject::AuthNotEnabled {
-                    // Told to who gives a password: when it is asked for, its certificate is not what counts.
+                    // The client tried to log in. If authentication is enabled later, it must not
+                    // act as its certificate's user.
                     self.caller = Claim::Anonymous;
                 }
                 outbox.error(id, &status::from_reject(*reject));
@@ -300,7 +306,7 @@ struct Handler<'a> {
 
 impl WireApplication for Handler<'_> {
     fn on_request(&mut self, outbox: &mut Outbox, id: u64, request: Request<'_>) -> Flow {
-        // Most requests are puts, and nothing else is to be looked at for them.
+        // Most requests are puts, so they have a fast path.
         let takes_puts =
             !self.context.is_learner && !self.context.is_stopping && self.caller.is_anonymous();
         let called = match request {
@@ -361,7 +367,7 @@ impl WireApplication for Handler<'_> {
 }
 
 impl Handler<'_> {
-    /// Tells a watch what it is owed, and remembers whether anything is left.
+    /// Sends as much of a watch's backlog as possible, and records whether any remains.
     fn drain(&mut self, id: u64, outbox: &mut Outbox) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let state = watch.drain(self.connection, id, outbox, self.context);
@@ -374,14 +380,14 @@ impl Handler<'_> {
         }
     }
 
-    /// A watch that the replica never heard of is refused.
+    /// Drops a watch that was refused before it reached the replica.
     fn forget_watch(&mut self, id: u64) {
         if self.watches.remove(&id).is_some() {
             self.context.metrics.subtract(Scalar::WatchStreams, 1);
         }
     }
 
-    /// Makes the call that a request comes to.
+    /// Converts a request to a call and queues it.
     fn call(&mut self, id: u64, request: Request<'_>) -> Result<(), Status> {
         let call = self.call_of(id, request)?;
         if self.context.is_learner && !call.is_served_by_learners() {
@@ -393,7 +399,8 @@ impl Handler<'_> {
     }
 
     fn call_of(&mut self, id: u64, request: Request<'_>) -> Result<Call, Status> {
-        // What is said of a watch is for the replica, which may be about to answer its creation.
+        // Watch requests still go to the replica, which may be about to confirm the watch's
+        // creation.
         let is_of_watch = matches!(request, Request::WatchCancel | Request::WatchProgress);
         if self.context.is_stopping && !is_of_watch {
             return Err(status::STOPPED);

@@ -1,7 +1,10 @@
-//! What a watch of the binary protocol still has to be told.
+//! The backlog of one binary-protocol watch: events and notices that wait for client credit or
+//! output capacity.
 //!
-//! Invariants: what waits for credit or room stays in order; the end overtakes nothing before it.
-//! Source: docs/format/wire.md, rules 3 and 4.
+//! Invariants:
+//! - The backlog is sent in order, so a cancellation never overtakes events.
+//!
+//! Source: docs/format/wire.md.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -16,20 +19,20 @@ use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 
-/// What one watch still has to be told.
+/// One watch and its unsent items.
 #[derive(Default)]
 pub(super) struct Watch {
     pub backlog: VecDeque<Backlog>,
 }
 
-/// Where a watch stands after it was told what could be told.
+/// A watch's state after an attempt to send its backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchState {
-    /// Something waits for credit or room.
+    /// Some items still wait for credit or output capacity.
     Backlogged,
-    /// Nothing is owed.
+    /// The backlog is empty.
     Drained,
-    /// It was told its end.
+    /// The cancellation was sent.
     Ended,
 }
 
@@ -49,7 +52,7 @@ pub(super) enum Backlog {
 }
 
 impl Backlog {
-    /// What a notice says behind the events before it; `None` if it is told at once, since the watch begins.
+    /// The backlog item for a notice. Returns `None` for `Created`, which is sent at once.
     pub fn from_notice(notice: &WatchNotice) -> Option<Backlog> {
         let header = WireResponseHeader { revision: notice.revision, raft_term: notice.raft_term };
         let mut compact_revision = 0;
@@ -76,7 +79,7 @@ impl Backlog {
 }
 
 impl Watch {
-    /// Bytes of the events that wait for credit or room.
+    /// The size of the events in the backlog.
     pub fn backlog_bytes(&self) -> usize {
         let size_bytes = |owed: &Backlog| match owed {
             Backlog::Events { credit_bytes, .. } => *credit_bytes,
@@ -85,8 +88,8 @@ impl Watch {
         self.backlog.iter().map(size_bytes).sum()
     }
 
-    /// There is more to tell. Of two progress notices with nothing between them the newer one says all: a
-    /// client may ask for them without end, and take none.
+    /// Appends an item. A progress notice replaces one directly before it, because a client could
+    /// request progress indefinitely without reading.
     pub fn enqueue(&mut self, owed: Backlog) {
         match (self.backlog.back_mut(), owed) {
             (Some(Backlog::Progress(last)), Backlog::Progress(newer)) => *last = newer,
@@ -94,7 +97,8 @@ impl Watch {
         }
     }
 
-    /// Tells as much as credit and room allow; what was taken is credited to the replica.
+    /// Sends as much as client credit and output capacity allow, and returns the credit for sent
+    /// events to the replica.
     pub fn drain(
         &mut self,
         connection: ConnectionId,

@@ -1,11 +1,19 @@
-//! Locks and elections: recipes over keys, leases and watches that the server follows for its client.
+//! etcd's Lock and Election services. Each RPC runs as a recipe: a sequence of key, lease and watch
+//! calls that the server makes for the client.
 //!
-//! Who wants a lock puts a key under its name and waits until no key there is older; an election is
-//! the same with a value. Each recipe is a row of the calls that a client could make itself, one at a
-//! time. Invariants: the answer to one call, or an event of the newest watch, brings the next; who is
-//! given up while it waits takes its key away; one that had no answer to its first write yet does not,
-//! since the key may be that of a lock it holds, nor does one whose member stops.
-//! Source: fact sheet of semantics, section 8; recorded in tests/e2e/etcd/scripts/concurrency.txt.
+//! To take a lock, a client puts a key under the lock's name and waits until no older key exists
+//! there. An election is a lock whose keys have values.
+//!
+//! Invariants:
+//! - A recipe has one call outstanding at a time. The response, or an event of the latest watch,
+//!   triggers the next call.
+//! - A recipe that is canceled while it waits deletes its key.
+//! - The key is not deleted if the first write has had no response yet, because the client may
+//!   already hold the lock with that key.
+//! - The key is not deleted if this member is shutting down, because the client retries on another
+//!   member.
+//!
+//! etcd's behaviour is recorded in tests/e2e/etcd/scripts/concurrency.txt.
 
 mod parts;
 mod request;
@@ -26,36 +34,37 @@ use super::{Context, admission};
 use crate::call::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
 
-/// Seconds that a lease lives which the server grants itself, as in etcd; nobody keeps it alive.
+/// The TTL of the lease that the server grants when the request has none, as in etcd. It is never
+/// renewed.
 const OWN_LEASE_TTL_S: i64 = 60;
 
 const SESSION_EXPIRED: Status = Status::fixed(Code::Unknown, "mutex: session is expired");
 const NOT_LEADER: Status = Status::fixed(Code::Unknown, "election: not leader");
 const NO_LEADER: Status = Status::fixed(Code::Unknown, "election: no leader");
 
-/// One call of a client on its way.
+/// The state of one Lock or Election RPC.
 pub(super) struct Recipe {
     connection: ConnectionId,
     stream: u64,
-    /// By which the client names itself.
+    /// The client's credentials.
     claim: Claim,
     goal: Goal,
     step: Step,
-    /// What all keys of the lock or election begin with: its name and a slash.
+    /// The common prefix of the lock's or election's keys: its name and a slash.
     prefix: Vec<u8>,
-    /// The own key; of `Observe` the leader's.
+    /// The client's own key.
     key: Vec<u8>,
     value: Vec<u8>,
     lease: i64,
-    /// Revision that created `key`.
+    /// The revision at which `key` was created.
     create_revision: i64,
-    /// The store's when the own key was put.
+    /// The store's revision when the client joined the queue.
     enqueue_revision: i64,
-    /// The newest watch; 0 before the first.
+    /// The ID of the latest watch, or 0 before the first.
     watch_id: i64,
 }
 
-/// What the client wants.
+/// The RPC that the client called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
     Lock,
@@ -67,42 +76,42 @@ enum Goal {
     Resign,
 }
 
-/// Whose answer is awaited.
+/// What the recipe is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing was asked yet.
+    /// No call has been made yet.
     Start,
-    /// A lease of its own.
+    /// The grant of a lease for a request that has none.
     Grant,
-    /// The own key is put, unless it is there.
+    /// The transaction that puts the client's key unless it exists.
     Enqueue,
-    /// The own key was there with another value: it gets the new one.
+    /// The update of the client's key, which existed with another value.
     UpdateValue,
-    /// The newest key that is older than the own one.
+    /// The read of the newest key that is older than the client's.
     FindOlder,
-    /// Its deletion.
+    /// The deletion of that older key.
     AwaitDeletion,
-    /// Whether the own key is still there.
+    /// The read that checks that the client's key still exists.
     CheckOwn,
-    /// The only call of a short recipe.
+    /// The final write of `Unlock`, `Proclaim` or `Resign`.
     Single,
-    /// The oldest key.
+    /// The read of the oldest key, which is the leader's.
     FindLeader,
-    /// Any key at all.
+    /// The creation of any key, when there is no leader.
     AwaitLeader,
-    /// Changes of the leader's key.
+    /// Changes to the leader's key.
     Follow,
 }
 
-/// What comes of an answer or an event.
+/// What to send to the client after a recipe has advanced.
 pub(super) enum RecipeOutput {
-    /// The next one is awaited.
+    /// Nothing yet.
     Pending,
-    /// A message, and more may follow.
+    /// A message, which more may follow.
     Message(Vec<u8>),
-    /// The last message.
+    /// The final message.
     Last(Vec<u8>),
-    /// It came to nothing.
+    /// An error, which ends the RPC.
     Failure(Status),
 }
 
@@ -132,7 +141,7 @@ impl Recipe {
         }
     }
 
-    /// The call that was made last is answered.
+    /// Advances the recipe with the response to its outstanding call.
     pub fn on_response(&mut self, outcome: &Outcome, context: &mut Context) -> RecipeOutput {
         if let Some(status) = response::error_status(outcome) {
             return RecipeOutput::Failure(with_unknown_code(status));
@@ -151,7 +160,8 @@ impl Recipe {
                 false => RecipeOutput::Failure(NOT_LEADER),
             },
             (Step::FindOlder, Outcome::Range(Ok(range))) => self.on_older(range, context),
-            // Another call with this lease may have left and come again, at the end of the row.
+            // Another RPC with this lease may have deleted and recreated the key, at the back of
+            // the queue.
             (Step::CheckOwn, Outcome::Range(Ok(range))) => match range.kvs.first() {
                 Some(own) if own.create_revision == self.create_revision => {
                     self.acquired(range.revision, context)
@@ -198,7 +208,7 @@ impl Recipe {
         self.watch(Step::AwaitDeletion, older.key, b"", range.revision, context)
     }
 
-    /// Nobody came before.
+    /// Builds the final response once no older key remains.
     fn acquired(&self, revision: i64, context: &Context) -> RecipeOutput {
         let header = header(revision, context);
         let key = self.key.clone().into();
@@ -228,7 +238,7 @@ impl Recipe {
                     header: header(txn.revision, context),
                 })
             }
-            // Whoever leads now, it is not this one.
+            // Whether or not the key still existed, this client is no longer the leader.
             (Goal::Resign, Response::Txn(txn)) => message_bytes(&v3electionpb::ResignResponse {
                 header: header(txn.revision, context),
             }),
@@ -251,7 +261,7 @@ impl Recipe {
         }
     }
 
-    /// Tells who leads, and watches the key.
+    /// Reports the leader to the client and watches its key.
     fn follow(
         &mut self,
         leader: KeyValue<'_>,
@@ -262,7 +272,7 @@ impl Recipe {
         RecipeOutput::Message(leader_message(leader, revision, context))
     }
 
-    /// An event of the watch `watch_id`.
+    /// Advances the recipe with an event of watch `watch_id`.
     pub fn on_event(
         &mut self,
         watch_id: i64,
@@ -271,7 +281,7 @@ impl Recipe {
         context: &mut Context,
     ) -> RecipeOutput {
         if watch_id != self.watch_id {
-            // It was on its way when the watch ended.
+            // The event was in flight when its watch was canceled.
             return RecipeOutput::Pending;
         }
         let is_deleted = event.event_type == EventType::Delete;
@@ -286,7 +296,7 @@ impl Recipe {
         }
     }
 
-    /// Something else about the watch `watch_id`; -1 is one that was refused.
+    /// Advances the recipe with a notice for watch `watch_id`, which is -1 for a refused watch.
     pub fn on_notice(
         &mut self,
         watch_id: i64,
@@ -294,7 +304,7 @@ impl Recipe {
         context: &mut Context,
     ) -> RecipeOutput {
         match kind {
-            // What the watch was to tell is gone: how it stands is read anew.
+            // The events were compacted away, so read the current state again.
             WatchNoticeKind::Compacted { .. } if watch_id == self.watch_id => match self.step {
                 Step::AwaitDeletion => self.find_older(context),
                 Step::AwaitLeader | Step::Follow => self.find_leader(context),
@@ -313,9 +323,11 @@ impl Recipe {
         }
     }
 
-    /// It is over, one way or the other: what the replica holds for it goes. Who `is_given_up` while
-    /// it waits does not stand in the way of others, unless the member stops: then it asks another member for
-    /// the same key at once, and a deletion that came late would leave the lock with two holders.
+    /// Releases the recipe's watch. If the RPC failed or was canceled while it waited, its key is
+    /// deleted so that it does not block others.
+    ///
+    /// During shutdown the key stays. The client at once requests the same key from another member,
+    /// and a late deletion would leave the lock with two holders.
     pub fn end(&self, is_given_up: bool, context: &mut Context) {
         if self.watch_id != 0 {
             context.call(self.connection, self.stream, Call::WatchStreamClosed);
@@ -352,13 +364,14 @@ impl Recipe {
         RequestOp::Put(PutRequest { key, value, lease, ..Default::default() })
     }
 
-    /// Who leads says something new, or leads no more.
+    /// Updates the leader's value for `Proclaim`, or deletes its key for `Resign`.
     fn change_leader(&mut self, context: &mut Context) -> RecipeOutput {
         let call = self.change_own(self.goal == Goal::Proclaim, context);
         self.submit(Step::Single, call, context)
     }
 
-    /// Puts or deletes the own key if it is still the one that was put.
+    /// Builds a transaction that puts or deletes the client's key, provided that it has not been
+    /// recreated.
     fn change_own(&self, is_kept: bool, context: &Context) -> Result<Call, Status> {
         let delete = DeleteRangeRequest { key: &self.key, ..Default::default() };
         let op = if is_kept { self.put_own() } else { RequestOp::DeleteRange(delete) };
@@ -399,7 +412,7 @@ impl Recipe {
         }
     }
 
-    /// Watches these keys in the place of the last ones.
+    /// Replaces the recipe's watch with one on these keys.
     fn watch(
         &mut self,
         step: Step,

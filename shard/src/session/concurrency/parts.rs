@@ -1,4 +1,4 @@
-//! What the recipes' calls and answers are made of.
+//! Helpers that build the requests and response messages of the lock and election recipes.
 
 use api::status::{Code, Status};
 use api::{
@@ -9,14 +9,14 @@ use net::etcd::proto::{etcdserverpb, mvccpb, v3electionpb};
 
 use crate::session::{Context, grpc};
 
-/// The end of the range of all keys that begin so; the prefix ends with a slash.
+/// The range end that selects all keys with `prefix`, which must end with a slash.
 pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let (slash, name) = prefix.split_last().expect("it has its slash");
     assert!(*slash == b'/');
     [name, &[slash + 1]].concat()
 }
 
-/// The key that was created first.
+/// A read of the oldest key in a range.
 pub(super) fn oldest_of<'a>(prefix: &'a [u8], end: &'a [u8]) -> RangeRequest<'a> {
     RangeRequest {
         key: prefix,
@@ -28,13 +28,14 @@ pub(super) fn oldest_of<'a>(prefix: &'a [u8], end: &'a [u8]) -> RangeRequest<'a>
     }
 }
 
-/// A guard: the key was created by this revision; 0 is that it does not exist.
+/// A comparison that holds if `key` was created at `revision`. Revision 0 means that it does not
+/// exist.
 pub(super) fn is_created(key: &[u8], revision: i64) -> Compare<'_> {
     let operand = Operand::CreateRevision(revision);
     Compare { target: CompareTarget::Create, key, operand, ..Compare::default() }
 }
 
-/// The first key-value of a range in a transaction; none of a put.
+/// The first key-value of a range result in a transaction. Other results have none.
 pub(super) fn first_of(response: &ResponseOp) -> Option<KeyValue<'_>> {
     match response {
         ResponseOp::Range(range) => range.kvs.first(),
@@ -42,7 +43,8 @@ pub(super) fn first_of(response: &ResponseOp) -> Option<KeyValue<'_>> {
     }
 }
 
-/// etcd's server is its own client here: whatever that is refused arrives without its code.
+/// Replaces the code with `Unknown`. etcd runs recipes through an internal client, which loses the
+/// code.
 pub(super) fn with_unknown_code(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
@@ -51,7 +53,7 @@ pub(super) fn header(revision: i64, context: &Context) -> Option<etcdserverpb::R
     Some(grpc::responder(context, context.raft_term).at(revision).into())
 }
 
-/// Who leads.
+/// Encodes the `LeaderResponse` for the leader's key.
 pub(super) fn leader_message(leader: KeyValue<'_>, revision: i64, context: &Context) -> Vec<u8> {
     let kv = mvccpb::KeyValue {
         key: leader.key.to_vec().into(),

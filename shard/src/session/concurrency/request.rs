@@ -1,6 +1,5 @@
-//! Requests of the Lock and Election services, to recipes that have not begun.
-//!
-//! Source: fact sheet of the etcd v3 API, packages v3lockpb and v3electionpb.
+//! Decodes the requests of etcd's Lock and Election services (`v3lockpb` and `v3electionpb`) into
+//! recipes that have not started.
 
 use api::status::{Code, Status};
 use net::etcd::decode;
@@ -17,7 +16,7 @@ impl Recipe {
     /// Decodes a request.
     ///
     /// # Errors
-    /// It is malformed, or lacks what etcd insists on.
+    /// The message is malformed, or lacks a field that etcd requires.
     pub fn new(method: Method, body: &[u8]) -> Result<Recipe, Status> {
         let mut recipe = Recipe {
             connection: ConnectionId(0),

@@ -1,6 +1,5 @@
-//! Requests of the Auth service to calls, and answers about users and roles to messages.
-//!
-//! Source: fact sheet of the etcd v3 API, section 1 and package authpb.
+//! etcd's Auth service: turns its gRPC requests into calls, and encodes the responses about users
+//! and roles.
 
 use api::status::Status;
 use api::{Access, AuthChange, status};
@@ -13,11 +12,11 @@ use net::etcd::proto::{authpb, etcdserverpb};
 use crate::call::{AuthCall, AuthResponse, Call};
 use crate::session::{Context, admission};
 
-/// More than hashes of passwords and letters of tokens take.
+/// An upper bound on what a password hash or a token adds to a command.
 const HASH_ALLOWANCE_BYTES: usize = 1 << 10;
 
 pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
-    // Names and keys are not longer than the message that holds them; a password's hash joins them.
+    // The command holds the message's names and keys, and possibly a password hash.
     if AUTH_CHANGE_SIZE_BYTES_MAX - HASH_ALLOWANCE_BYTES < body.len() {
         return Err(status::REQUEST_TOO_LARGE);
     }
@@ -54,7 +53,7 @@ pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<
     }))
 }
 
-/// What changes users and roles and brings no password.
+/// Builds the proposal for a change of users or roles that involves no password.
 fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
     let propose = |change: AuthChange<'_>| admission::auth_change(context, change);
     match method {
@@ -112,7 +111,7 @@ pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthResp
             };
             encode::encode_message(out, &message);
         }
-        // Users, roles and a user's roles stand in the same field.
+        // The responses that list users, roles and a user's roles have the same encoding.
         AuthResponse::Names { revision, names } => {
             let header = Some(responder.at(*revision).into());
             let message = etcdserverpb::AuthRoleListResponse { header, roles: names.clone() };

@@ -1,7 +1,7 @@
-//! A piece of a backup as the messages of `Maintenance.Snapshot`.
+//! Streams a backup to the client as the messages of etcd's `Maintenance.Snapshot`.
 //!
-//! Invariant: the next piece is asked for when the client has taken what it was sent.
-//! Source: fact sheet of etcd's behaviour, maintenance.
+//! Invariants:
+//! - The next piece is requested from the replica only when the stream is not congested.
 
 use net::etcd::encode::encode_snapshot;
 use net::http2::{StreamId, Transmit};
@@ -12,10 +12,11 @@ use crate::input::ConnectionId;
 use crate::metrics::cluster_version;
 use crate::session::Context;
 
-/// etcd's size.
+/// The payload size per message, as in etcd.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
 
-/// Shows the messages of a piece; the last one of a backup is its checksum.
+/// Encodes a piece as messages and passes each to the closure. A backup's last message is its
+/// checksum.
 pub(crate) fn for_each_message(
     piece: &BackupPiece,
     context: &mut Context,
@@ -38,7 +39,7 @@ pub(crate) fn for_each_message(
     }
 }
 
-/// Sends a piece. True when it was the last one.
+/// Sends a piece. Returns true if it was the last one.
 pub(crate) fn send(
     transmit: &mut Transmit,
     (connection, id): (ConnectionId, u32),
@@ -62,7 +63,7 @@ pub(crate) fn send(
     false
 }
 
-/// Asks for the next piece, if one is owed.
+/// Requests the next piece, if the stream is waiting for one.
 pub(crate) fn request_next_piece(
     (connection, id): (ConnectionId, u32),
     stream: &mut Stream,

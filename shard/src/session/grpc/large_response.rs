@@ -1,7 +1,9 @@
-//! What is left of a big answer, sent as its client takes it: encoded at once it would be a long step, it
-//! would stand twice in memory, and hold up everything else on its connection.
+//! Sends a large gRPC response in pieces, as fast as the client reads it. Encoding it all at once
+//! would make a long step, hold the data in memory twice, and delay the connection's other streams.
 //!
-//! Invariant: what is begun is sent to its end, whatever becomes of deadlines and leaders meanwhile.
+//! Invariants:
+//! - A response that has been started is sent to its end, even if its deadline passes or the leader
+//!   is lost.
 
 use api::{Charge, KvList, RangeResponse, Response};
 use net::etcd::encode::{Header, ResponsePieces, encode_range_stream};
@@ -12,29 +14,29 @@ use super::{OK, Stream, finish, responder};
 use crate::call::{CallResponse, Outcome, Unavailable};
 use crate::session::Context;
 
-/// An answer with this much of key-values is sent in pieces.
+/// A response with at least this many bytes of key-values is sent in pieces.
 const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
-/// Such a piece.
+/// The size of one piece.
 const PIECE_BYTES: usize = 64 << 10;
-/// A message of a streamed range has about so much of key-values.
+/// The approximate size of the key-values in one `RangeStream` message.
 const MESSAGE_BYTES: usize = 512 << 10;
 
-/// See the file's head.
+/// The unsent part of a large response.
 pub(crate) struct LargeResponse {
     body: Body,
-    /// For the key-values, which are held until the last piece is encoded.
+    /// The memory budget held for the key-values until the last piece is encoded.
     _charge: Charge,
 }
 
 enum Body {
-    /// Of one message.
+    /// The pieces of a single message.
     Message(ResponsePieces),
-    /// Messages of a streamed range.
+    /// The messages of a `RangeStream`.
     Messages(RangeMessages),
 }
 
 impl LargeResponse {
-    /// Takes the answer if it is a big one.
+    /// Moves the outcome out of the response if it is large enough to send in pieces.
     pub fn take_from(
         method: Method,
         answer: &mut CallResponse,
@@ -68,7 +70,7 @@ impl LargeResponse {
         Some(LargeResponse { body, _charge: std::mem::take(&mut answer.charge) })
     }
 
-    /// Bytes that wait here.
+    /// The number of bytes not yet sent.
     pub fn size_bytes(&self) -> usize {
         match &self.body {
             Body::Message(pieces) => pieces.size_bytes(),
@@ -76,7 +78,8 @@ impl LargeResponse {
         }
     }
 
-    /// False if nothing is to follow: the stream is gone, or the message above the limit.
+    /// Starts the response. Returns false if the stream is closed or the message exceeds the size
+    /// limit.
     fn begin(&self, transmit: &mut Transmit, id: StreamId) -> bool {
         match &self.body {
             Body::Message(pieces) => transmit.begin_message(id, pieces.size_bytes()),
@@ -84,7 +87,7 @@ impl LargeResponse {
         }
     }
 
-    /// Sends the next piece; false for a stream that is gone.
+    /// Sends the next piece. Returns false if the stream is closed.
     fn send_next(&mut self, transmit: &mut Transmit, id: StreamId) -> bool {
         match &mut self.body {
             Body::Message(pieces) => {
@@ -99,11 +102,11 @@ impl LargeResponse {
     }
 }
 
-/// The messages that a streamed range has yet to send.
+/// The messages that a `RangeStream` has yet to send.
 struct RangeMessages {
     header: Header,
     range: RangeResponse,
-    /// Where the key-values begin that were not sent.
+    /// The offset of the first unsent key-value.
     offset: usize,
 }
 
@@ -112,7 +115,7 @@ impl RangeMessages {
         self.range.kvs.size_bytes() - self.offset
     }
 
-    /// All messages but the last carry keys only; the last one tells header, count and more.
+    /// Takes the next message. Only the last one carries the header, `count` and `more`.
     fn take_message(&mut self) -> (Option<Header>, RangeResponse) {
         let mut kvs = KvList::default();
         while kvs.size_bytes() < MESSAGE_BYTES
@@ -127,7 +130,8 @@ impl RangeMessages {
     }
 }
 
-/// Begins a big answer and sends as much as has room. True when the stream is over.
+/// Starts a large response and sends until the stream is congested. Returns true if the stream has
+/// ended.
 pub(crate) fn begin(
     transmit: &mut Transmit,
     id: u32,
@@ -143,7 +147,7 @@ pub(crate) fn begin(
     true
 }
 
-/// Sends more of a big answer, as much as has room. True when all of it is sent and the stream over.
+/// Continues a large response until the stream is congested. Returns true if the stream has ended.
 pub(crate) fn resume(
     transmit: &mut Transmit,
     id: u32,

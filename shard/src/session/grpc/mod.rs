@@ -1,8 +1,12 @@
-//! A gRPC client's connection: HTTP/2 streams to calls, answers to streams.
+//! Serves one HTTP/2 client connection: turns gRPC streams into calls, and sends responses and
+//! watch events back on them.
 //!
-//! Invariants: a unary stream gets one answer; answers on a keep-alive stream keep the order of
-//! its requests, but for leases that come to their end; what a watch stream was sent is credited to the
-//! replica once the connection has room for more; a stream that ends is told to the replica.
+//! Invariants:
+//! - A unary stream gets exactly one response.
+//! - Responses on a lease keep-alive stream are in request order, except for leases that are
+//!   expiring.
+//! - Credit for watch events returns to the replica only when the stream is not congested.
+//! - The replica is notified when a stream ends for which it holds state.
 
 pub(crate) mod auth;
 pub(crate) mod backup;
@@ -33,23 +37,22 @@ use crate::call::{
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 
-/// Credit of a watch stream is given back in portions of at least this many bytes.
+/// Watch credit is returned in portions of at least this many bytes.
 const CREDIT_PORTION_BYTES: usize = 32 << 10;
 
-/// A gRPC session.
+/// The state of one HTTP/2 connection.
 pub(super) struct GrpcSession {
     connection: Connection,
-    /// Who calls, unless a call says it is somebody else.
+    /// The connection's credentials, used for calls without a token.
     caller: Claim,
     streams: Streams,
     plain: PlainStreams,
 }
 
-/// Streams on which something runs. Whoever goes through them takes [`ids_where`], which has an
-/// order.
+/// The active gRPC streams. The map has no defined order, so iterate with [`ids_where`].
 type Streams = StreamMap<Stream>;
 
-/// Identifiers of the streams that are wanted, in their order.
+/// The IDs of the streams that match `is_wanted`, in ascending order.
 fn ids_where(streams: &Streams, is_wanted: impl Fn(&Stream) -> bool) -> Vec<u32> {
     let wanted = streams.iter().filter(|(_, stream)| is_wanted(stream));
     let mut ids: Vec<u32> = wanted.map(|(id, _)| id).collect();
@@ -57,31 +60,30 @@ fn ids_where(streams: &Streams, is_wanted: impl Fn(&Stream) -> bool) -> Vec<u32>
     ids
 }
 
-/// A stream on which something runs.
+/// The state of one active RPC.
 pub(super) struct Stream {
     pub method: Method,
-    /// Who calls.
+    /// The caller's credentials.
     pub claim: Claim,
     begun_us: u64,
     /// The caller's deadline.
     deadline_us: Option<u64>,
-    /// The call needs a leader as long as it runs.
+    /// Whether the client set etcd's "require leader" metadata.
     requires_leader: bool,
-    /// Answers owed on a keep-alive stream.
+    /// The number of request messages that have not had a response.
     pub pending_responses: u32,
     is_half_closed: bool,
-    /// Bytes of events taken and not credited yet.
+    /// Bytes of events sent for which no credit has been returned yet.
     pub uncredited_bytes: usize,
-    /// Watches asked for that were not told to be over.
+    /// The number of watches that were requested and have not ended.
     watches: u32,
-    /// What is left of a big answer: it is sent to its end, whatever becomes of deadlines and
-    /// leaders meanwhile.
+    /// The unsent part of a large response.
     pub large_response: Option<Box<LargeResponse>>,
-    /// The client has yet to take what it was sent of a backup, before the next piece is asked for.
+    /// The next piece of a backup is to be requested once the stream is writable.
     pub needs_backup_piece: bool,
-    /// Its answer takes several calls.
+    /// The state of a Lock or Election RPC.
     recipe: Option<Box<Recipe>>,
-    /// The peer has gone; the stream lingers until its answer comes.
+    /// The client reset the stream, which is kept until its response arrives.
     is_reset: bool,
 }
 
@@ -106,19 +108,19 @@ impl Stream {
 }
 
 impl Stream {
-    /// Whether the caller's deadline is over.
+    /// Whether the caller's deadline has passed.
     fn is_late(&self, now_us: u64) -> bool {
         self.large_response.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
     }
 
-    /// Whether the call ends when there is no leader. One with a single answer was looked at when it
-    /// began: what it writes may be in the log by now.
+    /// Whether the RPC ends when the leader is lost. A unary call is checked only at its start,
+    /// because its write may be in the log by now.
     fn ends_without_leader(&self) -> bool {
         self.requires_leader && self.large_response.is_none() && self.method.kind() != Kind::Unary
     }
 
-    /// Whether nothing can come on it any more: the client ended its side, and with it the right to ask
-    /// for another watch. etcd keeps such a stream open for ever.
+    /// Whether this is a watch stream with no watches left whose client has half-closed, so that
+    /// nothing more can be sent on it. etcd keeps such a stream open forever.
     fn is_exhausted_watch(&self) -> bool {
         self.method == Method::Watch && self.is_half_closed && self.watches == 0
     }
@@ -136,7 +138,7 @@ impl GrpcSession {
         GrpcSession { connection, caller, streams, plain }
     }
 
-    /// Returns how many bytes at the end are left for the next step.
+    /// Processes received bytes. Returns how many at the end are left for the next step.
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         let GrpcSession { connection: http2, caller, streams, plain } = self;
         http2.set_time(context.now_us / 1_000);
@@ -144,7 +146,7 @@ impl GrpcSession {
         http2.feed(bytes, &mut Handler { connection, caller, streams, plain, context })
     }
 
-    /// Bytes to send; after them the connection may frame more.
+    /// Takes the bytes to send, which lets the connection produce more.
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let output = self.connection.output();
         if output.is_empty() {
@@ -173,7 +175,7 @@ impl GrpcSession {
         }
     }
 
-    /// Ends a stream from our side.
+    /// Ends a stream from the server's side.
     fn end_stream(
         &mut self,
         connection: ConnectionId,
@@ -186,19 +188,19 @@ impl GrpcSession {
         finish(self.connection.transmit(), id, &stream, status, context);
     }
 
-    /// The client took some of what was sent.
+    /// Records that the client has read some output.
     pub fn on_transmitted(&mut self, context: &Context) {
         self.connection.set_time(context.now_us / 1_000);
         self.connection.on_transmitted();
     }
 
-    /// Bytes of answers that wait for the client.
+    /// The bytes of responses that wait here for the client.
     pub fn held_bytes(&self) -> usize {
         let rests = self.streams.iter().filter_map(|(_, stream)| stream.large_response.as_ref());
         self.connection.unsent_bytes() + rests.map(|rest| rest.size_bytes()).sum::<usize>()
     }
 
-    /// Those of them that are encoded in the connection's own buffers.
+    /// The part of `held_bytes` that is encoded in the connection's own buffers.
     pub fn buffered_bytes(&self) -> usize {
         self.connection.buffered_bytes()
     }
@@ -215,14 +217,16 @@ impl GrpcSession {
         self.connection.drain();
     }
 
-    /// Tells what still runs that the member stops.
+    /// Ends all active streams with the status for a stopping member.
     pub fn end_streams(&mut self, context: &mut Context) {
         self.plain.end_all(self.connection.transmit(), context);
         let mut streams = std::mem::take(&mut self.streams);
-        // No status can stand in the middle of an answer: the connection's end is its own.
+        // A status cannot be sent in the middle of a message, so large responses end with the
+        // connection.
         for id in ids_where(&streams, |stream| stream.large_response.is_none()) {
             let stream = streams.remove(id).expect("just listed");
-            // Whoever is told that a watch was canceled does not ask another member for it.
+            // No cancellation is sent for watches, because a client would not resume them on
+            // another member.
             finish(self.connection.transmit(), id, &stream, &status::STOPPED, context);
         }
     }
@@ -237,7 +241,7 @@ impl GrpcSession {
         }
     }
 
-    /// The answer to a put. Not every one belongs to a call of that name: others go the way of all answers.
+    /// The fast path for a put's response. If another RPC made the put, the general path is used.
     pub fn on_put(&mut self, answer: &PutAck, context: &mut Context) {
         let id = answer.origin.stream as u32;
         match self.streams.get(id) {
@@ -335,7 +339,7 @@ impl GrpcSession {
     }
 }
 
-/// What the message limit adds to the request limit: etcd's 512 KiB.
+/// The message size limit is the request size limit plus this, as in etcd.
 pub(super) const MESSAGE_SLACK_BYTES: usize = 512 << 10;
 pub(super) const OK: Status = Status::fixed(Code::Ok, "");
 pub(super) const DEADLINE_EXCEEDED: Status =
@@ -345,7 +349,7 @@ fn is_keep_alive(stream: &Stream) -> bool {
     stream.method == Method::LeaseKeepAlive
 }
 
-/// Ends a call with a status and counts it.
+/// Ends an RPC with a status and records its metrics.
 pub(super) fn finish(
     transmit: &mut Transmit,
     id: u32,
@@ -357,7 +361,7 @@ pub(super) fn finish(
     transmit.finish(StreamId(id), status.code as u32, &status.message);
 }
 
-/// Answers a call with its one message, and counts both.
+/// Sends a unary RPC's response message, ends the RPC and records its metrics.
 pub(super) fn respond(
     transmit: &mut Transmit,
     id: u32,
@@ -370,7 +374,7 @@ pub(super) fn respond(
     transmit.send_unary(StreamId(id), |out| encode(out, context));
 }
 
-/// Who answers, as headers say.
+/// The cluster ID, member ID and term for response headers.
 pub(super) fn responder(context: &Context, raft_term: u64) -> Responder {
     Responder { ids: context.ids, raft_term }
 }
@@ -382,7 +386,7 @@ fn credit(connection: ConnectionId, id: u32, stream: &mut Stream, context: &mut 
     }
 }
 
-/// Sends what a recipe says, and ends the stream if that was all.
+/// Sends a recipe's output, and ends the stream if the recipe is finished.
 fn send_recipe_output(
     transmit: &mut Transmit,
     streams: &mut Streams,
@@ -410,7 +414,7 @@ fn send_recipe_output(
     }
 }
 
-/// Hands events to a recipe, which may be done before the last of them.
+/// Passes events to a recipe, which may finish before the last one.
 fn feed_recipe(
     transmit: &mut Transmit,
     streams: &mut Streams,
@@ -427,7 +431,7 @@ fn feed_recipe(
     }
 }
 
-/// A stream is over on our side: the replica is told what it holds for it.
+/// Makes the replica release what it holds for a stream that has ended.
 fn end_at_replica(connection: ConnectionId, id: u32, stream: &Stream, context: &mut Context) {
     if let Some(recipe) = &stream.recipe {
         return recipe.end(true, context);
@@ -440,7 +444,8 @@ fn end_at_replica(connection: ConnectionId, id: u32, stream: &Stream, context: &
     }
 }
 
-/// The program behind one connection, for the time of one call into it.
+/// Receives the HTTP/2 connection's callbacks. It borrows the session for one call into the
+/// connection.
 struct Handler<'a> {
     connection: ConnectionId,
     caller: &'a Claim,
@@ -450,7 +455,7 @@ struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    /// Ends a call at once.
+    /// Ends an RPC at once.
     fn refuse(&mut self, transmit: &mut Transmit, id: StreamId, status: &Status) {
         if let Some(stream) = self.streams.remove(id.0) {
             end_at_replica(self.connection, id.0, &stream, self.context);
@@ -479,7 +484,7 @@ impl Application for Handler<'_> {
         self.context.metrics.grpc_started(method.id() as usize - 1);
         let is_unary = method.kind() == Kind::Unary;
         self.context.metrics.client_request(is_unary, metadata.client_minor);
-        // A token counts more than a certificate, a wrong one too.
+        // A token takes precedence over the certificate, even if the token is invalid.
         let claim = match Claim::from_token(metadata.token) {
             Claim::Anonymous => self.caller.clone(),
             claim => claim,
@@ -506,7 +511,7 @@ impl Application for Handler<'_> {
             return self.refuse(transmit, id, &SECOND_MESSAGE);
         }
         stream.pending_responses += 1;
-        // Most messages are these.
+        // Most requests are puts, so they have a fast path.
         if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
             let place = (self.connection, u64::from(id.0));
             if let Err(status) = request::call_put(place, body, self.context) {
@@ -598,7 +603,7 @@ impl Application for Handler<'_> {
     }
 
     fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
-        // Half of it stays for messages, whatever windows and streams there are.
+        // Half of the budget is reserved for messages, however many windows and streams there are.
         let left_bytes = match purpose {
             InputPurpose::Message => 0,
             InputPurpose::Window | InputPurpose::Stream => INPUT_BUDGET_BYTES / 2,

@@ -1,7 +1,9 @@
-//! A gRPC request message to a call, or to an answer that needs no replica.
+//! Decodes a gRPC request message and decides what to do with it: call the replica, respond at
+//! once, or start a recipe.
 //!
-//! Invariant: one arm a method, so that the compiler names what is missing.
-//! Source: fact sheet of the etcd v3 API, section 1.
+//! Invariants:
+//! - Every match over `Method` lists all methods, so the compiler points to the places that a new
+//!   one needs.
 
 use api::status;
 use api::status::Status;
@@ -19,17 +21,17 @@ use crate::input::ConnectionId;
 use crate::session::concurrency::Recipe;
 use crate::session::{Context, admission};
 
-/// What a message comes to.
+/// What to do with a request message.
 pub(crate) enum Action {
-    /// Ask the replica.
+    /// Send this call to the replica.
     Call(Call),
-    /// Answer with this message, and end.
+    /// Send this message and end the RPC.
     Respond(Vec<u8>),
-    /// Send this message and stay open.
+    /// Send this message and keep the stream open.
     SendAndKeepOpen(Vec<u8>),
-    /// Follow this, one call after the other.
+    /// Run this lock or election recipe.
     Recipe(Box<Recipe>),
-    /// Nothing is to be done.
+    /// Ignore the request.
     Nothing,
 }
 
@@ -39,7 +41,7 @@ pub(crate) fn action_of(
     context: &mut Context,
 ) -> Result<Action, Status> {
     let made = decode_action(method, body, context);
-    // A learner does not look at what is wrong with a call that it does not take.
+    // On a learner, "not supported" takes precedence over the request's own errors.
     let is_for_learners = match &made {
         Ok(Action::Call(call)) => call.is_served_by_learners(),
         Ok(_) => false,
@@ -51,8 +53,8 @@ pub(crate) fn action_of(
     made
 }
 
-/// Makes the call of a put, without a [`Made`] in between. For a caller that does not say who it is, at a
-/// member that writes.
+/// The fast path for a put, which queues the call without building an [`Action`]. The caller must
+/// be anonymous, and this member must not be a learner.
 pub(crate) fn call_put(
     place: (ConnectionId, u64),
     body: &[u8],
@@ -61,18 +63,19 @@ pub(crate) fn call_put(
     assert!(!context.is_learner);
     let request = decode::decode_put(body)?;
     if let Err(status) = check_size(body, context) {
-        // What is wrong with the put itself comes first.
+        // An invalid put is reported as invalid, even if it is also too large.
         return Err(check::check_put(&request).err().unwrap_or(status));
     }
     admission::call_put(context, place, &request)
 }
 
-/// etcd's limit, which is on the message as its log would hold it.
+/// Applies etcd's request size limit to the protobuf message.
 fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
     check::check_request_size(body.len(), context.config.clients.max_request_bytes)
 }
 
-/// What the replica is told when a call of this method is over before its answer, or never has one.
+/// The call that releases the replica's state when an RPC of this method ends early. `None` if the
+/// replica holds nothing that can be released.
 pub(crate) fn cancellation_of(method: Method) -> Option<Call> {
     match method {
         Method::Watch => Some(Call::WatchStreamClosed),
@@ -214,8 +217,8 @@ fn alarm(body: &[u8], context: &mut Context) -> Result<Action, Status> {
     }
 }
 
-/// There is no older version that could read this one's data, so no version is a target, and no job is to
-/// be ended.
+/// Decides the result of a `Downgrade`. No older etcd version could read this store, so every
+/// target is refused and there is never a downgrade to cancel.
 fn downgrade(body: &[u8]) -> Result<Call, Status> {
     let request: etcdserverpb::DowngradeRequest = decode::decode_message(body)?;
     if request.action() == DowngradeAction::Cancel {
@@ -230,7 +233,7 @@ fn downgrade(body: &[u8]) -> Result<Call, Status> {
     })))
 }
 
-/// Calls about the members.
+/// Decodes the requests that change the membership or the leader.
 fn members(method: Method, body: &[u8]) -> Result<Call, Status> {
     let change = match method {
         Method::MemberAdd => {
@@ -259,10 +262,10 @@ fn members(method: Method, body: &[u8]) -> Result<Call, Status> {
     Ok(Call::MemberChange(change))
 }
 
-/// All peer URLs of a member together: its record has to hold them.
+/// The maximum total size of a member's peer URLs, which must fit in its stored record.
 const PEER_URLS_SIZE_BYTES_MAX: usize = 1 << 20;
 
-/// Peer URLs as etcd takes them: a scheme, a host and a port, nothing behind it.
+/// Validates and sorts peer URLs. As in etcd, each has a scheme, a host and a port, and no path.
 pub(crate) fn check_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
     let is_good = |url: &String| {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
@@ -293,7 +296,7 @@ fn health_list() -> Action {
     Action::Respond(out)
 }
 
-/// The standard health service: only the empty name is registered.
+/// The standard gRPC health service. Only the empty service name is registered.
 fn health(method: Method, body: &[u8]) -> Result<Action, Status> {
     let request: health::HealthCheckRequest = decode::decode_message(body)?;
     if !request.service.is_empty() && method == Method::HealthCheck {

@@ -1,7 +1,9 @@
-//! What a replica says, as gRPC messages.
+//! Encodes the replica's responses, watch events and watch notices as gRPC messages.
 //!
-//! Invariants: headers as etcd fills them (fact sheet of semantics, section 9); an outcome is
-//! encoded straight into the connection's output, a big one piece by piece as the peer takes it.
+//! Invariants:
+//! - Response headers are filled in as etcd fills them.
+//! - An outcome is encoded directly into the connection's output. A large one is encoded in pieces
+//!   as the client reads it.
 
 use api::status::Status;
 use api::{Member, Response, status};
@@ -21,7 +23,7 @@ use crate::call::{
 };
 use crate::session::{Context, status_of};
 
-/// Sends an answer, or as much of a big one as has room. True when the stream is over.
+/// Sends a response, or starts a large one. Returns true if the stream has ended.
 pub(crate) fn send(
     transmit: &mut Transmit,
     id: u32,
@@ -48,7 +50,7 @@ pub(crate) fn send(
     }
     let responder = responder(context, answer.raft_term);
     let write = |out: &mut Vec<u8>, context: &Context| match &answer.outcome {
-        // One message: it would be a big one otherwise.
+        // A range that is not large fits in one message.
         Outcome::Range(Ok(range)) if method == Method::RangeStream => {
             encode::encode_range_stream(out, Some(&responder.at(range.revision)), range);
         }
@@ -63,7 +65,7 @@ pub(crate) fn send(
     true
 }
 
-/// The status of an outcome that is none.
+/// The error status of an outcome, or `None` if it is a success.
 pub(crate) fn error_status(outcome: &Outcome) -> Option<Status> {
     match outcome {
         Outcome::Applied(Response::Rejected { reject, .. })
@@ -77,7 +79,7 @@ pub(crate) fn error_status(outcome: &Outcome) -> Option<Status> {
     }
 }
 
-/// The message of an outcome that is no refusal and not a probe's.
+/// Encodes the message for a successful outcome. Backups and health reports are handled elsewhere.
 pub(crate) fn encode(
     out: &mut Vec<u8>,
     responder: &Responder,
@@ -173,7 +175,7 @@ fn encode_applied(out: &mut Vec<u8>, responder: &Responder, response: &Response)
         Response::Authenticated { revision, token, .. } => {
             auth::encode_token(out, responder, *revision, token);
         }
-        // A change of users and roles: a header is all that etcd answers.
+        // A change of users or roles, for which etcd returns only a header.
         Response::Done { revision } => {
             encode::encode_header_only(out, Some(&responder.at(*revision)));
         }
@@ -299,7 +301,7 @@ pub(crate) fn send_events(
     }
 }
 
-/// One watch's share of a batch as one message.
+/// Encodes one watch's share of a batch as one message.
 pub(crate) fn encode_events(
     out: &mut Vec<u8>,
     batch: &WatchBatch,
@@ -313,12 +315,12 @@ pub(crate) fn encode_events(
     assert!(0 < sent, "a delivery holds events of its watch");
 }
 
-/// etcd splits a response at its receive limit: the request limit and this.
+/// etcd fragments a watch response at the request size limit plus this.
 const FRAGMENT_SLACK_BYTES: usize = 512 << 10;
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 
-/// Tells a stream something about a watch.
+/// Sends a watch notice.
 pub(crate) fn send_notice(
     transmit: &mut Transmit,
     id: u32,
@@ -329,7 +331,7 @@ pub(crate) fn send_notice(
     transmit.send(StreamId(id), |out| encode_notice(out, notice, context));
 }
 
-/// What a stream is told about a watch, as a message.
+/// Encodes a watch notice as a `WatchResponse`.
 pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &Context) {
     let header = responder(context, notice.raft_term).at(notice.revision);
     let refused = |cancel_reason| WatchHead {

@@ -1,6 +1,8 @@
-//! One copy of a batch's events for all the watches that receive the same ones.
+//! Encodes a batch's events once for all watches that receive the same events.
 //!
-//! Invariant: an encoding is charged to the memory budget once, until the last connection has sent it.
+//! Invariants:
+//! - A protobuf encoding is charged to the memory budget once, until the last connection has sent
+//!   it.
 
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use net::etcd::encode::encode_events;
 
 use crate::call::{WatchBatch, WatchDelivery};
 
-/// Encoded events, which count against the budget as long as they exist.
+/// Encoded events, which are charged to the budget until they are dropped.
 struct Encoded {
     bytes: Vec<u8>,
     _charge: Charge,
@@ -22,8 +24,9 @@ impl AsRef<[u8]> for Encoded {
     }
 }
 
-/// The copies made for the last deliveries of one batch. Deliveries of the same events are neighbours.
-/// The arrays have one element without and one with previous key-values.
+/// Caches the encodings for the most recent delivery of a batch. That suffices because deliveries
+/// with the same events are adjacent. The arrays are indexed by whether previous key-values are
+/// included.
 #[derive(Default)]
 pub(crate) struct SharedEvents {
     slots_start: u32,

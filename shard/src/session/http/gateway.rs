@@ -1,10 +1,16 @@
-//! A call through the JSON gateway: an HTTP request that makes the calls a gRPC client would make.
+//! etcd's JSON gateway: runs an RPC for an HTTP request and returns the result as JSON.
 //!
-//! Invariants: the request's JSON becomes the bytes of a gRPC message and takes its way from there on;
-//! a unary call has one answer; a stream is lines of `{"result":...}`, and lasts until its requests
-//! are answered, or the client goes; what a watch was sent is credited once the output was taken.
-//! Over WebSocket the first message is the body, and a stream of requests goes on in the later ones.
-//! Source: fact sheet of the etcd v3 API, section 1; tests/e2e/etcd/scripts/gateway.txt.
+//! Invariants:
+//! - The request's JSON is converted to a protobuf message and then takes the same path as a gRPC
+//!   request.
+//! - A unary call has one response.
+//! - A streaming call responds with lines of `{"result":...}` until its requests are complete or
+//!   the client disconnects.
+//! - Credit for watch events returns to the replica once the output has been taken.
+//! - Over WebSocket the first message is the request body, and later messages continue a request
+//!   stream.
+//!
+//! etcd's behaviour is recorded in tests/e2e/etcd/scripts/gateway.txt.
 
 use api::status;
 use api::status::{Code, Status};
@@ -25,24 +31,24 @@ use crate::session::{Context, grpc, status_of};
 
 const JSON: &str = "application/json";
 const OK: Status = Status::fixed(Code::Ok, "");
-/// Requests of one body that are not answered yet.
+/// The maximum number of outstanding requests from one body.
 const REQUESTS_MAX: usize = 1_024;
-/// Of a body, for the names of fields.
+/// The allowance in a request body for field names and punctuation.
 const BODY_OVERHEAD_BYTES: usize = 64 << 10;
-/// Making JSON of a list takes about so many times its size.
+/// Converting a list to JSON takes about this many times its size in memory.
 const JSON_COPIES: usize = 4;
 
-/// Where a call's answer goes: a request of HTTP/1, or a stream of HTTP/2.
+/// Writes the HTTP response of a gateway call, over HTTP/1 or an HTTP/2 stream.
 pub(crate) trait ResponseWriter {
-    /// The answer in full.
+    /// Sends a complete response.
     fn respond(&mut self, status: u16, content_type: &str, body: &[u8]);
-    /// The beginning of an answer whose size is not known.
+    /// Starts a response of unknown length.
     fn begin_chunks(&mut self, status: u16, content_type: &str);
-    /// A piece of it.
+    /// Sends a chunk of the response.
     fn send_chunk(&mut self, bytes: &[u8]);
-    /// Its end.
+    /// Ends the chunked response.
     fn end_chunks(&mut self);
-    /// Whether so much waits for the client already that nothing large is to be added.
+    /// Whether so much output is waiting that no large response may be added.
     fn is_full(&self) -> bool;
     /// Whether more requests may follow those of the body.
     fn is_open_ended(&self) -> bool {
@@ -68,7 +74,7 @@ impl ResponseWriter for Http1 {
     }
 
     fn is_full(&self) -> bool {
-        // One request after the other.
+        // HTTP/1 handles one request at a time, so responses cannot pile up.
         false
     }
 
@@ -77,12 +83,12 @@ impl ResponseWriter for Http1 {
     }
 }
 
-/// Whether a path is one of the gateway's, known or not.
+/// Whether `path` is under the gateway's prefixes, whether or not it names a method.
 pub(crate) fn is_path(path: &str) -> bool {
     ["/v3/", "/v3beta/"].iter().any(|start| path.starts_with(start))
 }
 
-/// What the head of a request says: who asks for what, and for how long he waits.
+/// The method, credentials and deadline from a gateway request's headers.
 pub(crate) struct GatewayRequest {
     method: Method,
     claim: Claim,
@@ -90,7 +96,7 @@ pub(crate) struct GatewayRequest {
 }
 
 impl GatewayRequest {
-    /// The request, or its refusal.
+    /// Validates a request's verb, path and timeout.
     pub fn new(
         verb: &str,
         path: &str,
@@ -104,7 +110,7 @@ impl GatewayRequest {
         }
         let malformed =
             |timeout: MalformedTimeout| Status::new(Code::InvalidArgument, timeout.gateway_text());
-        // None at all is no deadline.
+        // A timeout of zero means no deadline.
         let timeout_us =
             timeout.transpose().map_err(malformed)?.filter(|timeout_us| 0 < *timeout_us);
         let deadline_us = timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us));
@@ -112,31 +118,31 @@ impl GatewayRequest {
     }
 }
 
-/// Answers a request of which no call is made, or that has no answer yet, with an error.
+/// Sends an error response. No part of another response may have been sent.
 pub(crate) fn refuse(http: &mut dyn ResponseWriter, status: &Status) {
     let mut body = Vec::new();
     json::write_error(&mut body, status);
     http.respond(status.code.http_status(), JSON, &body);
 }
 
-/// Largest body of a request: any message that gRPC would take, as JSON writes its bytes.
+/// The maximum size of a request body: the largest gRPC message after base64 encoding.
 pub(crate) fn body_size_bytes_max(context: &Context) -> usize {
     (context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES).div_ceil(3) * 4
         + BODY_OVERHEAD_BYTES
 }
 
-/// What answers a larger one.
+/// The HTTP status and body for a request body that is too large.
 pub(crate) fn too_large() -> (u16, Vec<u8>) {
     let mut body = Vec::new();
     json::write_error(&mut body, &status::REQUEST_TOO_LARGE);
     (status::REQUEST_TOO_LARGE.code.http_status(), body)
 }
 
-/// Why a response is not converted to JSON. Lists that cannot be read page by page may be as large as the
-/// memory allows, and a single value has no bound here.
+/// The error to return if an outcome is too large to convert to JSON. A list that cannot be
+/// paginated may be as large as memory allows, and a single value is not limited here.
 fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailable> {
     let size = outcome.size();
-    // Whatever one request may write can be read back.
+    // Anything that one request can write can be read back.
     let request_bytes = context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES;
     if !size.is_large_list() || size.bytes <= GATEWAY_LIST_BYTES_MAX.max(request_bytes) {
         return None;
@@ -149,30 +155,30 @@ fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailabl
     }
 }
 
-/// A call on its way.
+/// The state of one RPC made through the gateway.
 pub(crate) struct GatewayCall {
     connection: ConnectionId,
-    /// Of the request on its connection: where its answers come to.
+    /// The request's number on its connection, which is the `stream` of its origin.
     number: u64,
-    /// Who calls.
+    /// The caller's credentials.
     claim: Claim,
     method: Method,
-    /// The caller waits until then.
+    /// The caller's deadline.
     deadline_us: Option<u64>,
     begun_us: u64,
     recipe: Option<Box<Recipe>>,
-    /// Requests of a stream that are not answered yet.
+    /// The number of request messages that have not had a response.
     pending_responses: usize,
-    /// The head of a stream's answer was sent.
+    /// Whether the headers of a streaming response have been sent.
     is_begun: bool,
     is_over: bool,
     uncredited_bytes: usize,
-    /// The next piece of a backup is asked for once the output was taken.
+    /// The next piece of a backup is to be requested once the output has been taken.
     needs_backup_piece: bool,
 }
 
 impl GatewayCall {
-    /// Makes the calls of a request; it may be over at once.
+    /// Starts the RPC with the requests in `body`. It may finish at once.
     pub fn begin(
         request: GatewayRequest,
         body: &[u8],
@@ -200,7 +206,7 @@ impl GatewayCall {
         call
     }
 
-    /// A later message of an open-ended call. To one that has a single request it means nothing.
+    /// Handles a later WebSocket message. It is ignored unless the RPC takes a stream of requests.
     pub fn on_more(
         &mut self,
         message: &[u8],
@@ -213,7 +219,7 @@ impl GatewayCall {
         }
     }
 
-    /// Whether there is room for such a message; answers make it.
+    /// Whether few enough requests are outstanding to accept another WebSocket message.
     pub fn takes_more(&self) -> bool {
         self.pending_responses < REQUESTS_MAX
     }
@@ -230,9 +236,9 @@ impl GatewayCall {
             match json::next_request(self.method, rest, &mut message) {
                 Ok(Some(size_bytes)) => rest = &rest[size_bytes..],
                 Ok(None) if is_bidi => break,
-                // A request without fields.
+                // An empty body is a request with no fields set.
                 Ok(None) => {}
-                // Of a body that says nothing no stream begins.
+                // Invalid JSON before the stream has started gets a plain error response.
                 Err(status) if !self.is_begun => {
                     refuse(http, &status);
                     self.finish(&status, context);
@@ -247,7 +253,8 @@ impl GatewayCall {
             }
         }
         if self.method == Method::Watch {
-            // Not each of its requests has an answer: they are counted body by body.
+            // Not every watch request gets a response, so the limit applies to each body
+            // separately.
             self.pending_responses = 0;
         }
         self.end_if_complete(http, context);
@@ -260,17 +267,17 @@ impl GatewayCall {
         }
     }
 
-    /// Whether nothing more is to be said.
+    /// Whether the RPC has finished.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// Whether its caller waits no longer.
+    /// Whether the caller's deadline has passed.
     pub fn is_late(&self, now_us: u64) -> bool {
         self.deadline_us.is_some_and(|at_us| at_us <= now_us)
     }
 
-    /// Whether an answer to request `number` of the connection is this call's.
+    /// Whether this RPC is request `number` of its connection.
     pub fn is_for(&self, number: u64) -> bool {
         self.number == number
     }
@@ -289,13 +296,13 @@ impl GatewayCall {
                 let said = recipe.begin(place, &self.claim, context);
                 self.send_recipe_output(said, http, context);
             }
-            // An empty watch request; health has no path here.
+            // An empty watch request. The health service has no gateway path.
             Ok(Action::SendAndKeepOpen(_) | Action::Nothing) => {}
             Err(status) => self.fail(&status, http, context),
         }
     }
 
-    /// A call is answered.
+    /// Handles a response from the replica.
     pub fn on_response(
         &mut self,
         answer: &CallResponse,
@@ -334,7 +341,7 @@ impl GatewayCall {
         self.end_if_complete(http, context);
     }
 
-    /// Events of a watch of this call.
+    /// Handles watch events for this RPC.
     pub fn on_events(
         &mut self,
         batch: &WatchBatch,
@@ -355,7 +362,7 @@ impl GatewayCall {
         }
     }
 
-    /// Something else about a watch of this call.
+    /// Handles a watch notice for this RPC.
     pub fn on_notice(
         &mut self,
         notice: &WatchNotice,
@@ -371,7 +378,7 @@ impl GatewayCall {
         self.send_message(&message, http, context);
     }
 
-    /// The output was taken: there is room for more.
+    /// Returns watch credit or requests the next backup piece, after the output has been taken.
     pub fn credit(&mut self, context: &mut Context) {
         if std::mem::take(&mut self.needs_backup_piece) && !self.is_over {
             context.call_as(self.connection, self.number, &self.claim, Call::Backup);
@@ -382,7 +389,7 @@ impl GatewayCall {
         }
     }
 
-    /// The client is gone.
+    /// Cancels the RPC because the client has disconnected.
     pub fn abandon(&self, context: &mut Context) {
         if !self.is_over {
             self.end_at_replica(true, context);
@@ -405,7 +412,7 @@ impl GatewayCall {
         }
     }
 
-    /// A message for the client; of a unary call the only one.
+    /// Sends a protobuf message as JSON. This finishes a unary RPC.
     fn send_message(
         &mut self,
         message: &[u8],
@@ -427,7 +434,7 @@ impl GatewayCall {
         http.send_chunk(&body);
     }
 
-    /// Ends it with a status.
+    /// Ends the RPC with an error.
     pub fn fail(&mut self, status: &Status, http: &mut dyn ResponseWriter, context: &mut Context) {
         if self.method.kind() == Kind::Unary {
             refuse(http, status);
@@ -453,7 +460,7 @@ impl GatewayCall {
 
     fn end_stream(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
         if !self.is_begun {
-            // Nothing was asked: an empty answer is of no type.
+            // There were no requests, and an empty response has no content type.
             http.begin_chunks(200, "");
         }
         http.end_chunks();
@@ -466,7 +473,7 @@ impl GatewayCall {
         context.on_call_ended(self.method, status.code as u32, self.begun_us);
     }
 
-    /// What the replica holds for this call goes.
+    /// Makes the replica release what it holds for this RPC.
     fn end_at_replica(&self, is_given_up: bool, context: &mut Context) {
         if let Some(recipe) = &self.recipe {
             return recipe.end(is_given_up, context);

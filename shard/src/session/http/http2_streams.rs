@@ -1,8 +1,10 @@
-//! Requests over HTTP/2 that are not gRPC: probes, and calls of the JSON gateway, as curl and browsers make
-//! them where a port speaks TLS.
+//! Serves HTTP/2 requests that are not gRPC: probes and JSON gateway calls. curl and browsers send
+//! these on ports that use TLS.
 //!
-//! Invariants: a call is made when its body is whole; what a body holds is taken from the core's budget for
-//! requests until then; a request that this end gives up is told why.
+//! Invariants:
+//! - A gateway call starts only when its body is complete. Until then the body is charged to the
+//!   core's input budget.
+//! - A request that the server gives up on gets an error response.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +20,17 @@ use crate::input::ConnectionId;
 use crate::session::Context;
 use crate::session::grpc::DEADLINE_EXCEEDED;
 
-/// Those of one connection, by stream.
+/// The non-gRPC requests of one connection, by stream ID.
 #[derive(Default)]
 pub(crate) struct PlainStreams(BTreeMap<u32, Pending>);
 
-/// What a stream waits for.
+/// What a stream is waiting for.
 enum Pending {
-    /// The answer to a probe.
+    /// The data for a probe's response.
     Probe(Probe),
-    /// The rest of a call's request.
+    /// The rest of a gateway request's body.
     Body(Body),
-    /// What a call comes to.
+    /// The result of a gateway call.
     Call(Box<GatewayCall>),
 }
 
@@ -39,7 +41,7 @@ struct Body {
 }
 
 impl PlainStreams {
-    /// A request begins; it may be answered at once.
+    /// Handles a request's headers. The response may be sent at once.
     pub fn begin(
         &mut self,
         transmit: &mut Transmit,
@@ -50,7 +52,7 @@ impl PlainStreams {
         let [verb, target] = [request.verb, request.path].map(String::from_utf8_lossy);
         let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
         if verb == "OPTIONS" {
-            // Browsers ask what the headers of every answer say.
+            // A CORS preflight request. Every response carries the CORS headers.
             return transmit.respond(id, 200, "", b"");
         }
         if gateway::is_path(path) && context.config.clients.has_gateway {
@@ -72,7 +74,7 @@ impl PlainStreams {
         }
     }
 
-    /// A piece of a body came; with the last one the call is made.
+    /// Handles a piece of a request body. The last piece starts the call.
     pub fn on_body(
         &mut self,
         transmit: &mut Transmit,
@@ -80,7 +82,7 @@ impl PlainStreams {
         (piece, ends): (&[u8], bool),
         context: &mut Context,
     ) {
-        // Nobody reads what comes with a probe.
+        // A probe's body is ignored.
         let Some(Pending::Body(body)) = self.0.get_mut(&id.0) else { return };
         if gateway::body_size_bytes_max(context) < body.bytes.len() + piece.len() {
             self.forget(id.0, context);
@@ -104,7 +106,7 @@ impl PlainStreams {
         }
     }
 
-    /// The replica answers one of these, or a stream that is gone.
+    /// Handles a response from the replica. It is dropped if its stream has closed.
     pub fn on_response(
         &mut self,
         transmit: &mut Transmit,
@@ -122,7 +124,7 @@ impl PlainStreams {
         });
     }
 
-    /// Events of a watch of one of these calls.
+    /// Handles watch events for a gateway call.
     pub fn on_events(
         &mut self,
         transmit: &mut Transmit,
@@ -135,7 +137,7 @@ impl PlainStreams {
         });
     }
 
-    /// Something else about such a watch.
+    /// Handles a watch notice for a gateway call.
     pub fn on_notice(
         &mut self,
         transmit: &mut Transmit,
@@ -148,14 +150,14 @@ impl PlainStreams {
         });
     }
 
-    /// There is room again for what a call says.
+    /// Resumes a gateway call whose stream is no longer congested.
     pub fn on_writable(&mut self, id: u32, context: &mut Context) {
         if let Some(Pending::Call(call)) = self.0.get_mut(&id) {
             call.credit(context);
         }
     }
 
-    /// Metrics go to the streams that asked for them.
+    /// Sends the rendered metrics on every stream that requested them.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
         let reply = probe::metrics_response(text);
         self.0.retain(|id, asked| {
@@ -169,7 +171,7 @@ impl PlainStreams {
         });
     }
 
-    /// Gives up those whose bodies do not come to an end, and calls that nobody waits for any more.
+    /// Times out incomplete bodies and calls whose deadline has passed.
     pub fn tick(&mut self, transmit: &mut Transmit, context: &mut Context) {
         let now_us = context.now_us;
         let is_late =
@@ -189,7 +191,7 @@ impl PlainStreams {
         }
     }
 
-    /// Tells all of them that the member stops.
+    /// Fails all requests because the member is shutting down.
     pub fn end_all(&mut self, transmit: &mut Transmit, context: &mut Context) {
         for (id, asked) in std::mem::take(&mut self.0) {
             let id = StreamId(id);
@@ -208,7 +210,7 @@ impl PlainStreams {
         }
     }
 
-    /// The client gave a request up, or is sent away.
+    /// Drops a request that the client canceled or the server refused.
     pub fn forget(&mut self, id: u32, context: &mut Context) {
         match self.0.remove(&id) {
             Some(Pending::Body(body)) => context.release_input(body.bytes.len()),
@@ -217,14 +219,14 @@ impl PlainStreams {
         }
     }
 
-    /// The connection is gone.
+    /// Drops all requests because the connection has closed.
     pub fn forget_all(&mut self, context: &mut Context) {
         while let Some((id, _)) = self.0.first_key_value() {
             self.forget(*id, context);
         }
     }
 
-    /// Goes on with a call, if there is one.
+    /// Runs `work` on the stream's gateway call, if it has one.
     fn with_call(
         &mut self,
         transmit: &mut Transmit,
@@ -246,12 +248,12 @@ fn respond(transmit: &mut Transmit, id: StreamId, reply: &HttpResponse) {
     transmit.respond(id, reply.status, reply.content_type, &reply.body);
 }
 
-/// Refuses a call that was not made.
+/// Sends an error for a gateway request whose call has not started.
 fn refuse(transmit: &mut Transmit, id: StreamId, status: &Status) {
     gateway::refuse(&mut StreamWriter { transmit, id }, status);
 }
 
-/// The answer on one stream.
+/// Writes the response on one HTTP/2 stream.
 struct StreamWriter<'a> {
     transmit: &'a mut Transmit,
     id: StreamId,

@@ -1,7 +1,9 @@
-//! A connection that speaks HTTP/1: probes, metrics, versions, and the JSON gateway, over WebSocket too.
+//! Serves one HTTP/1 connection: health probes, metrics, version information and the JSON gateway,
+//! including its WebSocket form.
 //!
-//! Invariants: one request at a time, answers in the order of requests; a WebSocket carries one call, and each
-//! ends with the other.
+//! Invariants:
+//! - Requests are handled one at a time, so responses are in request order.
+//! - A WebSocket carries one RPC, and when either ends, so does the other.
 
 pub(crate) mod gateway;
 pub(crate) mod http2_streams;
@@ -19,28 +21,28 @@ use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use crate::input::{ConnectionId, ListenerKind};
 
-/// What a request may hold besides the core's budget.
+/// The memory that a request may hold without drawing on the core's input budget.
 const UNCHARGED_SIZE_BYTES: usize = 8 << 10;
 
-/// An HTTP/1 session.
+/// The state of one HTTP/1 connection.
 pub(super) struct HttpSession {
     http: Http1,
-    /// On the peers' port there are members and versions only.
+    /// The peer port serves only `/members` and `/version`.
     is_peers_port: bool,
-    /// The gateway is on the clients' port alone.
+    /// Only the client port serves the gateway.
     is_clients_port: bool,
-    /// Bytes taken from the core's budget for what a request holds.
+    /// The bytes reserved from the core's input budget.
     reserved_bytes: usize,
-    /// What waits for an answer.
+    /// The request in progress.
     pending: Option<Pending>,
-    /// Of the newest request; answers to earlier ones are not waited for any more.
+    /// The number of the latest request. Responses to earlier requests are dropped.
     number: u64,
 }
 
-/// What the newest request is.
+/// The kind of request in progress.
 enum Pending {
     Probe(Probe),
-    /// A call over WebSocket, before its first message.
+    /// A WebSocket RPC that is waiting for its first message.
     Upgraded(GatewayRequest),
     Gateway(Box<GatewayCall>),
 }
@@ -71,8 +73,8 @@ impl HttpSession {
         self.reserve(context);
     }
 
-    /// Takes what the request holds from the core's budget, or gives it back. A probe is never refused
-    /// for what others hold.
+    /// Adjusts the reservation from the input budget to the buffered input. Small requests need
+    /// none, so a probe succeeds even when the budget is exhausted.
     fn reserve(&mut self, context: &mut Context) {
         let held_bytes = self.http.held_size_bytes().saturating_sub(UNCHARGED_SIZE_BYTES);
         if held_bytes <= self.reserved_bytes {
@@ -84,7 +86,7 @@ impl HttpSession {
         self.reserved_bytes = held_bytes;
     }
 
-    /// Takes what came, as far as it can be taken now.
+    /// Processes as much buffered input as possible.
     fn run(&mut self, connection: ConnectionId, context: &mut Context) {
         self.take_requests(connection, context);
         if self.http.is_upgraded() {
@@ -112,13 +114,13 @@ impl HttpSession {
         }
     }
 
-    /// Takes requests until one has to wait.
+    /// Handles buffered requests until one has to wait.
     fn take_requests(&mut self, connection: ConnectionId, context: &mut Context) {
         while self.pending.is_none() {
             let Some(request) = self.http.next_request() else { return };
             self.number += 1;
             if request.verb == "OPTIONS" && !self.is_peers_port {
-                // Browsers ask what the headers of every answer say.
+                // A CORS preflight request. Every response carries the CORS headers.
                 self.http.respond(200, "", b"");
                 continue;
             } else if gateway::is_path(request.path)
@@ -155,7 +157,8 @@ impl HttpSession {
         }
     }
 
-    /// A refusal is told in a message too, as by etcd: a page cannot read the answer to a handshake.
+    /// Upgrades to WebSocket. As in etcd, an error is sent as a message after the upgrade, because
+    /// a web page cannot read the response to a failed handshake.
     fn upgrade(&mut self, asked: Result<GatewayRequest, Status>) {
         if self.http.upgrade() {
             match asked {
@@ -165,7 +168,7 @@ impl HttpSession {
         }
     }
 
-    /// A call of the JSON gateway.
+    /// Starts a gateway call.
     fn call(
         &mut self,
         asked: Result<GatewayRequest, Status>,
@@ -183,8 +186,8 @@ impl HttpSession {
         }
     }
 
-    /// Goes on with the gateway's call, if it is the one of request `number`; once it is over, with the
-    /// next request.
+    /// Runs `work` on the gateway call if it is request `number`. If that finishes the call, the
+    /// next request starts.
     fn with_call(
         &mut self,
         (connection, number): (ConnectionId, u64),
@@ -215,7 +218,7 @@ impl HttpSession {
         if let Some(Pending::Gateway(call)) = &mut self.pending
             && self.http.output().is_empty()
         {
-            // Nothing will be taken that could tell of room.
+            // There is no output whose removal would return the credit later.
             call.credit(context);
         }
     }
@@ -225,7 +228,7 @@ impl HttpSession {
         self.with_call(place, context, |call, http, context| call.on_notice(notice, http, context));
     }
 
-    /// The client is gone, or is sent away: nothing waits for it any more.
+    /// Releases the request in progress, because the connection has closed or is being refused.
     pub fn on_closed(&mut self, context: &mut Context) {
         context.release_input(std::mem::take(&mut self.reserved_bytes));
         if let Some(Pending::Gateway(call)) = self.pending.take() {
@@ -248,7 +251,7 @@ impl HttpSession {
         if let Probe::Members = asked {
             let cluster_id = format!("{:x}", context.config.cluster_id);
             self.http.set_header("X-Etcd-Cluster-Id", cluster_id);
-            // Who joins has to live in the same one.
+            // A joining member must use the same epoch.
             self.http.set_header(EPOCH_HEADER, context.config.epoch.to_string());
             if context.config.checks_peer_addresses {
                 self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
@@ -274,7 +277,7 @@ impl HttpSession {
             if let Some(Pending::Gateway(call)) = &mut self.pending {
                 call.credit(context);
             }
-            // Requests behind the one that was answered may have waited for room.
+            // Pipelined requests may have been waiting for the output to drain.
             self.run(connection, context);
             self.reserve(context);
         }
@@ -289,13 +292,14 @@ impl HttpSession {
             }
         });
         if self.http.is_upgraded() {
-            // Of a client that does not read no output is taken, and nothing else would let go of what it holds.
+            // If the client does not read, `take_output` never runs, so its input must be released
+            // here.
             self.take_messages(connection, context);
             self.reserve(context);
         }
     }
 
-    /// No call begins any more.
+    /// Stops accepting new requests.
     pub fn drain(&mut self) {
         self.http.drain();
         if self.pending.take_if(|asked| matches!(asked, Pending::Upgraded(_))).is_some() {
@@ -303,7 +307,7 @@ impl HttpSession {
         }
     }
 
-    /// Tells a call that still runs that the member stops.
+    /// Fails the gateway call in progress because the member is shutting down.
     pub fn end_call(&mut self, connection: ConnectionId, context: &mut Context) {
         self.with_call((connection, self.number), context, |call, http, context| {
             call.fail(&STOPPED, http, context);
@@ -314,12 +318,12 @@ impl HttpSession {
         self.pending.is_none() && self.http.is_finished()
     }
 
-    /// Bytes of answers that wait for the client.
+    /// The bytes of responses that wait here for the client.
     pub fn held_bytes(&self) -> usize {
         self.http.unsent_bytes()
     }
 
-    /// Whether a probe waits for its answer.
+    /// Whether a probe is waiting for its response.
     pub fn has_pending_probe(&self) -> bool {
         matches!(self.pending, Some(Pending::Probe(_)))
     }
@@ -336,7 +340,7 @@ impl HttpSession {
     }
 }
 
-/// etcd's answer to browsers: any page may ask.
+/// etcd's CORS headers, which allow any origin.
 pub(super) const CORS_FIELDS: HttpFields = &[
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),

@@ -1,8 +1,9 @@
-//! The plain HTTP questions of probes and people: /version, /metrics, /health, /livez, /readyz,
-//! /debug/vars.
+//! The plain HTTP endpoints, called probes here: `/version`, `/metrics`, `/health`, `/livez`,
+//! `/readyz`, `/debug/vars` and `/members`. This module parses their requests and formats their
+//! responses as etcd does.
 //!
-//! Invariant: what is healthy is the replica's to say.
-//! Source: fact sheet of operations, section 3.
+//! Invariants:
+//! - A health verdict depends only on the replica's [`HealthReport`] and the request's parameters.
 
 use api::{AlarmType, Member};
 
@@ -11,29 +12,29 @@ use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 
-/// A question on the client port.
+/// A parsed request for one of the plain HTTP endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// Versions as JSON.
+    /// `/version`: the server and cluster versions as JSON.
     Version,
-    /// Prometheus text.
+    /// `/metrics`: the Prometheus text.
     Metrics,
-    /// etcd's oldest health check.
+    /// `/health`: etcd's original health check.
     Health {
-        /// Alarms left out, by name.
+        /// The names of alarms to ignore.
         exclude: Vec<String>,
-        /// No leader needed.
+        /// Whether the member is healthy without a leader.
         serializable: bool,
     },
-    /// Checks in the style of Kubernetes.
+    /// `/livez` and `/readyz`: Kubernetes-style checks.
     Checks(Checks),
-    /// How Raft stands, as JSON.
+    /// `/debug/vars`: the Raft status as JSON.
     Vars,
-    /// The members, for one that is about to join; on the peers' port only.
+    /// `/members`: the member list for a joining member. Served only on the peer port.
     Members,
-    /// Nothing of ours.
+    /// An unknown path.
     NotFound,
-    /// The path is ours, the method is not.
+    /// A known path with a verb other than GET.
     MethodNotAllowed,
 }
 
@@ -42,13 +43,13 @@ pub enum Probe {
 pub struct Checks {
     /// The checks, in the order in which they are shown.
     pub names: Vec<&'static str>,
-    /// Left out by the query.
+    /// The names of checks that the query excludes.
     pub exclude: Vec<String>,
-    /// Show each check's line even if all are well.
+    /// Whether to list each check even if all pass.
     pub is_verbose: bool,
 }
 
-/// An HTTP answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct HttpResponse {
@@ -63,7 +64,7 @@ const LIVEZ: [&str; 1] = ["serializable_read"];
 const READYZ: [&str; 4] =
     ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
 
-/// Reads a request line's verb and target.
+/// Parses a request line's verb and target.
 pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
     let target = String::from_utf8_lossy(target);
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
@@ -90,7 +91,7 @@ pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
             None => return Probe::NotFound,
         },
     };
-    // Metrics are told whatever the verb.
+    // `/metrics` accepts any verb.
     let is_asked = verb == b"GET" || probe == Probe::Metrics;
     if is_asked { probe } else { Probe::MethodNotAllowed }
 }
@@ -111,12 +112,12 @@ fn checks_of(path: &str) -> Option<Vec<&'static str>> {
 }
 
 impl Probe {
-    /// What it is on the clients' port: members are told on the peers' alone.
+    /// Hides `/members`, which the client port does not serve.
     pub fn on_client_port(self) -> Probe {
         if self == Probe::Members { Probe::NotFound } else { self }
     }
 
-    /// What it is on the peers' port, where there are members and versions only.
+    /// Hides everything except `/members` and `/version`, which are all that the peer port serves.
     pub fn on_peer_port(self) -> Probe {
         match self {
             Probe::Version | Probe::Members | Probe::MethodNotAllowed => self,
@@ -124,7 +125,7 @@ impl Probe {
         }
     }
 
-    /// Asks for what the answer is made of; the answer itself, if it needs nothing.
+    /// Returns the response if it needs no data. Otherwise requests the data and returns `None`.
     pub(crate) fn start(
         &self,
         (connection, number): (ConnectionId, u64),
@@ -136,7 +137,7 @@ impl Probe {
             Probe::NotFound => return Some(not_found_response()),
             Probe::MethodNotAllowed => return Some(method_not_allowed_response()),
             Probe::Metrics => {
-                // One text answers all streams of a connection.
+                // One rendering serves all streams of a connection.
                 if context.metrics_reads.last() != Some(&connection.0) {
                     context.metrics_reads.push(connection.0);
                 }
@@ -153,7 +154,7 @@ impl Probe {
         None
     }
 
-    /// The answer, made of what the replica says.
+    /// Builds the HTTP response from the replica's response.
     pub(crate) fn response_from(
         &self,
         answer: &CallResponse,
@@ -175,14 +176,15 @@ impl Probe {
         }
     }
 
-    /// The alarms of which one is all that /health tells; `None` for checks, which tell of each by itself.
+    /// The alarms that fail `/health` without a test read. `None` for `/livez` and `/readyz`, which
+    /// report each check separately.
     fn alarms_that_count(&self) -> Option<Vec<AlarmType>> {
         let Probe::Health { exclude, .. } = self else { return None };
         let counts = |alarm: &AlarmType| !exclude.iter().any(|e| e == alarm_name(*alarm));
         Some([AlarmType::NoSpace, AlarmType::Corrupt].into_iter().filter(counts).collect())
     }
 
-    /// Whether a linearizable read has to be tried for the answer.
+    /// Whether the probe needs a linearizable test read.
     fn needs_linearizable_read(&self) -> bool {
         match self {
             Probe::Health { serializable, .. } => !serializable,
@@ -195,7 +197,7 @@ impl Probe {
     }
 }
 
-/// The answer of /version.
+/// The response for `/version`.
 fn version_response(context: &Context) -> HttpResponse {
     let server_version = &context.config.server_version;
     let (release, version) = (crate::config::RELEASE, context.cluster_version);
@@ -209,7 +211,7 @@ fn version_response(context: &Context) -> HttpResponse {
     HttpResponse { status: 200, content_type: JSON, body: body.into_bytes() }
 }
 
-/// The answer of /debug/vars: of Go's variables those that are Raft's.
+/// The response for `/debug/vars`, which has only the Raft status of etcd's variables.
 fn vars_response(member_id: u64, raft_term: u64, status: &Status) -> HttpResponse {
     let state = match status.leader {
         leader if leader == member_id => "StateLeader",
@@ -224,7 +226,7 @@ fn vars_response(member_id: u64, raft_term: u64, status: &Status) -> HttpRespons
     HttpResponse { status: 200, content_type: JSON, body: body.into_bytes() }
 }
 
-/// The answer of /members.
+/// The response for `/members`.
 fn members_response(members: &[Member]) -> HttpResponse {
     let listed: Vec<_> = members.iter().map(member_json).collect();
     let body = format!("[{}]\n", listed.join(","));
@@ -250,7 +252,7 @@ fn member_json(member: &Member) -> String {
     json
 }
 
-/// A JSON string.
+/// Quotes `text` as a JSON string.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for letter in text.chars() {
@@ -266,23 +268,23 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// The answer for a path that is not there.
+/// The response for an unknown path.
 fn not_found_response() -> HttpResponse {
     HttpResponse { status: 404, content_type: TEXT, body: b"404 page not found\n".to_vec() }
 }
 
-/// The answer for what cannot be told now.
+/// The response for a probe that the replica could not serve.
 pub fn failed_response(why: Unavailable) -> HttpResponse {
     let body = format!("{}\n", crate::session::status_of(why).message);
     HttpResponse { status: 503, content_type: TEXT, body: body.into_bytes() }
 }
 
-/// The answer for another verb than GET.
+/// The response for a verb other than GET.
 fn method_not_allowed_response() -> HttpResponse {
     HttpResponse { status: 405, content_type: TEXT, body: b"Method Not Allowed\n".to_vec() }
 }
 
-/// The answer of /metrics.
+/// The response for `/metrics`.
 pub fn metrics_response(text: Vec<u8>) -> HttpResponse {
     HttpResponse {
         status: 200,
@@ -291,7 +293,7 @@ pub fn metrics_response(text: Vec<u8>) -> HttpResponse {
     }
 }
 
-/// What an answer of /health counts as.
+/// The counter for a `/health` response.
 fn health_scalar(reply: &HttpResponse) -> Scalar {
     match reply.status {
         200 => Scalar::HealthSuccess,
@@ -299,7 +301,7 @@ fn health_scalar(reply: &HttpResponse) -> Scalar {
     }
 }
 
-/// The answer of /health: its value is a string, as in etcd.
+/// The response for `/health`. The `health` field is a string, as in etcd.
 fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport) -> HttpResponse {
     let alarm = report.alarms.iter().find(|alarm| {
         let name = alarm_name(**alarm);
@@ -321,7 +323,7 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
     HttpResponse { status, content_type: TEXT, body: body.into_bytes() }
 }
 
-/// The answer of /livez and /readyz.
+/// The response for `/livez` and `/readyz`.
 fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
     let mut lines = String::new();
     let mut is_well = true;
