@@ -22,11 +22,11 @@ pub fn genesis(config: &Config) -> Command<'static> {
 }
 
 /// The second entry, which lists the initial members.
-pub fn members(founders: &[InitialMember]) -> Command<'_> {
-    let founders = founders.iter().map(|member| BootstrapMember {
+pub fn members(members: &[InitialMember]) -> Command<'_> {
+    let members = members.iter().map(|member| BootstrapMember {
         member_id: member.id,
         name: &member.name,
         peer_urls: member.peer_urls.iter().map(String::as_str).collect(),
     });
-    Command::MembersBootstrap { initial_members: founders.collect() }
+    Command::MembersBootstrap { initial_members: members.collect() }
 }

@@ -306,7 +306,7 @@ impl Effects {
         self.list.push(effect);
     }
 
-    /// Asks for a line in the log, which names the caller.
+    /// Logs a line, with the source location of the caller.
     #[track_caller]
     pub fn log(
         &mut self,

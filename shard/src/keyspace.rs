@@ -49,10 +49,10 @@ impl Keyspace {
 /// only lowercase letters, digits and dashes. It must start with a letter, because `wal-0` belongs
 /// to the default keyspace.
 pub fn is_valid_name(name: &str) -> bool {
-    let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let begins_well = name.starts_with(|first: char| first.is_ascii_lowercase());
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let starts_with_letter = name.starts_with(|first: char| first.is_ascii_lowercase());
     let has_size = name.len() <= NAME_SIZE_BYTES_MAX;
-    begins_well && has_size && name.bytes().all(is_fit) && name != DEFAULT_NAME
+    starts_with_letter && has_size && name.bytes().all(is_allowed) && name != DEFAULT_NAME
 }
 
 #[cfg(test)]

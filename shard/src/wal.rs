@@ -252,9 +252,9 @@ impl ShardWal {
             return;
         }
         self.durable_index = self.durable_index.min(kept);
-        let flying = self.in_flight.iter_mut().flat_map(|flight| &mut flight.progress);
+        let in_flight = self.in_flight.iter_mut().flat_map(|write| &mut write.progress);
         let marked = self.marks.iter_mut().map(|(_, progress)| progress);
-        for progress in flying.chain(marked) {
+        for progress in in_flight.chain(marked) {
             progress.index = progress.index.min(kept);
         }
     }
@@ -269,8 +269,8 @@ impl ShardWal {
     }
 
     /// Whether the hard-state or metadata record with this number is durable.
-    pub fn is_record_durable(&self, note: u64) -> bool {
-        note <= self.records_durable
+    pub fn is_record_durable(&self, record: u64) -> bool {
+        record <= self.records_durable
     }
 
     /// The latest metadata record for each member, keyed by member ID.
@@ -297,8 +297,8 @@ impl ShardWal {
 
     /// Age of the oldest record that is not durable yet, microseconds.
     pub fn sync_age_us(&self, now_us: u64) -> u64 {
-        let flying_us = self.in_flight.as_ref().map(|flight| flight.since_us);
-        flying_us.or(self.pending_since_us).map_or(0, |since_us| now_us - since_us)
+        let in_flight_us = self.in_flight.as_ref().map(|write| write.since_us);
+        in_flight_us.or(self.pending_since_us).map_or(0, |since_us| now_us - since_us)
     }
 
     /// Starts a write if none is in flight and there is something to write.
@@ -363,12 +363,12 @@ impl ShardWal {
         now_us: u64,
         metrics: &mut Metrics,
     ) -> Option<ReadyNumber> {
-        let flight = self.in_flight.take().expect("a write is in flight");
-        assert!(flight.end == end, "writes complete in order");
+        let in_flight = self.in_flight.take().expect("a write is in flight");
+        assert!(in_flight.end == end, "writes complete in order");
         self.writer.synced(end);
         self.writer.recycle(buffer);
         self.is_run_durable = true;
-        let took_us = now_us - flight.started_us;
+        let took_us = now_us - in_flight.started_us;
         metrics.observe_us(Histogram::WalSync, took_us);
         // Each sample moves the estimate one step towards itself, so it settles at the median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
@@ -377,7 +377,7 @@ impl ShardWal {
             Ordering::Less => self.sync_median_us - (self.sync_median_us / 16).max(1),
             Ordering::Equal => self.sync_median_us,
         };
-        let progress = flight.progress?;
+        let progress = in_flight.progress?;
         assert!(progress.number <= self.appended.number);
         self.durable_index = progress.index;
         self.records_durable = progress.records;
@@ -503,8 +503,8 @@ impl ShardWal {
 const REPLACING_KEY: u64 = 0;
 
 /// The range of entries that was being replaced when the member stopped, if any.
-pub(crate) fn interrupted_replacement(notes: &BTreeMap<u64, Vec<u8>>) -> Option<(u64, EntryId)> {
-    let (words, []) = notes.get(&REPLACING_KEY)?.as_chunks::<8>() else { return None };
+pub(crate) fn interrupted_replacement(records: &BTreeMap<u64, Vec<u8>>) -> Option<(u64, EntryId)> {
+    let (words, []) = records.get(&REPLACING_KEY)?.as_chunks::<8>() else { return None };
     let [first, index, term] = words else { return None };
     let [first, index, term] = [first, index, term].map(|word| u64::from_le_bytes(*word));
     Some((first, EntryId { index, term }))

@@ -19,9 +19,9 @@ const PER_KIND: usize = MINORS + 1;
 pub(crate) const COUNTERS: usize = KINDS.len() * PER_KIND;
 
 /// Counts one call in the table that begins at index `start`.
-pub(crate) fn count(cells: &Counters, start: usize, is_unary: bool, minor: Option<u8>) {
+pub(crate) fn count(counters: &Counters, start: usize, is_unary: bool, minor: Option<u8>) {
     let slot = minor.map_or(MINORS, |minor| usize::from(minor).min(MINORS));
-    cells.add(start + usize::from(is_unary) * PER_KIND + slot, 1);
+    counters.add(start + usize::from(is_unary) * PER_KIND + slot, 1);
 }
 
 /// Appends the metric to `text`, summed over the tables of all cores.
@@ -30,7 +30,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]]) {
     let _ =
         write!(text, "# HELP {name} Calls by their clients' versions.\n# TYPE {name} counter\n");
     for at in 0..COUNTERS {
-        let value = tables.iter().map(|cells| cells[at]).sum::<u64>();
+        let value = tables.iter().map(|counters| counters[at]).sum::<u64>();
         // Most versions never occur, so zero counts are omitted.
         if value == 0 {
             continue;
@@ -50,12 +50,12 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_kind_and_version() {
-        let cells = Counters::new(3 + COUNTERS);
+        let counters = Counters::new(3 + COUNTERS);
         for minor in [Some(7), Some(7), Some(15), Some(16), Some(99), None] {
-            count(&cells, 3, true, minor);
+            count(&counters, 3, true, minor);
         }
-        count(&cells, 3, false, Some(0));
-        let (mut text, copied) = (String::new(), cells.snapshot());
+        count(&counters, 3, false, Some(0));
+        let (mut text, copied) = (String::new(), counters.snapshot());
         // Two cores with the same counts.
         render(&mut text, &[&copied[3..], &copied[3..]]);
         let name = "etcd_server_client_requests_total";

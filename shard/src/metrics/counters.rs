@@ -34,7 +34,7 @@ impl Counters {
 
     /// Copies all values. The owning core may be writing at the same time.
     pub fn snapshot(&self) -> Vec<u64> {
-        self.values.iter().map(|cell| cell.load(Ordering::Relaxed)).collect()
+        self.values.iter().map(|counter| counter.load(Ordering::Relaxed)).collect()
     }
 
     /// Sets a value. Only the owning core may call this.

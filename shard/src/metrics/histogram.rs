@@ -19,15 +19,15 @@ pub(crate) fn exponential_bounds(
 
 /// Records a duration of `us` microseconds in the histogram that begins at index `at`.
 pub(crate) fn observe(
-    cells: &Counters,
+    counters: &Counters,
     at: usize,
     mut bounds_us: impl ExactSizeIterator<Item = u64>,
     us: u64,
 ) {
     let count = bounds_us.len();
     let bucket = bounds_us.position(|bound_us| us <= bound_us).unwrap_or(count);
-    cells.add(at + bucket, 1);
-    cells.add(at + count + 1, us);
+    counters.add(at + bucket, 1);
+    counters.add(at + count + 1, us);
 }
 
 /// Appends one histogram's lines to `text`. `labels` has no braces and may be empty. The closure
@@ -37,7 +37,7 @@ pub(crate) fn render(
     name: &str,
     labels: &str,
     bounds_us: impl ExactSizeIterator<Item = u64>,
-    cell: impl Fn(usize) -> u64,
+    counter: impl Fn(usize) -> u64,
 ) {
     let (comma, braced) = match labels {
         "" => ("", String::new()),
@@ -45,12 +45,12 @@ pub(crate) fn render(
     };
     let (count, mut total) = (bounds_us.len(), 0);
     for (bucket, bound_us) in bounds_us.enumerate() {
-        total += cell(bucket);
+        total += counter(bucket);
         let bound = bound_us as f64 / 1e6;
         let _ = writeln!(text, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {total}");
     }
-    total += cell(count);
-    let sum = cell(count + 1) as f64 / 1e6;
+    total += counter(count);
+    let sum = counter(count + 1) as f64 / 1e6;
     let _ = writeln!(text, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {total}");
     let _ = writeln!(text, "{name}_sum{braced} {sum}");
     let _ = writeln!(text, "{name}_count{braced} {total}");

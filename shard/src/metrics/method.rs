@@ -97,10 +97,10 @@ pub(crate) struct MethodCounters<'a> {
 
 impl<'a> MethodCounters<'a> {
     /// The block of method `slot` in the table that begins at index `start`.
-    pub fn new(cells: &'a Counters, start: usize, slot: usize) -> MethodCounters<'a> {
+    pub fn new(counters: &'a Counters, start: usize, slot: usize) -> MethodCounters<'a> {
         let start = start + slot * PER_METHOD;
-        assert!(start + PER_METHOD <= cells.count());
-        MethodCounters { counters: cells, start }
+        assert!(start + PER_METHOD <= counters.count());
+        MethodCounters { counters, start }
     }
 
     /// Adds buffered counts to the shared counters.
@@ -146,9 +146,9 @@ impl Tally {
 
 /// Appends the metrics of all methods to `text`, summed over the tables of all cores.
 pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabels]) {
-    let cell = |slot: usize, offset: usize| {
+    let counter = |slot: usize, offset: usize| {
         let at = slot * PER_METHOD + offset;
-        tables.iter().map(|cells| cells[at]).sum::<u64>()
+        tables.iter().map(|counters| counters[at]).sum::<u64>()
     };
     let families = [
         ("grpc_server_started_total", "RPCs started."),
@@ -158,7 +158,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     for (offset, (name, help)) in families.iter().enumerate() {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
         for (slot, method) in methods.iter().enumerate() {
-            let _ = writeln!(text, "{name}{{{}}} {}", method.text(), cell(slot, offset));
+            let _ = writeln!(text, "{name}{{{}}} {}", method.text(), counter(slot, offset));
         }
     }
     // Codes that never occurred are rendered as zero, because `rate()` needs a first sample.
@@ -167,23 +167,23 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     for (slot, method) in methods.iter().enumerate() {
         let labels = method.text();
         for (code, code_name) in CODE_NAMES.iter().enumerate() {
-            let value = cell(slot, CODES_AT + code);
+            let value = counter(slot, CODES_AT + code);
             let _ = writeln!(text, "{name}{{grpc_code=\"{code_name}\",{labels}}} {value}");
         }
     }
     let name = "grpc_server_handling_seconds";
     let _ = write!(text, "# HELP {name} How long RPCs took.\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
-        let cell = |offset| cell(slot, HANDLING_AT + offset);
-        render_observed(text, name, &method.text(), &HANDLING_US, cell);
+        let counter = |offset| counter(slot, HANDLING_AT + offset);
+        render_observed(text, name, &method.text(), &HANDLING_US, counter);
     }
     let name = "etcd_server_request_duration_seconds";
     let _ = write!(text, "# HELP {name} How long requests took.\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
         let Some(request_type) = method.request_type() else { continue };
-        for (at, is_done) in [(SUCCEEDED_AT, true), (FAILED_AT, false)] {
-            let labels = format!("success=\"{is_done}\",type=\"{request_type}\"");
-            render_observed(text, name, &labels, &REQUEST_US, |offset| cell(slot, at + offset));
+        for (at, is_success) in [(SUCCEEDED_AT, true), (FAILED_AT, false)] {
+            let labels = format!("success=\"{is_success}\",type=\"{request_type}\"");
+            render_observed(text, name, &labels, &REQUEST_US, |offset| counter(slot, at + offset));
         }
     }
 }
@@ -194,10 +194,10 @@ fn render_observed(
     name: &str,
     labels: &str,
     bounds_us: &[u64],
-    cell: impl Fn(usize) -> u64,
+    counter: impl Fn(usize) -> u64,
 ) {
-    if (0..=bounds_us.len()).any(|bucket| cell(bucket) != 0) {
-        histogram::render(text, name, labels, bounds_us.iter().copied(), cell);
+    if (0..=bounds_us.len()).any(|bucket| counter(bucket) != 0) {
+        histogram::render(text, name, labels, bounds_us.iter().copied(), counter);
     }
 }
 
@@ -211,9 +211,9 @@ mod tests {
     ];
 
     fn rendered(count: impl Fn(&Counters)) -> String {
-        let cells = Counters::new(3 + METHODS.len() * PER_METHOD);
-        count(&cells);
-        let (mut text, copied) = (String::new(), cells.snapshot());
+        let counters = Counters::new(3 + METHODS.len() * PER_METHOD);
+        count(&counters);
+        let (mut text, copied) = (String::new(), counters.snapshot());
         // Two cores with the same counts.
         render(&mut text, &[&copied[3..], &copied[3..]], &METHODS);
         text
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_code_and_unused_codes_show_zero() {
-        let text = rendered(|cells| MethodCounters::new(cells, 3, 1).handled(5, 10));
+        let text = rendered(|counters| MethodCounters::new(counters, 3, 1).handled(5, 10));
         let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
         let name = "grpc_server_handled_total";
         assert!(text.contains(&format!("{name}{{grpc_code=\"NotFound\",{put}}} 2\n")), "{text}");
@@ -230,9 +230,9 @@ mod tests {
 
     #[test]
     fn a_tally_is_added_to_the_counters() {
-        let text = rendered(|cells| {
+        let text = rendered(|counters| {
             let tally = Tally { slot: 1, started: 3, received: 4, sent: 5 };
-            MethodCounters::new(cells, 3, 1).add_tally(&tally);
+            MethodCounters::new(counters, 3, 1).add_tally(&tally);
         });
         for (name, count) in [("started", 6), ("msg_received", 8), ("msg_sent", 10)] {
             let line = format!("grpc_server_{name}_total{{{}}} {count}\n", METHODS[1].text());
@@ -242,8 +242,8 @@ mod tests {
 
     #[test]
     fn latencies_use_the_buckets_that_dashboards_expect() {
-        let text = rendered(|cells| {
-            let compact = MethodCounters::new(cells, 3, 0);
+        let text = rendered(|counters| {
+            let compact = MethodCounters::new(counters, 3, 0);
             compact.handled(0, 4_000);
             compact.handled(0, 30_000);
             compact.handled(14, 60_000_000);

@@ -195,8 +195,8 @@ fn methods_start() -> usize {
 impl Metrics {
     /// Creates zeroed metrics for `methods` gRPC methods.
     pub fn new(methods: usize) -> Metrics {
-        let cells = Counters::new(methods_start() + methods * PER_METHOD);
-        Metrics { counters: cells, tally: Tally::default() }
+        let counters = Counters::new(methods_start() + methods * PER_METHOD);
+        Metrics { counters, tally: Tally::default() }
     }
 
     /// The raw values, for other threads to read.
@@ -329,7 +329,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     assert!(!cores.is_empty());
     let mut text = String::with_capacity(64 * 1024);
     for (slot, (kind, name, help)) in SCALARS.iter().enumerate() {
-        let values = cores.iter().map(|cells| cells[slot]);
+        let values = cores.iter().map(|counters| counters[slot]);
         let (value, type_name) = match kind {
             Kind::Counter => (values.sum::<u64>(), "counter"),
             Kind::Gauge => (values.sum(), "gauge"),
@@ -352,9 +352,9 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     let peers = &cores[0][peers_start()..clients_start()];
     peer::render(&mut text, peers, identity.member_id);
     let clients: Vec<_> =
-        cores.iter().map(|cells| &cells[clients_start()..methods_start()]).collect();
+        cores.iter().map(|counters| &counters[clients_start()..methods_start()]).collect();
     client::render(&mut text, &clients);
-    let methods: Vec<_> = cores.iter().map(|cells| &cells[methods_start()..]).collect();
+    let methods: Vec<_> = cores.iter().map(|counters| &counters[methods_start()..]).collect();
     method::render(&mut text, &methods, identity.methods);
     let (id, version) = (identity.member_id, identity.server_version);
     let (cluster_version, release) = (minor_version(version), crate::config::RELEASE);
@@ -388,9 +388,10 @@ fn minor_version(version: &str) -> &str {
 fn render_histogram(text: &mut String, slot: usize, cores: &[Vec<u64>]) {
     let Buckets { name, help, start_us, count } = &HISTOGRAMS[slot];
     let start = histogram_start(slot);
-    let cell = |offset: usize| cores.iter().map(|cells| cells[start + offset]).sum::<u64>();
+    let counter =
+        |offset: usize| cores.iter().map(|counters| counters[start + offset]).sum::<u64>();
     let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
-    histogram::render(text, name, "", histogram::exponential_bounds(*start_us, *count), cell);
+    histogram::render(text, name, "", histogram::exponential_bounds(*start_us, *count), counter);
 }
 
 #[cfg(test)]
@@ -446,8 +447,8 @@ mod tests {
         let methods = [MethodLabels { grpc_type: "unary", service: "s", method: "m" }];
         let identity =
             Identity { member_id: 1, server_version: "3.7.1", methods: &methods, process: "" };
-        let cells: Vec<_> = cores.iter().map(|m| m.counters().snapshot()).collect();
-        let text = render(&cells, &identity);
+        let counters: Vec<_> = cores.iter().map(|m| m.counters().snapshot()).collect();
+        let text = render(&counters, &identity);
         assert!(text.contains("\netcd_mvcc_put_total 4\n"));
         assert!(text.contains("\netcd_server_quota_backend_bytes -1\n"));
         assert!(text.contains("\netcd_debugging_mvcc_current_revision 7\n"));

@@ -146,9 +146,9 @@ pub(crate) struct PeerTable<'a> {
 }
 
 impl<'a> PeerTable<'a> {
-    pub fn new(cells: &'a Counters, start: usize) -> PeerTable<'a> {
-        assert!(start + COUNTERS <= cells.count());
-        PeerTable { counters: cells, start }
+    pub fn new(counters: &'a Counters, start: usize) -> PeerTable<'a> {
+        assert!(start + COUNTERS <= counters.count());
+        PeerTable { counters, start }
     }
 
     /// Gives each of `members` a slot and frees all other slots. `members` must be sorted.
@@ -210,9 +210,9 @@ impl<'a> PeerTable<'a> {
 }
 
 /// Appends the peer metrics to `text`, from the table of the core that owns the keyspace.
-pub(crate) fn render(text: &mut String, cells: &[u64], own_id: u64) {
-    assert!(cells.len() == COUNTERS);
-    let slots: Vec<_> = cells.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
+pub(crate) fn render(text: &mut String, counters: &[u64], own_id: u64) {
+    assert!(counters.len() == COUNTERS);
+    let slots: Vec<_> = counters.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
     let name = "etcd_network_known_peers";
     let _ = write!(text, "# HELP {name} Other members.\n# TYPE {name} gauge\n");
     for slot in &slots {
@@ -236,11 +236,11 @@ fn render_histogram(text: &mut String, histogram: usize, slots: &[&[u64]], own_i
     let name = format!("etcd_network_{name}");
     let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
     for slot in slots {
-        let cells = &slot[histogram_start(histogram)..];
+        let counters = &slot[histogram_start(histogram)..];
         let labels = label.render(own_id, slot[0]);
         let labels = labels.trim_matches(['{', '}']);
         let bounds_us = histogram::exponential_bounds(*start_us, *count);
-        histogram::render(text, &name, labels, bounds_us, |offset| cells[offset]);
+        histogram::render(text, &name, labels, bounds_us, |offset| counters[offset]);
     }
 }
 
@@ -250,8 +250,8 @@ mod tests {
 
     #[test]
     fn a_member_keeps_its_metrics_until_it_leaves() {
-        let cells = Counters::new(7 + COUNTERS);
-        let mut table = PeerTable::new(&cells, 7);
+        let counters = Counters::new(7 + COUNTERS);
+        let mut table = PeerTable::new(&counters, 7);
         table.set_members(&[5, 9]);
         table.add(9, PeerScalar::SentBytes, 70);
         table.set(5, PeerScalar::Active, 1);
@@ -259,7 +259,7 @@ mod tests {
         table.set_members(&[3, 9]);
         table.add(5, PeerScalar::SentBytes, 1);
         let mut text = String::new();
-        render(&mut text, &cells.snapshot()[7..], 0xabc);
+        render(&mut text, &counters.snapshot()[7..], 0xabc);
         assert!(text.contains("\netcd_network_peer_sent_bytes_total{To=\"9\"} 70\n"), "{text}");
         assert!(text.contains("\netcd_network_peer_received_bytes_total{From=\"3\"} 0\n"));
         assert!(text.contains("\netcd_network_active_peers{Local=\"abc\",Remote=\"3\"} 0\n"));
@@ -269,15 +269,15 @@ mod tests {
 
     #[test]
     fn round_trips_fall_into_etcds_buckets() {
-        let cells = Counters::new(COUNTERS);
-        let mut table = PeerTable::new(&cells, 0);
+        let counters = Counters::new(COUNTERS);
+        let mut table = PeerTable::new(&counters, 0);
         table.set_members(&[10]);
         for us in [90, 150, 60_000_000] {
             table.observe_us(10, PeerHistogram::RoundTrip, us);
             table.observe_us(11, PeerHistogram::RoundTrip, us);
         }
         let mut text = String::new();
-        render(&mut text, &cells.snapshot(), 1);
+        render(&mut text, &counters.snapshot(), 1);
         let name = "etcd_network_peer_round_trip_time_seconds";
         for (le, count) in [("0.0001", 1), ("0.0002", 2), ("3.2768", 2), ("+Inf", 3)] {
             let line = format!("{name}_bucket{{To=\"a\",le=\"{le}\"}} {count}\n");
@@ -289,13 +289,13 @@ mod tests {
 
     #[test]
     fn members_beyond_the_table_are_not_counted() {
-        let cells = Counters::new(COUNTERS);
-        let mut table = PeerTable::new(&cells, 0);
+        let counters = Counters::new(COUNTERS);
+        let mut table = PeerTable::new(&counters, 0);
         let members: Vec<u64> = (1..=SLOTS as u64 + 3).collect();
         table.set_members(&members);
         let counted = members.iter().filter(|member| table.slot_of(**member).is_some());
         assert_eq!(counted.count(), SLOTS);
         table.set_members(&[]);
-        assert!(cells.snapshot().iter().all(|cell| *cell == 0));
+        assert!(counters.snapshot().iter().all(|counter| *counter == 0));
     }
 }

@@ -35,13 +35,13 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         event: Event,
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         match event {
-            Event::Hello(hello) => self.on_hello(connection, hello, roll, wal, fx),
+            Event::Hello(hello) => self.on_hello(connection, hello, context, wal, fx),
             Event::Refused(refusal) => self.on_refused(connection, refusal, fx),
             Event::Message { group, message } if group != self.group || !link.expects(&message) => {
                 self.warn_of_unexpected_message(connection, group, &message, fx);
@@ -66,7 +66,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         hello: Hello,
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -78,9 +78,9 @@ impl Peers {
             self.log_refusal_once("a peer's answer is another's", hello.from_member, refusal, fx);
             return self.close(connection, fx);
         }
-        let checked = self.check_hello(&hello, roll);
+        let checked = self.check_hello(&hello, context);
         if let Err(refusal) =
-            checked.and_then(|()| self.reserve_metadata_record(hello.from_member, roll, wal))
+            checked.and_then(|()| self.reserve_metadata_record(hello.from_member, context, wal))
         {
             return self.refuse(connection, &hello, refusal, fx);
         }
@@ -94,28 +94,28 @@ impl Peers {
         }
         // Carry what is known of earlier incarnations over into the new record.
         peer.watermark = peer.witnessed();
-        let met = PeerIdentity { birth_id: hello.birth_id, incarnation: hello.incarnation };
-        let is_noted = peer.identity == Some(met) && !std::mem::take(&mut peer.is_record_stale);
-        if is_noted && wal.is_record_durable(peer.record) {
+        let identity = PeerIdentity { birth_id: hello.birth_id, incarnation: hello.incarnation };
+        let is_recorded =
+            peer.identity == Some(identity) && !std::mem::take(&mut peer.is_record_stale);
+        if is_recorded && wal.is_record_durable(peer.record) {
             return self.admit(connection, &hello, fx);
         }
-        let note = match is_noted {
+        let record = match is_recorded {
             true => peer.record,
-            false => {
-                wal.append_metadata(hello.from_member, &encode_peer_record(met, peer.watermark))
-            }
+            false => wal
+                .append_metadata(hello.from_member, &encode_peer_record(identity, peer.watermark)),
         };
-        self.close_previous_incarnation(connection, hello.from_member, met, fx);
+        self.close_previous_incarnation(connection, hello.from_member, identity, fx);
         let peer = self.peers.get_mut(&hello.from_member).expect("just made");
-        if peer.identity != Some(met) && (peer.is_link_lost || peer.link.is_some()) {
+        if peer.identity != Some(identity) && (peer.is_link_lost || peer.link.is_some()) {
             // The peer has restarted, so its previous process is gone.
             peer.is_link_lost = false;
             self.events.push(PeerEvent::Gone { member: hello.from_member });
         }
-        (peer.identity, peer.record) = (Some(met), note);
+        (peer.identity, peer.record) = (Some(identity), record);
         fx.push(Effect::PauseReceive { connection, allows_half_close: false });
         let link = self.links.get_mut(&connection).expect("its hello just came");
-        link.phase = Phase::Recording { record: note, hello: Box::new(hello), held: Vec::new() };
+        link.phase = Phase::Recording { record, hello: Box::new(hello), held: Vec::new() };
     }
 
     /// Closes the connections of a peer's previous incarnation before the new one is admitted.
@@ -123,10 +123,10 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         member: u64,
-        met: PeerIdentity,
+        identity: PeerIdentity,
         fx: &mut Effects,
     ) {
-        if self.peers.get(&member).is_none_or(|peer| peer.identity == Some(met)) {
+        if self.peers.get(&member).is_none_or(|peer| peer.identity == Some(identity)) {
             return;
         }
         let is_earlier = |(id, link): &(&ConnectionId, &Link)| {
@@ -157,29 +157,29 @@ impl Peers {
         self.warn("closing a peer's connection: it is not for such a message", fields, fx);
     }
 
-    fn check_hello(&self, hello: &Hello, roll: &HandshakeContext<'_>) -> Result<(), Refusal> {
+    fn check_hello(&self, hello: &Hello, context: &HandshakeContext<'_>) -> Result<(), Refusal> {
         self.own_hello.check(hello)?;
-        if roll.removed_ids.binary_search(&hello.from_member).is_ok() {
+        if context.removed_ids.binary_search(&hello.from_member).is_ok() {
             return Err(Refusal::Removed);
         }
-        if hello.cluster_version_max < roll.cluster_version.number() {
+        if hello.cluster_version_max < context.cluster_version.number() {
             let version = net::peer::VERSION_MAX;
             return Err(Refusal::Version { min: version, max: version });
         }
         let Some(peer) = self.peers.get(&hello.from_member) else {
             // Removed members were refused above and do not count against the limit.
-            let is_removed = |member: &u64| roll.removed_ids.binary_search(member).is_ok();
-            let strangers = self.peers.iter().filter(|(id, it)| !it.is_member && !is_removed(id));
-            let strangers = strangers.count();
-            return if strangers < NON_MEMBERS_MAX { Ok(()) } else { Err(Refusal::Busy) };
+            let is_removed = |member: &u64| context.removed_ids.binary_search(member).is_ok();
+            let non_members = self.peers.iter().filter(|(id, it)| !it.is_member && !is_removed(id));
+            let non_members = non_members.count();
+            return if non_members < NON_MEMBERS_MAX { Ok(()) } else { Err(Refusal::Busy) };
         };
-        let Some(met) = peer.identity else { return Ok(()) };
-        if met.birth_id != hello.birth_id {
+        let Some(identity) = peer.identity else { return Ok(()) };
+        if identity.birth_id != hello.birth_id {
             return Err(Refusal::DataDirectory);
         }
-        if hello.incarnation < met.incarnation {
+        if hello.incarnation < identity.incarnation {
             if hello.cluster_version_max < ClusterVersion::V2.number() {
-                return Err(Refusal::Incarnation { known: met.incarnation });
+                return Err(Refusal::Incarnation { known: identity.incarnation });
             }
             // While the newer incarnation is still sending, this is a delayed hello and not a
             // rolled-back data directory.
@@ -197,16 +197,16 @@ impl Peers {
     fn reserve_metadata_record(
         &mut self,
         member: u64,
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
     ) -> Result<(), Refusal> {
-        let is_met = |peer: &Peer| peer.identity.is_some();
-        let noted = self.peers.values().filter(|peer| is_met(peer)).count();
-        if noted < RECORDED_PEERS_MAX || self.peers.get(&member).is_some_and(is_met) {
+        let has_identity = |peer: &Peer| peer.identity.is_some();
+        let recorded = self.peers.values().filter(|peer| has_identity(peer)).count();
+        if recorded < RECORDED_PEERS_MAX || self.peers.get(&member).is_some_and(has_identity) {
             return Ok(());
         }
-        let is_removed = |id: &u64| roll.removed_ids.binary_search(id).is_ok();
-        let removed = self.peers.iter_mut().find(|(id, peer)| is_met(peer) && is_removed(id));
+        let is_removed = |id: &u64| context.removed_ids.binary_search(id).is_ok();
+        let removed = self.peers.iter_mut().find(|(id, peer)| has_identity(peer) && is_removed(id));
         let (id, peer) = removed.ok_or(Refusal::Busy)?;
         peer.identity = None;
         wal.append_metadata(*id, &[]);
@@ -224,7 +224,7 @@ impl Peers {
     #[inline(never)]
     fn admit_recorded(&mut self, wal: &ShardWal, fx: &mut Effects) {
         let durable = |phase: &Phase| match phase {
-            Phase::Recording { record: note, .. } => wal.is_record_durable(*note),
+            Phase::Recording { record, .. } => wal.is_record_durable(*record),
             _ => false,
         };
         let ready: Vec<_> = self.links.iter().filter(|(_, link)| durable(&link.phase)).collect();
@@ -298,10 +298,10 @@ impl Peers {
     }
 
     fn open(&mut self, connection: ConnectionId, hello: &Hello) {
-        let mine = self.hello_for(hello.from_member, hello.purpose);
+        let own_hello = self.hello_for(hello.from_member, hello.purpose);
         let link = self.links.get_mut(&connection).expect("it is being admitted");
         if !link.is_dialed {
-            link.peer.accept(&mine);
+            link.peer.accept(&own_hello);
         }
         link.phase = Phase::Open;
         link.opened_us = self.now_us;
@@ -360,10 +360,10 @@ impl Peers {
     }
 
     /// Logs a refusal, unless the last one logged for this peer had the same reason.
-    fn log_refusal_once(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
+    fn log_refusal_once(&mut self, message: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
         let last = self.peers.get(&member).and_then(|peer| peer.last_logged_refusal);
         if last != Some(refusal)
-            && self.log_refusal(what, member, refusal, fx)
+            && self.log_refusal(message, member, refusal, fx)
             && let Some(peer) = self.peers.get_mut(&member)
         {
             peer.last_logged_refusal = Some(refusal);
@@ -371,16 +371,22 @@ impl Peers {
     }
 
     /// Logs a refusal. Returns false if the rate limit suppressed the line.
-    fn log_refusal(&mut self, what: &str, member: u64, refusal: Refusal, fx: &mut Effects) -> bool {
+    fn log_refusal(
+        &mut self,
+        message: &str,
+        member: u64,
+        refusal: Refusal,
+        fx: &mut Effects,
+    ) -> bool {
         let mut fields = vec![
             ("remote-peer-id", json!(format!("{member:x}"))),
             ("reason", json!(format!("{refusal:?}"))),
         ];
         fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
         if !matches!(refusal, Refusal::Busy | Refusal::SelfConnection) {
-            return self.warn(what, fields, fx);
+            return self.warn(message, fields, fx);
         }
-        fx.log(LogLevel::Debug, what.to_string(), fields);
+        fx.log(LogLevel::Debug, message.to_string(), fields);
         true
     }
 }
@@ -402,9 +408,13 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
 }
 
 /// Encodes the WAL metadata record for a peer: its data-directory ID, incarnation and watermark.
-pub(super) fn encode_peer_record(met: PeerIdentity, watermark: Watermark) -> Vec<u8> {
-    [&met.birth_id.to_le_bytes()[..], &met.incarnation.to_le_bytes(), &watermark.to_bytes()]
-        .concat()
+pub(super) fn encode_peer_record(identity: PeerIdentity, watermark: Watermark) -> Vec<u8> {
+    [
+        &identity.birth_id.to_le_bytes()[..],
+        &identity.incarnation.to_le_bytes(),
+        &watermark.to_bytes(),
+    ]
+    .concat()
 }
 
 /// Decodes the WAL metadata record for a peer. Release 0.1 wrote it without a watermark.

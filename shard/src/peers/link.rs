@@ -84,14 +84,14 @@ impl Link {
     /// Whether `message` is allowed on this connection. A snapshot connection carries only snapshot
     /// messages.
     pub fn expects(&self, message: &PeerMessage) -> bool {
-        let is_transfer = matches!(
+        let is_snapshot = matches!(
             message,
             PeerMessage::MetaRequest
                 | PeerMessage::Meta { .. }
                 | PeerMessage::PageRequest { .. }
                 | PeerMessage::Pages { .. }
         );
-        is_transfer || self.purpose == Purpose::Raft
+        is_snapshot || self.purpose == Purpose::Raft
     }
 
     /// Hands frames to the driver, up to the limit on unsent bytes. Returns the number of bytes.

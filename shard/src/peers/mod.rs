@@ -176,8 +176,8 @@ pub(crate) struct NonPeerConnection {
 impl Peers {
     /// Starts with the peers that have a WAL metadata record. `is_metadata_lost` means that some
     /// records were in an unreadable part of the WAL.
-    pub fn new(config: &Config, incarnation: u64, wal: &ShardWal, are_notes_lost: bool) -> Peers {
-        let own = Hello {
+    pub fn new(config: &Config, incarnation: u64, wal: &ShardWal, is_metadata_lost: bool) -> Peers {
+        let own_hello = Hello {
             cluster_id: config.cluster_id,
             epoch: config.epoch,
             from_member: config.member_id,
@@ -195,11 +195,11 @@ impl Peers {
         for (member, value) in
             wal.metadata_records().filter(|(member, _)| *member != config.member_id)
         {
-            let (met, watermark) = handshake::decode_peer_record(value);
-            peers.insert(member, Peer { identity: met, watermark, ..Peer::default() });
+            let (identity, watermark) = handshake::decode_peer_record(value);
+            peers.insert(member, Peer { identity, watermark, ..Peer::default() });
         }
         Peers {
-            own_hello: own,
+            own_hello,
             group: config.group,
             other_keyspaces: other_keyspaces_of(config),
             peers,
@@ -211,7 +211,7 @@ impl Peers {
             events: Vec::new(),
             unstored_watermarks: Vec::new(),
             received: Vec::new(),
-            is_metadata_lost: are_notes_lost,
+            is_metadata_lost,
             have_members_changed: false,
             log_limiter: LogLimiter::default(),
             random: Random::new(config.seed ^ 0x7065_6572),
@@ -241,9 +241,9 @@ impl Peers {
     pub fn disconnect_removed(&mut self, removed_ids: &[u64], fx: &mut Effects) {
         let is_removed =
             |link: &Link| link.member.is_some_and(|id| removed_ids.binary_search(&id).is_ok());
-        let parted = self.links.iter().filter(|(_, link)| is_removed(link));
-        let parted: Vec<_> = parted.map(|(connection, _)| *connection).collect();
-        for connection in parted {
+        let removed = self.links.iter().filter(|(_, link)| is_removed(link));
+        let removed: Vec<_> = removed.map(|(connection, _)| *connection).collect();
+        for connection in removed {
             // The queued messages may notify the member of its removal sooner than a refusal would.
             self.flush_link(connection, fx);
             self.close(connection, fx);
@@ -252,8 +252,8 @@ impl Peers {
 
     /// Handles a connection accepted on the peer port.
     pub fn on_accepted(&mut self, connection: ConnectionId, fx: &mut Effects) {
-        let unknown = self.links.values().filter(|link| link.member.is_none()).count();
-        let is_full = LINKS_MAX <= self.links.len() || UNIDENTIFIED_LINKS_MAX <= unknown;
+        let unidentified = self.links.values().filter(|link| link.member.is_none()).count();
+        let is_full = LINKS_MAX <= self.links.len() || UNIDENTIFIED_LINKS_MAX <= unidentified;
         if is_full && !self.close_oldest_unidentified(fx) {
             return fx.push(Effect::Close { connection });
         }
@@ -264,8 +264,8 @@ impl Peers {
     #[cold]
     #[inline(never)]
     fn close_oldest_unidentified(&mut self, fx: &mut Effects) -> bool {
-        let strangers = self.links.iter().filter(|(_, link)| link.member.is_none());
-        let oldest = strangers.min_by_key(|(_, link)| link.opened_us).map(|(id, _)| *id);
+        let unidentified = self.links.iter().filter(|(_, link)| link.member.is_none());
+        let oldest = unidentified.min_by_key(|(_, link)| link.opened_us).map(|(id, _)| *id);
         if let Some(oldest) = oldest {
             self.close(oldest, fx);
         }
@@ -296,16 +296,16 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) -> Option<NonPeerConnection> {
         let link = self.links.get_mut(&connection)?;
         link.received_us = self.now_us;
         if let Phase::HandingOver { .. } | Phase::Sniffing(_) = link.phase {
-            return self.sniff(connection, bytes, roll, wal, fx);
+            return self.sniff(connection, bytes, context, wal, fx);
         }
-        self.feed(connection, bytes, roll, wal, fx);
+        self.feed(connection, bytes, context, wal, fx);
         None
     }
 
@@ -316,7 +316,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) -> Option<NonPeerConnection> {
@@ -327,23 +327,23 @@ impl Peers {
         }
         if let Phase::Sniffing(sniffed) = &mut link.phase {
             sniffed.extend_from_slice(bytes);
-            let meant = peek_cluster_id(sniffed);
+            let cluster_id = peek_cluster_id(sniffed);
             match is_hello(sniffed) {
                 Sniff::No => {
                     let bytes = std::mem::take(sniffed);
                     self.links.remove(&connection);
                     return Some(NonPeerConnection { bytes });
                 }
-                Sniff::Yes if self.other_keyspaces.is_empty() || meant.is_some() => {
+                Sniff::Yes if self.other_keyspaces.is_empty() || cluster_id.is_some() => {
                     let bytes = std::mem::take(sniffed);
-                    let other = self.other_keyspaces.iter().find(|(id, _)| Some(*id) == meant);
+                    let other = self.other_keyspaces.iter().find(|(id, _)| Some(*id) == cluster_id);
                     if let Some((_, to)) = other {
                         link.phase = Phase::HandingOver { to: *to, bytes };
                         self.touch(connection);
                         return None;
                     }
                     link.phase = Phase::Handshake;
-                    self.feed(connection, &bytes, roll, wal, fx);
+                    self.feed(connection, &bytes, context, wal, fx);
                     return None;
                 }
                 Sniff::NeedMore | Sniff::Yes => return None,
@@ -405,8 +405,9 @@ impl Peers {
     /// Writes new watermarks to the WAL.
     pub fn store_watermarks(&mut self, wal: &mut ShardWal) {
         while let Some(member) = self.unstored_watermarks.pop() {
-            if let Some(Peer { identity: Some(met), watermark, .. }) = self.peers.get(&member) {
-                wal.append_metadata(member, &handshake::encode_peer_record(*met, *watermark));
+            if let Some(Peer { identity: Some(identity), watermark, .. }) = self.peers.get(&member)
+            {
+                wal.append_metadata(member, &handshake::encode_peer_record(*identity, *watermark));
             }
         }
     }
@@ -480,7 +481,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        roll: &HandshakeContext<'_>,
+        context: &HandshakeContext<'_>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {
@@ -497,7 +498,7 @@ impl Peers {
             self.touch(connection);
         }
         for event in received.drain(..) {
-            self.on_event(connection, event, roll, wal, fx);
+            self.on_event(connection, event, context, wal, fx);
         }
         self.received = received;
         if let Err(error) = result {
@@ -521,9 +522,9 @@ impl Peers {
         mut fields: Vec<(&'static str, serde_json::Value)>,
         fx: &mut Effects,
     ) -> bool {
-        let Some(left_out) = self.log_limiter.take(self.now_us) else { return false };
-        if 0 < left_out {
-            fields.push(("left-out", json!(left_out)));
+        let Some(suppressed) = self.log_limiter.take(self.now_us) else { return false };
+        if 0 < suppressed {
+            fields.push(("left-out", json!(suppressed)));
         }
         fx.log(LogLevel::Warn, message.to_string(), fields);
         true

@@ -108,8 +108,8 @@ impl Context {
     }
 
     /// Records the leader state that the keyspace's owner reported.
-    pub fn observe_leader(&mut self, news: LeaderState) {
-        let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner } = news;
+    pub fn observe_leader(&mut self, state: LeaderState) {
+        let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner } = state;
         self.cluster_version = cluster_version;
         self.is_learner = is_learner;
         self.revision = revision;

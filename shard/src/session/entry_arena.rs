@@ -29,11 +29,11 @@ impl EntryArena {
         if self.chunk.capacity() < size_bytes {
             self.chunk = BytesMut::with_capacity(CHUNK_SIZE_BYTES);
         }
-        let room = self.chunk.capacity();
+        let capacity = self.chunk.capacity();
         encode(&mut self.chunk);
         let entry = self.chunk.split();
         // `encode` stayed within its size, so the chunk was not reallocated.
-        assert!(entry.len() == size_bytes && self.chunk.capacity() == room - size_bytes);
+        assert!(entry.len() == size_bytes && self.chunk.capacity() == capacity - size_bytes);
         entry
     }
 }
@@ -55,32 +55,32 @@ mod tests {
             let size =
                 [40, 300, 26, 1, SHARED_SIZE_BYTES_MAX, SHARED_SIZE_BYTES_MAX + 1][number % 6];
             let want = vec![number as u8; size];
-            let mut laid_out = entries.allocate(size, |out| out.extend_from_slice(&want));
-            if let Some(first) = laid_out.first_mut() {
+            let mut allocated = entries.allocate(size, |out| out.extend_from_slice(&want));
+            if let Some(first) = allocated.first_mut() {
                 *first ^= 0xff;
             }
-            held.push((want, laid_out));
+            held.push((want, allocated));
             if 100 < held.len() {
                 held.swap_remove(number * 31 % 100);
             }
         }
-        for (mut want, laid_out) in held {
+        for (mut want, allocated) in held {
             if let Some(first) = want.first_mut() {
                 *first ^= 0xff;
             }
-            assert_eq!(laid_out, want);
+            assert_eq!(allocated, want);
         }
     }
 
     #[test]
     fn entries_are_contiguous_within_a_chunk() {
         let mut entries = EntryArena::default();
-        let mut lay_out = |size: usize| entries.allocate(size, |out| out.resize(size, 7));
-        let laid_out: Vec<BytesMut> = (0..40).map(|_| lay_out(300)).collect();
-        for pair in laid_out.windows(2) {
+        let mut allocate = |size: usize| entries.allocate(size, |out| out.resize(size, 7));
+        let allocated: Vec<BytesMut> = (0..40).map(|_| allocate(300)).collect();
+        for pair in allocated.windows(2) {
             assert_eq!(pair[0].as_ptr_range().end, pair[1].as_ptr());
         }
-        let long = lay_out(SHARED_SIZE_BYTES_MAX + 1);
-        assert!(!laid_out.iter().any(|entry| entry.as_ptr_range().end == long.as_ptr()));
+        let long = allocate(SHARED_SIZE_BYTES_MAX + 1);
+        assert!(!allocated.iter().any(|entry| entry.as_ptr_range().end == long.as_ptr()));
     }
 }

@@ -119,18 +119,18 @@ impl SessionLayer {
 
     /// Creates the session for a new connection. It is closed at once if the core has too many or
     /// is stopping.
-    pub fn on_accepted(&mut self, connection: ConnectionId, door: ListenerKind) {
-        let dialect = match door {
+    pub fn on_accepted(&mut self, connection: ConnectionId, listener: ListenerKind) {
+        let codec = match listener {
             ListenerKind::Binary => Codec::Binary(Box::new(BinarySession::new(&self.context))),
             ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer => {
                 Codec::Unknown(Vec::new())
             }
         };
         let session = Session {
-            listener: door,
+            listener,
             caller: Claim::Anonymous,
             opened_us: self.context.now_us,
-            codec: dialect,
+            codec,
             unsent_bytes: 0,
             output: OutputMeter::default(),
             taken_us: self.context.now_us,
@@ -256,11 +256,11 @@ impl SessionLayer {
     /// response is taken out of it.
     pub fn on_message(&mut self, message: &mut Message) {
         match message {
-            Message::Response(answer) => self.on_response(answer),
-            Message::Put(answer) => self.on_put(answer),
+            Message::Response(response) => self.on_response(response),
+            Message::Put(response) => self.on_put(response),
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
-            Message::Leader(news) => self.context.observe_leader(*news),
+            Message::Leader(state) => self.context.observe_leader(*state),
             Message::Budget(memory) => self.context.memory = memory.clone(),
             Message::Call(..)
             | Message::MembersChanged { .. }
@@ -275,44 +275,46 @@ impl SessionLayer {
 
     /// The fast path for a put's response, which is too small to need charging to the memory
     /// budget.
-    fn on_put(&mut self, answer: &PutAck) {
-        let connection = answer.origin.connection;
+    fn on_put(&mut self, response: &PutAck) {
+        let connection = response.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        self.context.raft_term = answer.raft_term;
+        self.context.raft_term = response.raft_term;
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("it has not asked anything")
             }
-            Codec::Grpc(grpc) => grpc.on_put(answer, &mut self.context),
-            Codec::Http(http) => http.on_response(&CallResponse::from(*answer), &mut self.context),
-            Codec::Binary(binary) => binary.on_put(answer),
+            Codec::Grpc(grpc) => grpc.on_put(response, &mut self.context),
+            Codec::Http(http) => {
+                http.on_response(&CallResponse::from(*response), &mut self.context)
+            }
+            Codec::Binary(binary) => binary.on_put(response),
         }
         session.touch(connection, &mut self.touched);
     }
 
-    fn on_response(&mut self, answer: &mut CallResponse) {
-        if let Outcome::LeaseTimeToLive(_) = answer.outcome {
+    fn on_response(&mut self, response: &mut CallResponse) {
+        if let Outcome::LeaseTimeToLive(_) = response.outcome {
             // A key list that came from the leader has not been charged yet.
-            match self.context.memory.admit(&mut answer.charge, answer.outcome.size()) {
+            match self.context.memory.admit(&mut response.charge, response.outcome.size()) {
                 Ok(()) => {}
                 Err(OverBudget::TooLarge) => {
-                    answer.outcome = Outcome::Failed(Unavailable::ResponseTooLarge)
+                    response.outcome = Outcome::Failed(Unavailable::ResponseTooLarge)
                 }
                 Err(OverBudget::Busy) => {
-                    answer.outcome = Outcome::Failed(Unavailable::TooManyRequests)
+                    response.outcome = Outcome::Failed(Unavailable::TooManyRequests)
                 }
             }
         }
-        let connection = answer.origin.connection;
+        let connection = response.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
-        self.context.raft_term = answer.raft_term;
+        self.context.raft_term = response.raft_term;
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("it has not asked anything")
             }
-            Codec::Grpc(grpc) => grpc.on_response(answer, &mut self.context),
-            Codec::Http(http) => http.on_response(answer, &mut self.context),
-            Codec::Binary(binary) => binary.on_response(answer, &mut self.context),
+            Codec::Grpc(grpc) => grpc.on_response(response, &mut self.context),
+            Codec::Http(http) => http.on_response(response, &mut self.context),
+            Codec::Binary(binary) => binary.on_response(response, &mut self.context),
         }
         session.charge_output(&self.context);
         session.touch(connection, &mut self.touched);
@@ -574,15 +576,15 @@ impl Session {
         // gRPC multiplexes streams, so keep-alives must still be read while a large response is
         // being sent.
         let is_shared = matches!(self.codec, Codec::Grpc(_));
-        let has_room = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
-        let wants_input = has_room && self.codec.wants_input();
+        let has_capacity = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
+        let wants_input = has_capacity && self.codec.wants_input();
         if wants_input == self.is_paused {
             self.is_paused = !wants_input;
             fx.push(match wants_input {
                 true => Effect::ResumeReceive { connection },
                 false => {
-                    let is_awaited = self.codec.has_pending_probe();
-                    Effect::PauseReceive { connection, allows_half_close: is_awaited }
+                    let allows_half_close = self.codec.has_pending_probe();
+                    Effect::PauseReceive { connection, allows_half_close }
                 }
             });
         }
@@ -591,11 +593,11 @@ impl Session {
     /// Closes the connection once the driver has sent everything. Closing earlier would give the
     /// driver only a second to finish, and would lose the output that is still in the codec.
     fn close(&mut self, connection: ConnectionId, context: &Context, fx: &mut Effects) {
-        let patience_us = match context.is_stopping {
+        let linger_us = match context.is_stopping {
             true => SHUTDOWN_LINGER_US_MAX,
             false => LINGER_US_MAX,
         };
-        if 0 < self.unsent_bytes && context.now_us < self.taken_us + patience_us {
+        if 0 < self.unsent_bytes && context.now_us < self.taken_us + linger_us {
             // The driver does not run a step just to report a small send that completed at once.
             if !std::mem::replace(&mut self.is_step_requested, true) {
                 fx.step_again();
@@ -623,7 +625,7 @@ impl Codec {
     fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         match self {
             Codec::Unknown(_) => Vec::new(),
-            Codec::Refused(last_words) => std::mem::take(last_words),
+            Codec::Refused(response) => std::mem::take(response),
             Codec::Grpc(grpc) => grpc.take_output(connection, context),
             Codec::Http(http) => http.take_output(connection, context),
             Codec::Binary(binary) => binary.take_output(connection, context),

@@ -26,19 +26,19 @@ impl SlowCalls {
     #[inline(never)]
     pub fn on_end(&mut self, method: Method, code: u32, spent_us: u64, now_us: u64) {
         // Lock and Campaign are meant to block.
-        let is_patient = matches!(method, Method::Lock | Method::Campaign);
-        if is_patient || method.kind() != Kind::Unary {
+        let may_block = matches!(method, Method::Lock | Method::Campaign);
+        if may_block || method.kind() != Kind::Unary {
             return;
         }
-        let Some(left_out) = self.limiter.take(now_us) else { return };
+        let Some(suppressed) = self.limiter.take(now_us) else { return };
         let spent = format!("{}.{:03}ms", spent_us / 1000, spent_us % 1000);
         let mut fields = vec![
             ("time spent", json!(spent)),
             ("response type", json!(method.path())),
             ("code", json!(code)),
         ];
-        if 0 < left_out {
-            fields.push(("left-out", json!(left_out)));
+        if 0 < suppressed {
+            fields.push(("left-out", json!(suppressed)));
         }
         self.pending.push(fields);
     }

@@ -74,8 +74,8 @@ impl BinarySession {
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
-        let (session, mut program) = self.handler(connection, context);
-        let outcome = session.feed(bytes, &mut program);
+        let (session, mut handler) = self.handler(connection, context);
+        let outcome = session.feed(bytes, &mut handler);
         self.is_input_paused = outcome == FeedOutcome::Paused;
     }
 
@@ -95,8 +95,8 @@ impl BinarySession {
         let bytes = match outbox.output() {
             [] => Vec::new(),
             output => {
-                let room = super::next_output_buffer(output);
-                outbox.take_output(room)
+                let next_buffer = super::next_output_buffer(output);
+                outbox.take_output(next_buffer)
             }
         };
         if !self.backlogged.is_empty() {
@@ -112,8 +112,8 @@ impl BinarySession {
     fn drain_backlogged(&mut self, connection: ConnectionId, context: &mut Context) {
         let backlogged: Vec<_> = self.backlogged.iter().copied().collect();
         for id in backlogged {
-            let (session, mut program) = self.handler(connection, context);
-            program.drain(id, session.outbox());
+            let (session, mut handler) = self.handler(connection, context);
+            handler.drain(id, session.outbox());
         }
     }
 
@@ -156,29 +156,29 @@ impl BinarySession {
         }
     }
 
-    pub fn on_put(&mut self, answer: &PutAck) {
-        let PutAck { origin, raft_term, revision } = *answer;
+    pub fn on_put(&mut self, response: &PutAck) {
+        let PutAck { origin, raft_term, revision } = *response;
         let header = WireResponseHeader { revision, raft_term };
         self.session.outbox().respond_to_put(origin.stream, header);
     }
 
-    pub fn on_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
-        let (id, term) = (answer.origin.stream, answer.raft_term);
-        match &answer.outcome {
+    pub fn on_response(&mut self, response: &mut CallResponse, context: &mut Context) {
+        let (id, term) = (response.origin.stream, response.raft_term);
+        match &response.outcome {
             Outcome::Applied(response) => {
                 self.session.outbox().respond_with_applied(id, term, response)
             }
-            _ => self.on_other_response(answer, context),
+            _ => self.on_other_response(response, context),
         }
     }
 
     /// Encodes every outcome other than an applied command.
     #[inline(never)]
-    fn on_other_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
-        let id = answer.origin.stream;
+    fn on_other_response(&mut self, response: &mut CallResponse, context: &mut Context) {
+        let id = response.origin.stream;
         let outbox = self.session.outbox();
-        let term = answer.raft_term;
-        match &mut answer.outcome {
+        let term = response.raft_term;
+        match &mut response.outcome {
             Outcome::Applied(_) => unreachable!("the caller does these"),
             Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
             Outcome::ReadTxn(Ok(txn)) => outbox.respond(id, term, WireResponse::Txn(txn)),
@@ -194,7 +194,7 @@ impl BinarySession {
                 );
             }
             Outcome::LeaseTimeToLive(lease) => {
-                let answer = LeaseTimeToLive {
+                let time_to_live = LeaseTimeToLive {
                     id: lease.id,
                     ttl_s: lease.ttl_s,
                     granted_ttl_s: lease.granted_ttl_s,
@@ -204,7 +204,7 @@ impl BinarySession {
                 outbox.respond(
                     id,
                     term,
-                    WireResponse::LeaseTimeToLive { revision, lease: &answer },
+                    WireResponse::LeaseTimeToLive { revision, lease: &time_to_live },
                 );
             }
             Outcome::LeaseLeases { revision, ids } => {
@@ -221,13 +221,13 @@ impl BinarySession {
             }
             Outcome::MembersChanged { kind, members } => {
                 let members = &members[..];
-                let reply = match *kind {
+                let changed = match *kind {
                     MemberChangeKind::Added { id } => WireResponse::MemberAdd { id, members },
                     MemberChangeKind::Removed => WireResponse::MemberRemove { members },
                     MemberChangeKind::Updated => WireResponse::MemberUpdate { members },
                     MemberChangeKind::Promoted => WireResponse::MemberPromote { members },
                 };
-                outbox.respond(id, term, reply);
+                outbox.respond(id, term, changed);
             }
             Outcome::Upgraded(version) => {
                 outbox.respond(
@@ -277,22 +277,22 @@ impl BinarySession {
             credit_bytes: delivery.size_bytes,
             _charge: context.memory.charge(delivery.size_bytes),
         });
-        let (session, mut program) = self.handler(connection, context);
-        program.drain(id, session.outbox());
+        let (session, mut handler) = self.handler(connection, context);
+        handler.drain(id, session.outbox());
     }
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
         let id = notice.origin.stream;
         let connection = notice.origin.connection;
-        let Some(owed) = Backlog::from_notice(notice) else {
+        let Some(item) = Backlog::from_notice(notice) else {
             let header =
                 WireResponseHeader { revision: notice.revision, raft_term: notice.raft_term };
             return self.session.outbox().watch_created(id, header);
         };
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        watch.enqueue(owed);
-        let (session, mut program) = self.handler(connection, context);
-        program.drain(id, session.outbox());
+        watch.enqueue(item);
+        let (session, mut handler) = self.handler(connection, context);
+        handler.drain(id, session.outbox());
     }
 }
 
@@ -401,8 +401,8 @@ impl Handler<'_> {
     fn call_of(&mut self, id: u64, request: Request<'_>) -> Result<Call, Status> {
         // Watch requests still go to the replica, which may be about to confirm the watch's
         // creation.
-        let is_of_watch = matches!(request, Request::WatchCancel | Request::WatchProgress);
-        if self.context.is_stopping && !is_of_watch {
+        let is_watch_control = matches!(request, Request::WatchCancel | Request::WatchProgress);
+        if self.context.is_stopping && !is_watch_control {
             return Err(status::STOPPED);
         }
         match request {

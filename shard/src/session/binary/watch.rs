@@ -81,7 +81,7 @@ impl Backlog {
 impl Watch {
     /// The size of the events in the backlog.
     pub fn backlog_bytes(&self) -> usize {
-        let size_bytes = |owed: &Backlog| match owed {
+        let size_bytes = |item: &Backlog| match item {
             Backlog::Events { credit_bytes, .. } => *credit_bytes,
             Backlog::Progress(_) | Backlog::Canceled { .. } => 0,
         };
@@ -90,10 +90,10 @@ impl Watch {
 
     /// Appends an item. A progress notice replaces one directly before it, because a client could
     /// request progress indefinitely without reading.
-    pub fn enqueue(&mut self, owed: Backlog) {
-        match (self.backlog.back_mut(), owed) {
+    pub fn enqueue(&mut self, item: Backlog) {
+        match (self.backlog.back_mut(), item) {
             (Some(Backlog::Progress(last)), Backlog::Progress(newer)) => *last = newer,
-            (_, owed) => self.backlog.push_back(owed),
+            (_, item) => self.backlog.push_back(item),
         }
     }
 
@@ -157,7 +157,7 @@ mod tests {
             _charge: Charge::default(),
         });
         (100..200).for_each(|revision| watch.enqueue(progress(revision)));
-        let revisions = watch.backlog.iter().map(|owed| match owed {
+        let revisions = watch.backlog.iter().map(|item| match item {
             Backlog::Progress(header) | Backlog::Events { header, .. } => header.revision,
             Backlog::Canceled { .. } => 0,
         });

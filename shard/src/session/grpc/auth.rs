@@ -38,10 +38,10 @@ pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<
         }
         Method::UserAdd => {
             let request: etcdserverpb::AuthUserAddRequest = decode::decode_message(body)?;
-            let has_none = request.options.is_some_and(|options| options.no_password);
+            let has_no_password = request.options.is_some_and(|options| options.no_password);
             AuthCall::UserAdd {
                 name: request.name,
-                password: (!has_none).then_some(request.password),
+                password: (!has_no_password).then_some(request.password),
             }
         }
         Method::UserChangePassword => {
@@ -101,8 +101,8 @@ fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Sta
     }
 }
 
-pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, answer: &AuthResponse) {
-    match answer {
+pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, response: &AuthResponse) {
+    match response {
         AuthResponse::Status { revision, is_enabled, auth_revision } => {
             let message = etcdserverpb::AuthStatusResponse {
                 header: Some(responder.at(*revision).into()),

@@ -20,7 +20,7 @@ const MESSAGE_BYTES_MAX: usize = 32 << 10;
 pub(crate) fn for_each_message(
     piece: &BackupPiece,
     context: &mut Context,
-    mut show: impl FnMut(&[u8], &mut Context),
+    mut on_message: impl FnMut(&[u8], &mut Context),
 ) {
     let version = cluster_version(&context.config.server_version);
     let mut remaining_bytes = piece.remaining_bytes + piece.bytes.len() as u64;
@@ -29,13 +29,13 @@ pub(crate) fn for_each_message(
         remaining_bytes -= blob.len() as u64;
         message.clear();
         encode_snapshot(&mut message, remaining_bytes, blob, &version);
-        show(&message, context);
+        on_message(&message, context);
     }
     if let Some(checksum) = &piece.checksum {
         assert!(remaining_bytes == 0);
         message.clear();
         encode_snapshot(&mut message, 0, checksum, &version);
-        show(&message, context);
+        on_message(&message, context);
     }
 }
 

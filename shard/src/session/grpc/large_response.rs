@@ -39,20 +39,21 @@ impl LargeResponse {
     /// Moves the outcome out of the response if it is large enough to send in pieces.
     pub fn take_from(
         method: Method,
-        answer: &mut CallResponse,
+        response: &mut CallResponse,
         context: &Context,
     ) -> Option<LargeResponse> {
         let has_lists = matches!(
-            answer.outcome,
+            response.outcome,
             Outcome::Range(_)
                 | Outcome::ReadTxn(_)
                 | Outcome::Applied(Response::DeleteRange(_) | Response::Txn(_))
         );
-        if !has_lists || answer.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
+        if !has_lists || response.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
             return None;
         }
-        let responder = responder(context, answer.raft_term);
-        let outcome = std::mem::replace(&mut answer.outcome, Outcome::Failed(Unavailable::Stopped));
+        let responder = responder(context, response.raft_term);
+        let outcome =
+            std::mem::replace(&mut response.outcome, Outcome::Failed(Unavailable::Stopped));
         let body = match outcome {
             Outcome::Range(Ok(range)) if method == Method::RangeStream => {
                 let header = responder.at(range.revision);
@@ -67,7 +68,7 @@ impl LargeResponse {
             }
             _ => unreachable!("measured above"),
         };
-        Some(LargeResponse { body, _charge: std::mem::take(&mut answer.charge) })
+        Some(LargeResponse { body, _charge: std::mem::take(&mut response.charge) })
     }
 
     /// The number of bytes not yet sent.
@@ -136,11 +137,11 @@ pub(crate) fn begin(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
-    rest: LargeResponse,
+    large: LargeResponse,
     context: &mut Context,
 ) -> bool {
-    if rest.begin(transmit, StreamId(id)) {
-        stream.large_response = Some(Box::new(rest));
+    if large.begin(transmit, StreamId(id)) {
+        stream.large_response = Some(Box::new(large));
         return resume(transmit, id, stream, context);
     }
     finish(transmit, id, stream, &OK, context);
@@ -154,12 +155,12 @@ pub(crate) fn resume(
     stream: &mut Stream,
     context: &mut Context,
 ) -> bool {
-    let rest = stream.large_response.as_mut().expect("a big answer is on its way");
-    while 0 < rest.size_bytes() {
+    let large = stream.large_response.as_mut().expect("a big answer is on its way");
+    while 0 < large.size_bytes() {
         if transmit.congested(StreamId(id)) {
             return false;
         }
-        if !rest.send_next(transmit, StreamId(id)) {
+        if !large.send_next(transmit, StreamId(id)) {
             break;
         }
     }

@@ -152,8 +152,8 @@ impl GrpcSession {
         if output.is_empty() {
             return Vec::new();
         }
-        let room = super::next_output_buffer(output);
-        let bytes = std::mem::replace(output, room);
+        let next_buffer = super::next_output_buffer(output);
+        let bytes = std::mem::replace(output, next_buffer);
         let GrpcSession { connection: http2, caller, streams, plain } = self;
         http2.transmit().set_memory_low(context.memory.is_low());
         http2.flushed(&mut Handler { connection, caller, streams, plain, context });
@@ -196,8 +196,10 @@ impl GrpcSession {
 
     /// The bytes of responses that wait here for the client.
     pub fn held_bytes(&self) -> usize {
-        let rests = self.streams.iter().filter_map(|(_, stream)| stream.large_response.as_ref());
-        self.connection.unsent_bytes() + rests.map(|rest| rest.size_bytes()).sum::<usize>()
+        let large_responses =
+            self.streams.iter().filter_map(|(_, stream)| stream.large_response.as_ref());
+        self.connection.unsent_bytes()
+            + large_responses.map(|large| large.size_bytes()).sum::<usize>()
     }
 
     /// The part of `held_bytes` that is encoded in the connection's own buffers.
@@ -242,33 +244,33 @@ impl GrpcSession {
     }
 
     /// The fast path for a put's response. If another RPC made the put, the general path is used.
-    pub fn on_put(&mut self, answer: &PutAck, context: &mut Context) {
-        let id = answer.origin.stream as u32;
+    pub fn on_put(&mut self, response: &PutAck, context: &mut Context) {
+        let id = response.origin.stream as u32;
         match self.streams.get(id) {
             Some(stream) if stream.method == Method::Put => {
-                let header = responder(context, answer.raft_term).at(answer.revision);
+                let header = responder(context, response.raft_term).at(response.revision);
                 let encode = |out: &mut Vec<u8>, _: &Context| {
                     encode_header_only(out, Some(&header));
                 };
                 respond(self.connection.transmit(), id, stream, context, encode);
                 self.streams.forget(id);
             }
-            _ => self.on_response(&mut CallResponse::from(*answer), context),
+            _ => self.on_response(&mut CallResponse::from(*response), context),
         }
     }
 
     #[inline(never)]
-    pub fn on_response(&mut self, answer: &mut CallResponse, context: &mut Context) {
-        let id = answer.origin.stream as u32;
+    pub fn on_response(&mut self, response: &mut CallResponse, context: &mut Context) {
+        let id = response.origin.stream as u32;
         let transmit = self.connection.transmit();
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.plain.on_response(transmit, answer, context);
+            return self.plain.on_response(transmit, response, context);
         };
         if let Some(recipe) = &mut stream.recipe {
-            let said = recipe.on_response(&answer.outcome, context);
-            return send_recipe_output(transmit, &mut self.streams, id, said, context);
+            let output = recipe.on_response(&response.outcome, context);
+            return send_recipe_output(transmit, &mut self.streams, id, output, context);
         }
-        let mut is_over = response::send(transmit, id, stream, answer, context);
+        let mut is_over = response::send(transmit, id, stream, response, context);
         if !is_over
             && stream.is_half_closed
             && stream.pending_responses == 0
@@ -330,8 +332,8 @@ impl GrpcSession {
             }
             return;
         };
-        let said = recipe.on_notice(notice.watch_id, notice.kind, context);
-        send_recipe_output(transmit, &mut self.streams, id, said, context);
+        let output = recipe.on_notice(notice.watch_id, notice.kind, context);
+        send_recipe_output(transmit, &mut self.streams, id, output, context);
     }
 
     pub fn on_metrics(&mut self, text: Vec<u8>) {
@@ -391,10 +393,10 @@ fn send_recipe_output(
     transmit: &mut Transmit,
     streams: &mut Streams,
     id: u32,
-    said: RecipeOutput,
+    output: RecipeOutput,
     context: &mut Context,
 ) {
-    let (message, status) = match said {
+    let (message, status) = match output {
         RecipeOutput::Pending => return,
         RecipeOutput::Message(message) => (Some(message), None),
         RecipeOutput::Last(message) => (Some(message), Some(OK)),
@@ -426,8 +428,8 @@ fn feed_recipe(
     for event in delivery.events(batch) {
         let stream = streams.get_mut(id);
         let Some(recipe) = stream.and_then(|stream| stream.recipe.as_mut()) else { return };
-        let said = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
-        send_recipe_output(transmit, streams, id, said, context);
+        let output = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
+        send_recipe_output(transmit, streams, id, output, context);
     }
 }
 
@@ -513,14 +515,14 @@ impl Application for Handler<'_> {
         stream.pending_responses += 1;
         // Most requests are puts, so they have a fast path.
         if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
-            let place = (self.connection, u64::from(id.0));
-            if let Err(status) = request::call_put(place, body, self.context) {
+            let request_id = (self.connection, u64::from(id.0));
+            if let Err(status) = request::call_put(request_id, body, self.context) {
                 self.refuse(transmit, id, &status);
             }
             return;
         }
-        let made = request::action_of(method, body, self.context);
-        match made {
+        let action = request::action_of(method, body, self.context);
+        match action {
             Ok(request::Action::Call(mut call)) => {
                 if let Call::WatchCreate(create) = &mut call {
                     stream.watches += 1;
@@ -539,9 +541,9 @@ impl Application for Handler<'_> {
             }
             Ok(request::Action::Recipe(recipe)) => {
                 let recipe = stream.recipe.insert(recipe);
-                let place = (self.connection, u64::from(id.0));
-                let said = recipe.begin(place, &stream.claim, self.context);
-                send_recipe_output(transmit, self.streams, id.0, said, self.context);
+                let request_id = (self.connection, u64::from(id.0));
+                let output = recipe.begin(request_id, &stream.claim, self.context);
+                send_recipe_output(transmit, self.streams, id.0, output, self.context);
             }
             Ok(request::Action::Nothing) => {}
             Err(status) => self.refuse(transmit, id, &status),
@@ -608,11 +610,11 @@ impl Application for Handler<'_> {
             InputPurpose::Message => 0,
             InputPurpose::Window | InputPurpose::Stream => INPUT_BUDGET_BYTES / 2,
         };
-        let has_room = self.context.reserve_input(size_bytes + left_bytes);
-        if has_room {
+        let has_capacity = self.context.reserve_input(size_bytes + left_bytes);
+        if has_capacity {
             self.context.release_input(left_bytes);
         }
-        has_room
+        has_capacity
     }
 
     fn release_input(&mut self, size_bytes: usize) {

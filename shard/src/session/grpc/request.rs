@@ -40,9 +40,9 @@ pub(crate) fn action_of(
     body: &[u8],
     context: &mut Context,
 ) -> Result<Action, Status> {
-    let made = decode_action(method, body, context);
+    let action = decode_action(method, body, context);
     // On a learner, "not supported" takes precedence over the request's own errors.
-    let is_for_learners = match &made {
+    let is_for_learners = match &action {
         Ok(Action::Call(call)) => call.is_served_by_learners(),
         Ok(_) => false,
         Err(_) => method == Method::Range,
@@ -50,13 +50,13 @@ pub(crate) fn action_of(
     if context.is_learner && !is_for_learners {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
-    made
+    action
 }
 
 /// The fast path for a put, which queues the call without building an [`Action`]. The caller must
 /// be anonymous, and this member must not be a learner.
 pub(crate) fn call_put(
-    place: (ConnectionId, u64),
+    request_id: (ConnectionId, u64),
     body: &[u8],
     context: &mut Context,
 ) -> Result<(), Status> {
@@ -66,7 +66,7 @@ pub(crate) fn call_put(
         // An invalid put is reported as invalid, even if it is also too large.
         return Err(check::check_put(&request).err().unwrap_or(status));
     }
-    admission::call_put(context, place, &request)
+    admission::call_put(context, request_id, &request)
 }
 
 /// Applies etcd's request size limit to the protobuf message.
@@ -267,15 +267,16 @@ const PEER_URLS_SIZE_BYTES_MAX: usize = 1 << 20;
 
 /// Validates and sorts peer URLs. As in etcd, each has a scheme, a host and a port, and no path.
 pub(crate) fn check_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
-    let is_good = |url: &String| {
+    let is_valid = |url: &String| {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let port = rest.and_then(|rest| rest.rsplit_once(':')).map(|(host, port)| {
-            let is_wrong = |letter: char| matches!(letter, '/' | ' ') || letter.is_ascii_control();
-            !host.is_empty() && !host.contains(is_wrong) && port.parse::<u16>().is_ok()
+            let is_forbidden =
+                |character: char| matches!(character, '/' | ' ') || character.is_ascii_control();
+            !host.is_empty() && !host.contains(is_forbidden) && port.parse::<u16>().is_ok()
         });
         port == Some(true)
     };
-    if urls.is_empty() || !urls.iter().all(is_good) {
+    if urls.is_empty() || !urls.iter().all(is_valid) {
         return Err(status::MEMBER_BAD_URLS);
     }
     if PEER_URLS_SIZE_BYTES_MAX < urls.iter().map(|url| url.len() + size_of::<u32>()).sum() {

@@ -28,28 +28,28 @@ pub(crate) fn send(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
-    answer: &mut CallResponse,
+    response: &mut CallResponse,
     context: &mut Context,
 ) -> bool {
     stream.pending_responses = stream.pending_responses.saturating_sub(1);
     let method = stream.method;
-    if let Some(rest) = LargeResponse::take_from(method, answer, context) {
-        return large_response::begin(transmit, id, stream, rest, context);
+    if let Some(large) = LargeResponse::take_from(method, response, context) {
+        return large_response::begin(transmit, id, stream, large, context);
     }
-    if let Outcome::Backup(Ok(piece)) = &answer.outcome {
-        let place = (answer.origin.connection, id);
-        let is_over = backup::send(transmit, place, stream, piece, context);
+    if let Outcome::Backup(Ok(piece)) = &response.outcome {
+        let request_id = (response.origin.connection, id);
+        let is_over = backup::send(transmit, request_id, stream, piece, context);
         if is_over {
             finish(transmit, id, stream, &OK, context);
         }
         return is_over;
     }
-    if let Some(status) = error_status(&answer.outcome) {
+    if let Some(status) = error_status(&response.outcome) {
         finish(transmit, id, stream, &status, context);
         return true;
     }
-    let responder = responder(context, answer.raft_term);
-    let write = |out: &mut Vec<u8>, context: &Context| match &answer.outcome {
+    let responder = responder(context, response.raft_term);
+    let write = |out: &mut Vec<u8>, context: &Context| match &response.outcome {
         // A range that is not large fits in one message.
         Outcome::Range(Ok(range)) if method == Method::RangeStream => {
             encode::encode_range_stream(out, Some(&responder.at(range.revision)), range);
@@ -94,20 +94,20 @@ pub(crate) fn encode(
             encode::encode_lease_keep_alive(out, &responder.at(*revision), *id, *ttl_s);
         }
         Outcome::LeaseTimeToLive(lease) => {
-            let answer = encode::LeaseTimeToLive {
+            let time_to_live = encode::LeaseTimeToLive {
                 id: lease.id,
                 ttl_s: lease.ttl_s,
                 granted_ttl_s: lease.granted_ttl_s,
             };
             let keys = lease.keys.iter().map(Vec::as_slice);
             let header = responder.at(lease.revision);
-            encode::encode_lease_time_to_live(out, &header, &answer, keys);
+            encode::encode_lease_time_to_live(out, &header, &time_to_live, keys);
         }
         Outcome::LeaseLeases { revision, ids } => {
             encode::encode_lease_leases(out, &responder.at(*revision), ids.iter().copied());
         }
         Outcome::Status(status) => encode_status(out, responder, status, context),
-        Outcome::Auth(answer) => auth::encode(out, responder, answer),
+        Outcome::Auth(response) => auth::encode(out, responder, response),
         Outcome::Hash { revision, hash } => {
             encode::encode_hash(out, &responder.at(*revision), *hash);
         }
@@ -387,8 +387,8 @@ mod tests {
         let responder = Responder { ids: Ids::new(7, 1 << 60), raft_term: 300 };
         let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
         for revision in [1, 127, 128, 1 << 40] {
-            let answer = PutAck { origin, raft_term: 300, revision };
-            let Outcome::Applied(response) = CallResponse::from(answer).outcome else {
+            let response = PutAck { origin, raft_term: 300, revision };
+            let Outcome::Applied(response) = CallResponse::from(response).outcome else {
                 unreachable!()
             };
             let (mut like_others, mut short) = (Vec::new(), Vec::new());

@@ -226,9 +226,9 @@ impl GatewayCall {
 
     fn submit_all(&mut self, body: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         let is_bidi = self.method.kind() == Kind::BidiStream;
-        let (mut rest, owed_before) = (body, self.pending_responses);
+        let (mut rest, pending_before) = (body, self.pending_responses);
         while !self.is_over {
-            if REQUESTS_MAX <= self.pending_responses - owed_before {
+            if REQUESTS_MAX <= self.pending_responses - pending_before {
                 self.fail(&status::TOO_MANY_REQUESTS, http, context);
                 break;
             }
@@ -261,8 +261,8 @@ impl GatewayCall {
     }
 
     fn end_if_complete(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
-        let is_answered = self.method == Method::LeaseKeepAlive && self.pending_responses == 0;
-        if is_answered && !self.is_over && !http.is_open_ended() {
+        let is_complete = self.method == Method::LeaseKeepAlive && self.pending_responses == 0;
+        if is_complete && !self.is_over && !http.is_open_ended() {
             self.end_stream(http, context);
         }
     }
@@ -292,9 +292,9 @@ impl GatewayCall {
             Ok(Action::Respond(message)) => self.send_message(&message, http, context),
             Ok(Action::Recipe(recipe)) => {
                 let recipe = self.recipe.insert(recipe);
-                let place = (self.connection, self.number);
-                let said = recipe.begin(place, &self.claim, context);
-                self.send_recipe_output(said, http, context);
+                let request_id = (self.connection, self.number);
+                let output = recipe.begin(request_id, &self.claim, context);
+                self.send_recipe_output(output, http, context);
             }
             // An empty watch request. The health service has no gateway path.
             Ok(Action::SendAndKeepOpen(_) | Action::Nothing) => {}
@@ -305,18 +305,18 @@ impl GatewayCall {
     /// Handles a response from the replica.
     pub fn on_response(
         &mut self,
-        answer: &CallResponse,
+        response: &CallResponse,
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
         if let Some(recipe) = &mut self.recipe {
-            let said = recipe.on_response(&answer.outcome, context);
-            return self.send_recipe_output(said, http, context);
+            let output = recipe.on_response(&response.outcome, context);
+            return self.send_recipe_output(output, http, context);
         }
-        if let Some(status) = response::error_status(&answer.outcome) {
+        if let Some(status) = response::error_status(&response.outcome) {
             return self.fail(&status, http, context);
         }
-        if let Outcome::Backup(Ok(piece)) = &answer.outcome {
+        if let Outcome::Backup(Ok(piece)) = &response.outcome {
             backup::for_each_message(piece, context, |message, context| {
                 self.send_message(message, http, context);
             });
@@ -326,16 +326,16 @@ impl GatewayCall {
             }
             return;
         }
-        if let Some(why) = too_large_for_json(&answer.outcome, context) {
+        if let Some(why) = too_large_for_json(&response.outcome, context) {
             return self.fail(&status_of(why), http, context);
         }
-        let is_read = matches!(answer.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
+        let is_read = matches!(response.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
         if is_read && http.is_full() {
             return self.fail(&status::TOO_MANY_REQUESTS, http, context);
         }
         let mut message = Vec::new();
-        let responder = grpc::responder(context, answer.raft_term);
-        response::encode(&mut message, &responder, &answer.outcome, context);
+        let responder = grpc::responder(context, response.raft_term);
+        response::encode(&mut message, &responder, &response.outcome, context);
         self.send_message(&message, http, context);
         self.pending_responses = self.pending_responses.saturating_sub(1);
         self.end_if_complete(http, context);
@@ -357,8 +357,8 @@ impl GatewayCall {
         }
         for event in delivery.events(batch) {
             let Some(recipe) = self.recipe.as_mut().filter(|_| !self.is_over) else { return };
-            let said = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
-            self.send_recipe_output(said, http, context);
+            let output = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
+            self.send_recipe_output(output, http, context);
         }
     }
 
@@ -370,8 +370,8 @@ impl GatewayCall {
         context: &mut Context,
     ) {
         if let Some(recipe) = &mut self.recipe {
-            let said = recipe.on_notice(notice.watch_id, notice.kind, context);
-            return self.send_recipe_output(said, http, context);
+            let output = recipe.on_notice(notice.watch_id, notice.kind, context);
+            return self.send_recipe_output(output, http, context);
         }
         let mut message = Vec::new();
         response::encode_notice(&mut message, notice, context);
@@ -399,11 +399,11 @@ impl GatewayCall {
 
     fn send_recipe_output(
         &mut self,
-        said: RecipeOutput,
+        output: RecipeOutput,
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
-        match said {
+        match output {
             RecipeOutput::Pending => {}
             RecipeOutput::Message(message) | RecipeOutput::Last(message) => {
                 self.send_message(&message, http, context)
@@ -480,9 +480,9 @@ impl GatewayCall {
         }
         match request::cancellation_of(self.method) {
             Some(Call::Abandon) if !is_given_up => {}
-            farewell => {
+            cancellation => {
                 let call = |call| context.call(self.connection, self.number, call);
-                farewell.into_iter().for_each(call);
+                cancellation.into_iter().for_each(call);
             }
         }
     }

@@ -69,7 +69,7 @@ impl PlainStreams {
         }
         let probe = probe::parse(request.verb, request.path).on_client_port();
         match probe.start((connection, u64::from(id.0)), context) {
-            Some(reply) => respond(transmit, id, &reply),
+            Some(response) => respond(transmit, id, &response),
             None => drop(self.0.insert(id.0, Pending::Probe(probe))),
         }
     }
@@ -98,9 +98,9 @@ impl PlainStreams {
         }
         let Some(Pending::Body(body)) = self.0.remove(&id.0) else { unreachable!("just seen") };
         context.release_input(body.bytes.len());
-        let place = (connection, u64::from(id.0));
-        let reply = &mut StreamWriter { transmit, id };
-        let call = GatewayCall::begin(body.request, &body.bytes, place, reply, context);
+        let request_id = (connection, u64::from(id.0));
+        let writer = &mut StreamWriter { transmit, id };
+        let call = GatewayCall::begin(body.request, &body.bytes, request_id, writer, context);
         if !call.is_over() {
             self.0.insert(id.0, Pending::Call(Box::new(call)));
         }
@@ -110,17 +110,17 @@ impl PlainStreams {
     pub fn on_response(
         &mut self,
         transmit: &mut Transmit,
-        answer: &CallResponse,
+        response: &CallResponse,
         context: &mut Context,
     ) {
-        let id = answer.origin.stream as u32;
+        let id = response.origin.stream as u32;
         if let Some(Pending::Probe(probe)) = self.0.get(&id) {
-            respond(transmit, StreamId(id), &probe.response_from(answer, context));
+            respond(transmit, StreamId(id), &probe.response_from(response, context));
             self.0.remove(&id);
             return;
         }
-        self.with_call(transmit, id, context, |call, reply, context| {
-            call.on_response(answer, reply, context);
+        self.with_call(transmit, id, context, |call, writer, context| {
+            call.on_response(response, writer, context);
         });
     }
 
@@ -132,8 +132,8 @@ impl PlainStreams {
         (batch, delivery): (&WatchBatch, &WatchDelivery),
         context: &mut Context,
     ) {
-        self.with_call(transmit, id, context, |call, reply, context| {
-            call.on_events(batch, delivery, reply, context);
+        self.with_call(transmit, id, context, |call, writer, context| {
+            call.on_events(batch, delivery, writer, context);
         });
     }
 
@@ -145,8 +145,8 @@ impl PlainStreams {
         context: &mut Context,
     ) {
         let id = notice.origin.stream as u32;
-        self.with_call(transmit, id, context, |call, reply, context| {
-            call.on_notice(notice, reply, context);
+        self.with_call(transmit, id, context, |call, writer, context| {
+            call.on_notice(notice, writer, context);
         });
     }
 
@@ -159,43 +159,42 @@ impl PlainStreams {
 
     /// Sends the rendered metrics on every stream that requested them.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
-        let reply = probe::metrics_response(text);
-        self.0.retain(|id, asked| {
-            let is_answered = matches!(asked, Pending::Probe(Probe::Metrics));
-            if is_answered && transmit.is_full() {
+        let response = probe::metrics_response(text);
+        self.0.retain(|id, pending| {
+            let wants_metrics = matches!(pending, Pending::Probe(Probe::Metrics));
+            if wants_metrics && transmit.is_full() {
                 transmit.respond(StreamId(*id), 503, "", b"");
-            } else if is_answered {
-                respond(transmit, StreamId(*id), &reply);
+            } else if wants_metrics {
+                respond(transmit, StreamId(*id), &response);
             }
-            !is_answered
+            !wants_metrics
         });
     }
 
     /// Times out incomplete bodies and calls whose deadline has passed.
     pub fn tick(&mut self, transmit: &mut Transmit, context: &mut Context) {
         let now_us = context.now_us;
-        let is_late =
-            |asked: &Pending| matches!(asked, Pending::Body(body) if body.deadline_us <= now_us);
-        let late = self.0.iter().filter(|(_, asked)| is_late(asked));
+        let is_late = |pending: &Pending| matches!(pending, Pending::Body(body) if body.deadline_us <= now_us);
+        let late = self.0.iter().filter(|(_, pending)| is_late(pending));
         for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.forget(id, context);
             refuse(transmit, StreamId(id), &DEADLINE_EXCEEDED);
         }
         let is_late =
-            |asked: &Pending| matches!(asked, Pending::Call(call) if call.is_late(now_us));
-        let late = self.0.iter().filter(|(_, asked)| is_late(asked));
+            |pending: &Pending| matches!(pending, Pending::Call(call) if call.is_late(now_us));
+        let late = self.0.iter().filter(|(_, pending)| is_late(pending));
         for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.with_call(transmit, id, context, |call, reply, context| {
-                call.fail(&DEADLINE_EXCEEDED, reply, context);
+            self.with_call(transmit, id, context, |call, writer, context| {
+                call.fail(&DEADLINE_EXCEEDED, writer, context);
             });
         }
     }
 
     /// Fails all requests because the member is shutting down.
     pub fn end_all(&mut self, transmit: &mut Transmit, context: &mut Context) {
-        for (id, asked) in std::mem::take(&mut self.0) {
+        for (id, pending) in std::mem::take(&mut self.0) {
             let id = StreamId(id);
-            match asked {
+            match pending {
                 Pending::Probe(_) => {
                     respond(transmit, id, &probe::failed_response(Unavailable::Stopped));
                 }
@@ -244,8 +243,8 @@ impl PlainStreams {
     }
 }
 
-fn respond(transmit: &mut Transmit, id: StreamId, reply: &HttpResponse) {
-    transmit.respond(id, reply.status, reply.content_type, &reply.body);
+fn respond(transmit: &mut Transmit, id: StreamId, response: &HttpResponse) {
+    transmit.respond(id, response.status, response.content_type, &response.body);
 }
 
 /// Sends an error for a gateway request whose call has not started.

@@ -48,18 +48,18 @@ enum Pending {
 }
 
 impl HttpSession {
-    pub fn new(door: ListenerKind, context: &Context) -> HttpSession {
-        let is_peers_port = door == ListenerKind::Peer;
+    pub fn new(listener: ListenerKind, context: &Context) -> HttpSession {
+        let is_peers_port = listener == ListenerKind::Peer;
         let fields = if is_peers_port { &[][..] } else { CORS_FIELDS };
         let mut http = Http1::with_fields(fields);
-        if door == ListenerKind::Client {
+        if listener == ListenerKind::Client {
             let size_bytes_max = gateway::body_size_bytes_max(context);
             http.set_body_limit(BodyLimit { size_bytes_max, refusal: gateway::too_large() });
         }
         HttpSession {
             http,
             is_peers_port,
-            is_clients_port: door == ListenerKind::Client,
+            is_clients_port: listener == ListenerKind::Client,
             reserved_bytes: 0,
             pending: None,
             number: 0,
@@ -129,7 +129,7 @@ impl HttpSession {
             {
                 let timeout =
                     Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
-                let asked = GatewayRequest::new(
+                let parsed = GatewayRequest::new(
                     if request.wants_websocket { "POST" } else { request.verb },
                     request.path,
                     strip_bearer(request.authorization.as_bytes()),
@@ -137,10 +137,10 @@ impl HttpSession {
                     context.now_us,
                 );
                 if request.wants_websocket {
-                    return self.upgrade(asked);
+                    return self.upgrade(parsed);
                 }
                 let body = request.body.to_vec();
-                self.call(asked, &body, connection, context);
+                self.call(parsed, &body, connection, context);
                 continue;
             }
             let target = match request.query {
@@ -151,7 +151,7 @@ impl HttpSession {
             let probe =
                 if self.is_peers_port { probe.on_peer_port() } else { probe.on_client_port() };
             match probe.start((connection, self.number), context) {
-                Some(reply) => self.respond(&reply),
+                Some(http_response) => self.respond(&http_response),
                 None => self.pending = Some(Pending::Probe(probe)),
             }
         }
@@ -159,9 +159,9 @@ impl HttpSession {
 
     /// Upgrades to WebSocket. As in etcd, an error is sent as a message after the upgrade, because
     /// a web page cannot read the response to a failed handshake.
-    fn upgrade(&mut self, asked: Result<GatewayRequest, Status>) {
+    fn upgrade(&mut self, parsed: Result<GatewayRequest, Status>) {
         if self.http.upgrade() {
-            match asked {
+            match parsed {
                 Ok(request) => self.pending = Some(Pending::Upgraded(request)),
                 Err(status) => gateway::refuse(&mut self.http, &status),
             }
@@ -171,15 +171,15 @@ impl HttpSession {
     /// Starts a gateway call.
     fn call(
         &mut self,
-        asked: Result<GatewayRequest, Status>,
+        parsed: Result<GatewayRequest, Status>,
         body: &[u8],
         connection: ConnectionId,
         context: &mut Context,
     ) {
-        let place = (connection, self.number);
-        match asked {
+        let request_id = (connection, self.number);
+        match parsed {
             Ok(request) => {
-                let call = GatewayCall::begin(request, body, place, &mut self.http, context);
+                let call = GatewayCall::begin(request, body, request_id, &mut self.http, context);
                 self.pending = (!call.is_over()).then(|| Pending::Gateway(Box::new(call)));
             }
             Err(status) => gateway::refuse(&mut self.http, &status),
@@ -211,8 +211,8 @@ impl HttpSession {
         delivery: &WatchDelivery,
         context: &mut Context,
     ) {
-        let place = (delivery.origin.connection, delivery.origin.stream);
-        self.with_call(place, context, |call, http, context| {
+        let request_id = (delivery.origin.connection, delivery.origin.stream);
+        self.with_call(request_id, context, |call, http, context| {
             call.on_events(batch, delivery, http, context);
         });
         if let Some(Pending::Gateway(call)) = &mut self.pending
@@ -224,8 +224,10 @@ impl HttpSession {
     }
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
-        let place = (notice.origin.connection, notice.origin.stream);
-        self.with_call(place, context, |call, http, context| call.on_notice(notice, http, context));
+        let request_id = (notice.origin.connection, notice.origin.stream);
+        self.with_call(request_id, context, |call, http, context| {
+            call.on_notice(notice, http, context)
+        });
     }
 
     /// Releases the request in progress, because the connection has closed or is being refused.
@@ -237,18 +239,18 @@ impl HttpSession {
     }
 
     #[inline(never)]
-    pub fn on_response(&mut self, answer: &CallResponse, context: &mut Context) {
-        if answer.origin.stream != self.number {
+    pub fn on_response(&mut self, response: &CallResponse, context: &mut Context) {
+        if response.origin.stream != self.number {
             return;
         }
-        let Some(Pending::Probe(asked)) = &self.pending else {
-            let place = (answer.origin.connection, answer.origin.stream);
-            return self.with_call(place, context, |call, http, context| {
-                call.on_response(answer, http, context);
+        let Some(Pending::Probe(probe)) = &self.pending else {
+            let request_id = (response.origin.connection, response.origin.stream);
+            return self.with_call(request_id, context, |call, http, context| {
+                call.on_response(response, http, context);
             });
         };
-        let reply = asked.response_from(answer, context);
-        if let Probe::Members = asked {
+        let http_response = probe.response_from(response, context);
+        if let Probe::Members = probe {
             let cluster_id = format!("{:x}", context.config.cluster_id);
             self.http.set_header("X-Etcd-Cluster-Id", cluster_id);
             // A joining member must use the same epoch.
@@ -258,8 +260,8 @@ impl HttpSession {
             }
         }
         self.pending = None;
-        self.respond(&reply);
-        self.run(answer.origin.connection, context);
+        self.respond(&http_response);
+        self.run(response.origin.connection, context);
     }
 
     pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {
@@ -302,7 +304,7 @@ impl HttpSession {
     /// Stops accepting new requests.
     pub fn drain(&mut self) {
         self.http.drain();
-        if self.pending.take_if(|asked| matches!(asked, Pending::Upgraded(_))).is_some() {
+        if self.pending.take_if(|pending| matches!(pending, Pending::Upgraded(_))).is_some() {
             gateway::refuse(&mut self.http, &STOPPED);
         }
     }
@@ -332,11 +334,11 @@ impl HttpSession {
         !self.has_pending_probe() && self.http.wants_input()
     }
 
-    fn respond(&mut self, reply: &HttpResponse) {
-        if reply.status == 405 {
+    fn respond(&mut self, http_response: &HttpResponse) {
+        if http_response.status == 405 {
             self.http.set_header("Allow", "GET".to_string());
         }
-        self.http.respond(reply.status, reply.content_type, &reply.body);
+        self.http.respond(http_response.status, http_response.content_type, &http_response.body);
     }
 }
 

@@ -92,8 +92,8 @@ pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
         },
     };
     // `/metrics` accepts any verb.
-    let is_asked = verb == b"GET" || probe == Probe::Metrics;
-    if is_asked { probe } else { Probe::MethodNotAllowed }
+    let is_allowed = verb == b"GET" || probe == Probe::Metrics;
+    if is_allowed { probe } else { Probe::MethodNotAllowed }
 }
 
 fn checks_of(path: &str) -> Option<Vec<&'static str>> {
@@ -157,22 +157,22 @@ impl Probe {
     /// Builds the HTTP response from the replica's response.
     pub(crate) fn response_from(
         &self,
-        answer: &CallResponse,
+        response: &CallResponse,
         context: &mut Context,
     ) -> HttpResponse {
-        match (self, &answer.outcome) {
+        match (self, &response.outcome) {
             (Probe::Members, Outcome::MemberList(members)) => members_response(members),
             (_, Outcome::Failed(why)) => failed_response(*why),
             (Probe::Vars, Outcome::Status(status)) => {
-                vars_response(context.config.member_id, answer.raft_term, status)
+                vars_response(context.config.member_id, response.raft_term, status)
             }
             (Probe::Health { exclude, serializable }, Outcome::Health(report)) => {
-                let reply = health_response(exclude, !serializable, report);
-                context.metrics.add(health_scalar(&reply), 1);
-                reply
+                let http_response = health_response(exclude, !serializable, report);
+                context.metrics.add(health_scalar(&http_response), 1);
+                http_response
             }
             (Probe::Checks(checks), Outcome::Health(report)) => checks_response(checks, report),
-            (asked, outcome) => unreachable!("{outcome:?} is no answer to {asked:?}"),
+            (probe, outcome) => unreachable!("{outcome:?} is no answer to {probe:?}"),
         }
     }
 
@@ -255,9 +255,9 @@ fn member_json(member: &Member) -> String {
 /// Quotes `text` as a JSON string.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
-    for letter in text.chars() {
-        match letter {
-            '"' | '\\' => out.extend(['\\', letter]),
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => out.extend(['\\', character]),
             control if u32::from(control) < 0x20 => {
                 out.push_str(&format!("\\u{:04x}", u32::from(control)));
             }
@@ -294,8 +294,8 @@ pub fn metrics_response(text: Vec<u8>) -> HttpResponse {
 }
 
 /// The counter for a `/health` response.
-fn health_scalar(reply: &HttpResponse) -> Scalar {
-    match reply.status {
+fn health_scalar(http_response: &HttpResponse) -> Scalar {
+    match http_response.status {
         200 => Scalar::HealthSuccess,
         _ => Scalar::HealthFailures,
     }
@@ -316,9 +316,9 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
     } else {
         String::new()
     };
-    let is_well = reason.is_empty();
-    let body = format!("{{\"health\":\"{is_well}\",\"reason\":\"{reason}\"}}");
-    let status = if is_well { 200 } else { 503 };
+    let is_healthy = reason.is_empty();
+    let body = format!("{{\"health\":\"{is_healthy}\",\"reason\":\"{reason}\"}}");
+    let status = if is_healthy { 200 } else { 503 };
     // etcd sends this JSON as text.
     HttpResponse { status, content_type: TEXT, body: body.into_bytes() }
 }
@@ -326,7 +326,7 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
 /// The response for `/livez` and `/readyz`.
 fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
     let mut lines = String::new();
-    let mut is_well = true;
+    let mut is_healthy = true;
     for name in &checks.names {
         if checks.exclude.iter().any(|excluded| excluded == name) {
             continue;
@@ -334,19 +334,19 @@ fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
         match check_failure(name, report) {
             None => lines.push_str(&format!("[+]{name} ok\n")),
             Some(failure) => {
-                is_well = false;
+                is_healthy = false;
                 lines.push_str(&format!("[-]{name} failed: {failure}\n"));
             }
         }
     }
-    let body = if !is_well {
+    let body = if !is_healthy {
         lines
     } else if checks.is_verbose {
         lines + "ok\n"
     } else {
         "ok\n".to_string()
     };
-    let status = if is_well { 200 } else { 503 };
+    let status = if is_healthy { 200 } else { 503 };
     HttpResponse { status, content_type: TEXT, body: body.into_bytes() }
 }
 
@@ -374,8 +374,8 @@ fn alarm_name(alarm: AlarmType) -> &'static str {
 mod tests {
     use super::*;
 
-    fn body(reply: &HttpResponse) -> &str {
-        std::str::from_utf8(&reply.body).unwrap()
+    fn body(http_response: &HttpResponse) -> &str {
+        std::str::from_utf8(&http_response.body).unwrap()
     }
 
     #[test]
@@ -383,9 +383,9 @@ mod tests {
         let mut report = HealthReport { has_leader: true, ..HealthReport::default() };
         assert_eq!(body(&health_response(&[], true, &report)), r#"{"health":"true","reason":""}"#);
         report.alarms.push(AlarmType::NoSpace);
-        let reply = health_response(&[], true, &report);
+        let http_response = health_response(&[], true, &report);
         assert_eq!(
-            (reply.status, body(&reply)),
+            (http_response.status, body(&http_response)),
             (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#)
         );
         assert_eq!(health_response(&["NOSPACE".to_string()], true, &report).status, 200);
