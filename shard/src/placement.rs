@@ -46,7 +46,7 @@ impl Placement {
             (0..self.cores.len()).min_by_key(load).expect("there is at least one core")
         };
         self.cores[chosen].connections += 1;
-        CoreId(u16::try_from(chosen).expect("as many cores as a u16 counts"))
+        CoreId(u16::try_from(chosen).expect("the number of cores fits in a u16"))
     }
 
     /// Records that a connection on `core` has closed.

@@ -265,6 +265,6 @@ mod tests {
         ] {
             assert!(text.contains(&line), "{line} in {text}");
         }
-        assert!(!text.contains("type=\"Put\""), "nobody put anything");
+        assert!(!text.contains("type=\"Put\""), "no put was recorded");
     }
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::{Dialing, HANDSHAKE_US_MAX, LINKS_MAX, Peer, PeerEvent, Peers};
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, DialFailure, DialId};
 
 /// The backoff after the first failed dial.
@@ -35,11 +35,9 @@ impl Peers {
     #[inline(never)]
     fn warn_of_lost_metadata(&mut self, fx: &mut Effects) {
         self.is_metadata_lost = false;
-        let message = "the WAL is damaged: what was noted of other members' births and starts may \
-                       be older than it was";
-        let fields = vec![("members-known", json!(self.peers.len()))];
-        let message = message.to_string();
-        fx.log(LogLevel::Warn, message, fields);
+        let message = "WAL corruption: the records of the peers' data directories may be out of \
+                       date; check that no peer's disk was recently wiped or restored";
+        fx.warn(message, vec![("members-known", json!(self.peers.len()))]);
         for peer in self.peers.values_mut() {
             // Rewrite the record at the peer's next hello, even if nothing has changed.
             peer.is_record_stale = true;
@@ -96,7 +94,7 @@ impl Peers {
                 continue;
             }
             if let Some(dial) = self.dial(member, Purpose::Raft, fx) {
-                let peer = self.peers.get_mut(&member).expect("just listed");
+                let peer = self.peers.get_mut(&member).expect("the key was listed above");
                 peer.dialing = Some(Dialing::Dial(dial));
             }
         }
@@ -125,7 +123,7 @@ impl Peers {
 
     /// Handles a successful dial by queueing this member's hello.
     pub fn on_dialed(&mut self, dial: DialId, connection: ConnectionId) {
-        let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
+        let (member, purpose) = self.dials.remove(&dial).expect("each dial completes exactly once");
         let peer = net::peer::PeerConnection::dialer(&self.hello_for(member, purpose));
         let link = Link::dialed(member, purpose, peer, self.now_us);
         self.add_link(connection, link);
@@ -139,7 +137,7 @@ impl Peers {
 
     /// Handles a failed dial.
     pub fn on_dial_failed(&mut self, dial: DialId, failure: DialFailure) {
-        let (member, purpose) = self.dials.remove(&dial).expect("a dial is answered once");
+        let (member, purpose) = self.dials.remove(&dial).expect("each dial completes exactly once");
         if purpose == Purpose::Snapshot {
             if let Some(peer) = self.peers.get_mut(&member) {
                 peer.url_next = (peer.url_next + 1) % peer.urls.len().max(1);

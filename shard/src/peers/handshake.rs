@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::{Dialing, HandshakeContext, NON_MEMBERS_MAX, Peer, PeerEvent, PeerIdentity, Peers};
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects, hex_id};
 use crate::input::ConnectionId;
 use crate::wal::ShardWal;
 
@@ -54,7 +54,7 @@ impl Peers {
                     self.events.push(PeerEvent::Message { member, connection, message });
                 }
                 Phase::Sniffing(_) | Phase::HandingOver { .. } | Phase::Handshake => {
-                    unreachable!("the protocol lets nothing through before its handshake")
+                    unreachable!("the decoder yields no message before the handshake")
                 }
             },
         }
@@ -75,7 +75,9 @@ impl Peers {
         if link.is_dialed && is_other {
             // Another member listens at that address, or it responded for another purpose.
             let refusal = Refusal::WrongMember { member_id: hello.from_member };
-            self.log_refusal_once("a peer's answer is another's", hello.from_member, refusal, fx);
+            let message = "a different member responded at a peer's URL; check the peer URLs in \
+                           the member list";
+            self.log_refusal_once(message, hello.from_member, refusal, fx);
             return self.close(connection, fx);
         }
         let checked = self.check_hello(&hello, context);
@@ -84,7 +86,7 @@ impl Peers {
         {
             return self.refuse(connection, &hello, refusal, fx);
         }
-        let link = self.links.get_mut(&connection).expect("its hello just came");
+        let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.purpose = hello.purpose;
         link.member = Some(hello.from_member);
         let peer = self.peers.entry(hello.from_member).or_default();
@@ -106,7 +108,7 @@ impl Peers {
                 .append_metadata(hello.from_member, &encode_peer_record(identity, peer.watermark)),
         };
         self.close_previous_incarnation(connection, hello.from_member, identity, fx);
-        let peer = self.peers.get_mut(&hello.from_member).expect("just made");
+        let peer = self.peers.get_mut(&hello.from_member).expect("the peer was inserted above");
         if peer.identity != Some(identity) && (peer.is_link_lost || peer.link.is_some()) {
             // The peer has restarted, so its previous process is gone.
             peer.is_link_lost = false;
@@ -114,7 +116,7 @@ impl Peers {
         }
         (peer.identity, peer.record) = (Some(identity), record);
         fx.push(Effect::PauseReceive { connection, allows_half_close: false });
-        let link = self.links.get_mut(&connection).expect("its hello just came");
+        let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.phase = Phase::Recording { record, hello: Box::new(hello), held: Vec::new() };
     }
 
@@ -149,12 +151,14 @@ impl Peers {
     ) {
         let link = &self.links[&connection];
         let fields = vec![
-            ("remote-peer-id", json!(format!("{:x}", link.member.unwrap_or(0)))),
+            ("remote-peer-id", hex_id(link.member.unwrap_or(0))),
             ("group", json!(group)),
             ("kind", json!(format!("{:?}", MessageKind::of(message)))),
             ("purpose", json!(format!("{:?}", link.purpose))),
         ];
-        self.warn("closing a peer's connection: it is not for such a message", fields, fx);
+        let warning = "closing a peer connection that carried an unexpected message; check that \
+                       the peer runs a supported release";
+        self.warn(warning, fields, fx);
     }
 
     fn check_hello(&self, hello: &Hello, context: &HandshakeContext<'_>) -> Result<(), Refusal> {
@@ -230,9 +234,11 @@ impl Peers {
         let ready: Vec<_> = self.links.iter().filter(|(_, link)| durable(&link.phase)).collect();
         let ready: Vec<_> = ready.into_iter().map(|(connection, _)| *connection).collect();
         for connection in ready {
-            let link = self.links.get_mut(&connection).expect("just listed");
+            let link = self.links.get_mut(&connection).expect("the key was listed above");
             let phase = std::mem::replace(&mut link.phase, Phase::Handshake);
-            let Phase::Recording { hello, held, .. } = phase else { unreachable!("just checked") };
+            let Phase::Recording { hello, held, .. } = phase else {
+                unreachable!("only recording links were selected")
+            };
             fx.push(Effect::ResumeReceive { connection });
             self.admit(connection, &hello, fx);
             let is_open = self.links.get(&connection).is_some_and(|link| link.is_open());
@@ -249,7 +255,7 @@ impl Peers {
     /// precedence.
     fn admit(&mut self, connection: ConnectionId, hello: &Hello, fx: &mut Effects) {
         let member = hello.from_member;
-        let link = self.links.get_mut(&connection).expect("it is being admitted");
+        let link = self.links.get_mut(&connection).expect("a link being admitted is in the table");
         let is_dialed = link.is_dialed;
         if hello.purpose == Purpose::Snapshot {
             self.open(connection, hello);
@@ -281,9 +287,7 @@ impl Peers {
         let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
         self.events.push(PeerEvent::Opened { member, cluster_version_max });
-        let fields = vec![("remote-peer-id", json!(format!("{member:x}")))];
-        let message = "established a connection with a peer".to_string();
-        fx.log(LogLevel::Info, message, fields);
+        fx.info("established a connection with a peer", vec![("remote-peer-id", hex_id(member))]);
     }
 
     /// Whether a new connection to `member` replaces the open one. Both sides apply the same rule:
@@ -299,7 +303,7 @@ impl Peers {
 
     fn open(&mut self, connection: ConnectionId, hello: &Hello) {
         let own_hello = self.hello_for(hello.from_member, hello.purpose);
-        let link = self.links.get_mut(&connection).expect("it is being admitted");
+        let link = self.links.get_mut(&connection).expect("a link being admitted is in the table");
         if !link.is_dialed {
             link.peer.accept(&own_hello);
         }
@@ -317,7 +321,7 @@ impl Peers {
         fx: &mut Effects,
     ) {
         self.log_refusal_once("refused a peer's connection", hello.from_member, refusal, fx);
-        let link = self.links.get_mut(&connection).expect("its hello just came");
+        let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.member = None;
         if !link.is_dialed {
             link.peer.refuse(refusal);
@@ -336,7 +340,7 @@ impl Peers {
     #[cold]
     #[inline(never)]
     fn on_refused(&mut self, connection: ConnectionId, refusal: Refusal, fx: &mut Effects) {
-        let link = self.links.get_mut(&connection).expect("its refusal just came");
+        let link = self.links.get_mut(&connection).expect("the link received the refusal");
         let member = link.member.take().expect("a dialed link has its member");
         if link.purpose == Purpose::Snapshot {
             let connection = Some(connection);
@@ -378,15 +382,13 @@ impl Peers {
         refusal: Refusal,
         fx: &mut Effects,
     ) -> bool {
-        let mut fields = vec![
-            ("remote-peer-id", json!(format!("{member:x}"))),
-            ("reason", json!(format!("{refusal:?}"))),
-        ];
+        let mut fields =
+            vec![("remote-peer-id", hex_id(member)), ("reason", json!(format!("{refusal:?}")))];
         fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
         if !matches!(refusal, Refusal::Busy | Refusal::SelfConnection) {
             return self.warn(message, fields, fx);
         }
-        fx.log(LogLevel::Debug, message.to_string(), fields);
+        fx.debug(message, fields);
         true
     }
 }
@@ -395,12 +397,12 @@ impl Peers {
 fn remedy(refusal: Refusal) -> Option<&'static str> {
     match refusal {
         Refusal::DataDirectory | Refusal::Incarnation { .. } => Some(
-            "the refused member's data directory was replaced: remove that member, add it again and \
-             start it on an empty directory",
+            "the refused member's data directory was replaced; remove that member, add it again \
+             and start it with an empty data directory",
         ),
         Refusal::Epoch { .. } => Some(
-            "one side was started with --force-new-cluster: add the other to that cluster as a new \
-             member with an empty directory",
+            "one of the two members was restarted with --force-new-cluster; add the other to that \
+             cluster as a new member with an empty data directory",
         ),
         Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
         _ => None,

@@ -99,7 +99,7 @@ impl Link {
         let before = self.unsent_bytes;
         while self.unsent_bytes < UNSENT_BYTES_MAX && self.peer.has_output() {
             let empty = fx.spare_outputs.pop().unwrap_or_default();
-            let bytes = self.peer.take_frame(empty).expect("it has output");
+            let bytes = self.peer.take_frame(empty).expect("the connection has output");
             assert!(!bytes.is_empty());
             self.unsent_bytes += bytes.len();
             fx.push(Effect::Transmit { connection, bytes });

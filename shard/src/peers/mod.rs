@@ -31,7 +31,7 @@ use serde_json::json;
 use traffic::{TimedHeartbeat, Traffic};
 
 use crate::config::{Config, DEFAULT_OWNER};
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::log_limiter::LogLimiter;
@@ -274,7 +274,7 @@ impl Peers {
 
     fn add_link(&mut self, connection: ConnectionId, link: Link) {
         let known = self.links.insert(connection, link);
-        assert!(known.is_none(), "connection numbers are not used twice");
+        assert!(known.is_none(), "connection IDs are never reused");
         self.unopened.push(connection);
     }
 
@@ -385,8 +385,8 @@ impl Peers {
         sent
     }
 
-    /// Sends a message that only newer releases know. Returns false if it should be sent again later; a
-    /// member with an older release is skipped.
+    /// Sends a message that older releases do not support, and skips a member that runs one.
+    /// Returns false if the message should be sent again later.
     pub fn send_if_supported(&mut self, member: u64, message: &PeerMessage) -> bool {
         let Some(connection) = self.peers.get(&member).and_then(|peer| peer.link) else {
             return false;
@@ -510,7 +510,9 @@ impl Peers {
     #[inline(never)]
     fn on_protocol_error(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
         let fields = vec![("error", json!(error.to_string()))];
-        self.warn("closing a peer's connection: what came is not the protocol", fields, fx);
+        let message = "closing a peer connection after a protocol error; check the network and \
+                       any proxy between the members";
+        self.warn(message, fields, fx);
         self.flush_link(connection, fx);
         self.close(connection, fx);
     }
@@ -526,7 +528,7 @@ impl Peers {
         if 0 < suppressed {
             fields.push(("left-out", json!(suppressed)));
         }
-        fx.log(LogLevel::Warn, message.to_string(), fields);
+        fx.warn(message, fields);
         true
     }
 

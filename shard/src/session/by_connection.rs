@@ -30,7 +30,7 @@ impl Hasher for ConnectionHasher {
     }
 
     fn write(&mut self, _: &[u8]) {
-        unreachable!("connections are numbers");
+        unreachable!("a connection ID hashes as one u64");
     }
 
     fn write_u64(&mut self, value: u64) {

@@ -36,7 +36,7 @@ use serde_json::json;
 use crate::call::{
     CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
 };
-use crate::effect::{Effect, Effects, LogLevel};
+use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, ListenerKind};
 use crate::limits::{SESSIONS_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
@@ -49,8 +49,8 @@ const PEER_PORT_SESSIONS_MAX: usize = 32;
 /// The response to bytes that match no protocol of the port, typically a TLS hello on a plaintext
 /// port.
 const UNKNOWN_PROTOCOL_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
-    Content-Type: text/plain; charset=utf-8\r\nContent-Length: 61\r\nConnection: close\r\n\r\n\
-    this port speaks gRPC and HTTP without TLS; these are others\n";
+    Content-Type: text/plain; charset=utf-8\r\nContent-Length: 66\r\nConnection: close\r\n\r\n\
+    unrecognized protocol; check the port and whether the URL has TLS\n";
 /// A closing connection is dropped if its client reads nothing for this long.
 const LINGER_US_MAX: u64 = 20_000_000;
 /// Replaces `LINGER_US_MAX` while the member shuts down.
@@ -141,7 +141,7 @@ impl SessionLayer {
             is_close_sent: false,
         };
         let known = self.sessions.insert(connection, session);
-        assert!(known.is_none(), "connection numbers are not used twice");
+        assert!(known.is_none(), "connection IDs are never reused");
         self.context.metrics.add(Scalar::Connections, 1);
         self.touch(connection);
     }
@@ -168,7 +168,7 @@ impl SessionLayer {
             match &mut session.codec {
                 Codec::Unknown(sniffed) if sniffed.is_empty() => session.caller = caller,
                 Codec::Binary(binary) => binary.on_certified(caller),
-                _ => unreachable!("it has said something"),
+                _ => unreachable!("the certificate is reported before any bytes"),
             }
         }
     }
@@ -268,7 +268,7 @@ impl SessionLayer {
             | Message::KeyspaceMembers(..)
             | Message::LeftGroup(_)
             | Message::Stopped => {
-                unreachable!("calls and news of members go to replicas")
+                unreachable!("the shard routes this message to the replica")
             }
         }
     }
@@ -281,7 +281,7 @@ impl SessionLayer {
         self.context.raft_term = response.raft_term;
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
-                unreachable!("it has not asked anything")
+                unreachable!("a session without a protocol makes no calls")
             }
             Codec::Grpc(grpc) => grpc.on_put(response, &mut self.context),
             Codec::Http(http) => {
@@ -310,7 +310,7 @@ impl SessionLayer {
         self.context.raft_term = response.raft_term;
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
-                unreachable!("it has not asked anything")
+                unreachable!("a session without a protocol makes no calls")
             }
             Codec::Grpc(grpc) => grpc.on_response(response, &mut self.context),
             Codec::Http(http) => http.on_response(response, &mut self.context),
@@ -337,7 +337,7 @@ impl SessionLayer {
                 }
                 Codec::Http(http) => http.on_events(batch, delivery, &mut self.context),
                 Codec::Unknown(_) | Codec::Refused(_) => {
-                    unreachable!("they have no watches")
+                    unreachable!("a session without a protocol has no watches")
                 }
             }
             // Charge before the batch releases its own charge, because another core may take the
@@ -356,7 +356,7 @@ impl SessionLayer {
             Codec::Binary(binary) => binary.on_notice(notice, &mut self.context),
             Codec::Http(http) => http.on_notice(notice, &mut self.context),
             Codec::Unknown(_) | Codec::Refused(_) => {
-                unreachable!("they have no watches")
+                unreachable!("a session without a protocol has no watches")
             }
         }
         self.touch(connection);
@@ -370,7 +370,7 @@ impl SessionLayer {
             Codec::Http(http) => http.on_metrics(connection, text, &mut self.context),
             Codec::Grpc(grpc) => grpc.on_metrics(text),
             Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {
-                unreachable!("they did not ask")
+                unreachable!("only HTTP sessions request metrics")
             }
         }
         self.touch(connection);
@@ -392,7 +392,7 @@ impl SessionLayer {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
         for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("just listed");
+            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             match &mut session.codec {
                 Codec::Grpc(grpc) => grpc.tick(connection, &mut self.context),
                 Codec::Http(http) => http.tick(connection, &mut self.context),
@@ -425,7 +425,7 @@ impl SessionLayer {
         self.was_memory_short = is_short;
         let mut closed = 0;
         for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("just listed");
+            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             let waiting_bytes = if is_short { session.waiting_bytes() } else { 0 };
             if session.output.is_stalled(waiting_bytes, *now_us) && !session.is_close_sent {
                 (session.is_closing, session.is_close_sent) = (true, true);
@@ -434,9 +434,9 @@ impl SessionLayer {
             }
         }
         if 0 < closed {
-            let message = "closed connections whose clients stopped reading while memory for responses \
-                           was short; fix the clients or raise --response-memory-bytes";
-            fx.log(LogLevel::Warn, message.to_string(), vec![("connections", json!(closed))]);
+            let message = "closed connections whose clients stopped reading while response memory \
+                           was low; fix the clients or raise --response-memory-bytes";
+            fx.warn(message, vec![("connections", json!(closed))]);
         }
     }
 
@@ -444,7 +444,7 @@ impl SessionLayer {
     pub fn on_shutdown(&mut self) {
         self.context.is_stopping = true;
         for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("just listed");
+            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             match &mut session.codec {
                 Codec::Grpc(grpc) => grpc.drain(),
                 Codec::Binary(binary) => binary.drain(),
@@ -458,7 +458,7 @@ impl SessionLayer {
     /// Ends every stream with etcd's error for a stopping member.
     pub fn end_streams(&mut self) {
         for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("just listed");
+            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             match &mut session.codec {
                 Codec::Grpc(grpc) => grpc.end_streams(&mut self.context),
                 Codec::Http(http) => http.end_call(connection, &mut self.context),
@@ -484,7 +484,8 @@ impl SessionLayer {
     }
 
     fn touch(&mut self, connection: ConnectionId) {
-        let session = self.sessions.get_mut(&connection).expect("callers look it up before");
+        let session =
+            self.sessions.get_mut(&connection).expect("the caller has looked up the session");
         session.touch(connection, &mut self.touched);
     }
 }
@@ -613,7 +614,7 @@ impl Codec {
     /// Returns the number of unprocessed bytes at the end. Only gRPC leaves any.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         match self {
-            Codec::Unknown(_) => unreachable!("the session has sniffed"),
+            Codec::Unknown(_) => unreachable!("the session detects the protocol first"),
             Codec::Refused(_) => {}
             Codec::Grpc(grpc) => return grpc.feed(connection, bytes, context),
             Codec::Http(http) => http.feed(connection, bytes, context),
@@ -674,21 +675,21 @@ const OUTPUT_CAPACITY_BYTES_MAX: usize = 4 << 10;
 
 const RESPONSE_TOO_LARGE: Status = Status::fixed(
     Code::ResourceExhausted,
-    "corestone: the answer is larger than the memory for answers: ask for it with a limit, page by \
-     page",
+    "corestone: the response exceeds the response memory limit; set a limit and read the range in \
+     pages",
 );
 
 /// An applied write cannot be undone because its response is too large.
 const RESPONSE_LOST: Status = Status::fixed(
     Code::Unavailable,
-    "corestone: the transaction is done, but there is no memory for what it has read: read it with a \
-     limit, page by page",
+    "corestone: the transaction was applied, but its results do not fit in response memory; do not \
+     retry it, and read the keys in pages",
 );
 
 const PREV_KV_LOST: Status = Status::fixed(
     Code::Unavailable,
-    "corestone: the write is done, but there is no memory for the previous key-values: ask for \
-     prev_kv on smaller ranges",
+    "corestone: the write was applied, but the previous key-values do not fit in response memory; \
+     do not retry it, and use prev_kv only on smaller ranges",
 );
 
 /// etcd has no such limit.
@@ -697,8 +698,8 @@ const TOO_MANY_MEMBERS: Status =
 
 const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
-    "corestone: members are changed through the default keyspace, and so is the cluster version; this \
-     one follows by itself",
+    "corestone: only the default keyspace can change the members or the cluster version; send the \
+     request there, and this keyspace will follow",
 );
 
 const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(

@@ -70,11 +70,11 @@ mod tests {
         };
         assert!(!tick(&mut meter, 1 << 20));
         meter.on_transmitted(STALLED_CLIENT_BYTES);
-        assert!(!tick(&mut meter, 1 << 20), "it reads");
+        assert!(!tick(&mut meter, 1 << 20), "the client is reading");
         assert!(!tick(&mut meter, 0), "memory is plentiful");
         assert!(!tick(&mut meter, 1 << 20), "the clock starts again");
         meter.on_transmitted(17);
-        assert!(tick(&mut meter, 1 << 20), "a ping is no progress");
+        assert!(tick(&mut meter, 1 << 20), "reading a ping is not progress");
     }
 
     #[test]

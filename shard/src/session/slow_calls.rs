@@ -4,7 +4,7 @@
 use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
-use crate::effect::{Effects, LogLevel};
+use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 
 /// A core's slow calls that have not been logged yet.
@@ -48,7 +48,7 @@ impl SlowCalls {
     #[inline(never)]
     pub fn flush(&mut self, fx: &mut Effects) {
         for fields in self.pending.drain(..) {
-            fx.log(LogLevel::Warn, "request stats".to_owned(), fields);
+            fx.warn("request stats", fields);
         }
     }
 }

@@ -179,7 +179,7 @@ impl BinarySession {
         let outbox = self.session.outbox();
         let term = response.raft_term;
         match &mut response.outcome {
-            Outcome::Applied(_) => unreachable!("the caller does these"),
+            Outcome::Applied(_) => unreachable!("on_response handles applied commands"),
             Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
             Outcome::ReadTxn(Ok(txn)) => outbox.respond(id, term, WireResponse::Txn(txn)),
             Outcome::Range(Err(reject))
@@ -255,7 +255,9 @@ impl BinarySession {
             | Outcome::Backup(_)
             | Outcome::AlarmList { .. }
             | Outcome::NoDowngrade
-            | Outcome::Health(_) => unreachable!("the binary protocol does not ask this"),
+            | Outcome::Health(_) => {
+                unreachable!("the binary protocol has no request with this outcome")
+            }
         }
     }
 
@@ -432,7 +434,7 @@ impl Handler<'_> {
     #[inline(never)]
     fn watch(&mut self, id: u64, create: &WatchCreateRequest<'_>) -> Call {
         let known = self.watches.insert(id, Watch::default());
-        assert!(known.is_none(), "request ids rise");
+        assert!(known.is_none(), "request IDs are never reused");
         self.context.metrics.add(Scalar::WatchStreams, 1);
         let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
         Call::WatchCreate(WatchCreate {

@@ -170,7 +170,7 @@ impl Recipe {
             },
             (Step::Single, Outcome::Applied(response)) => self.on_single(response, context),
             (Step::FindLeader, Outcome::Range(Ok(range))) => self.on_leader(range, context),
-            (step, outcome) => unreachable!("{step:?} was answered by {outcome:?}"),
+            (step, outcome) => unreachable!("unexpected outcome in step {step:?}: {outcome:?}"),
         }
     }
 
@@ -242,7 +242,7 @@ impl Recipe {
             (Goal::Resign, Response::Txn(txn)) => message_bytes(&v3electionpb::ResignResponse {
                 header: header(txn.revision, context),
             }),
-            (goal, response) => unreachable!("{goal:?} was answered by {response:?}"),
+            (goal, response) => unreachable!("unexpected response for {goal:?}: {response:?}"),
         })
     }
 
@@ -337,7 +337,8 @@ impl Recipe {
             Step::UpdateValue | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn
         );
         if is_given_up && is_waiting && !context.is_stopping {
-            let call = self.change_own(false, context).expect("it was put before");
+            let call =
+                self.change_own(false, context).expect("the key passed validation when it was put");
             context.call_as(self.connection, self.stream, &self.claim, call);
         }
     }

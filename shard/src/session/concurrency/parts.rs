@@ -11,7 +11,7 @@ use crate::session::{Context, grpc};
 
 /// The range end that selects all keys with `prefix`, which must end with a slash.
 pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let (slash, name) = prefix.split_last().expect("it has its slash");
+    let (slash, name) = prefix.split_last().expect("a prefix ends with a slash");
     assert!(*slash == b'/');
     [name, &[slash + 1]].concat()
 }

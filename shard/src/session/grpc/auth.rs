@@ -127,7 +127,9 @@ pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, response: &AuthRe
             let message = etcdserverpb::AuthRoleGetResponse { header, perm: perm.collect() };
             encode::encode_message(out, &message);
         }
-        AuthResponse::LoggedIn { .. } => unreachable!("who comes by gRPC asks for a token"),
+        AuthResponse::LoggedIn { .. } => {
+            unreachable!("only the binary protocol logs in a connection")
+        }
     }
 }
 

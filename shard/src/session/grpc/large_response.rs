@@ -155,7 +155,7 @@ pub(crate) fn resume(
     stream: &mut Stream,
     context: &mut Context,
 ) -> bool {
-    let large = stream.large_response.as_mut().expect("a big answer is on its way");
+    let large = stream.large_response.as_mut().expect("a large response is in progress");
     while 0 < large.size_bytes() {
         if transmit.congested(StreamId(id)) {
             return false;

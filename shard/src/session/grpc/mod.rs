@@ -226,7 +226,7 @@ impl GrpcSession {
         // A status cannot be sent in the middle of a message, so large responses end with the
         // connection.
         for id in ids_where(&streams, |stream| stream.large_response.is_none()) {
-            let stream = streams.remove(id).expect("just listed");
+            let stream = streams.remove(id).expect("the key was listed above");
             // No cancellation is sent for watches, because a client would not resume them on
             // another member.
             finish(self.connection.transmit(), id, &stream, &status::STOPPED, context);
@@ -238,7 +238,7 @@ impl GrpcSession {
         http2.closed(&mut Handler { connection, caller, streams, plain, context });
         plain.forget_all(context);
         for id in ids_where(streams, |_| true) {
-            let stream = streams.remove(id).expect("just listed");
+            let stream = streams.remove(id).expect("the key was listed above");
             end_at_replica(connection, id, &stream, context);
         }
     }
@@ -482,7 +482,7 @@ impl Application for Handler<'_> {
         method: u32,
         metadata: &Metadata<'_>,
     ) {
-        let method = Method::from_id(method).expect("the number came from route");
+        let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_started(method.id() as usize - 1);
         let is_unary = method.kind() == Kind::Unary;
         self.context.metrics.client_request(is_unary, metadata.client_minor);
@@ -502,7 +502,7 @@ impl Application for Handler<'_> {
     }
 
     fn message(&mut self, transmit: &mut Transmit, id: StreamId, method: u32, body: &[u8]) {
-        let method = Method::from_id(method).expect("the number came from route");
+        let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_received(method.id() as usize - 1);
         let Some(stream) =
             self.streams.get_mut(id.0).filter(|stream| stream.large_response.is_none())
@@ -577,7 +577,7 @@ impl Application for Handler<'_> {
             stream.is_reset = true;
             return Work::Lingers;
         }
-        let stream = self.streams.remove(id.0).expect("just found");
+        let stream = self.streams.remove(id.0).expect("the stream was found above");
         end_at_replica(self.connection, id.0, &stream, self.context);
         self.context.on_call_ended(stream.method, Code::Canceled as u32, stream.begun_us);
         Work::Cancelled
@@ -627,6 +627,8 @@ impl Application for Handler<'_> {
     }
 }
 
-const SECOND_MESSAGE: Status =
-    Status::fixed(Code::Internal, "grpc: a unary call has one request message");
+const SECOND_MESSAGE: Status = Status::fixed(
+    Code::Internal,
+    "grpc: received a second request message for a method that takes one",
+);
 const NO_MESSAGE: Status = Status::fixed(Code::Internal, "grpc: the request message is missing");

@@ -135,7 +135,7 @@ pub(crate) fn encode(
             encode_members_changed(out, responder, *kind, members);
         }
         Outcome::Done => encode::encode_header_only(out, None),
-        Outcome::Upgraded(_) => unreachable!("only the binary protocol asks for this"),
+        Outcome::Upgraded(_) => unreachable!("only the binary protocol has this request"),
         Outcome::NoDowngrade => {
             let version = crate::metrics::cluster_version(&context.config.server_version);
             let version = version.strip_suffix(".0").unwrap_or(&version).to_owned();
@@ -148,7 +148,9 @@ pub(crate) fn encode(
         | Outcome::Backup(_)
         | Outcome::Failed(_)
         | Outcome::Refused(_)
-        | Outcome::Health(_) => unreachable!("refusals, backups and health go another way"),
+        | Outcome::Health(_) => {
+            unreachable!("the caller handles errors, backups and health reports")
+        }
     }
 }
 
@@ -179,7 +181,7 @@ fn encode_applied(out: &mut Vec<u8>, responder: &Responder, response: &Response)
         Response::Done { revision } => {
             encode::encode_header_only(out, Some(&responder.at(*revision)));
         }
-        Response::Rejected { .. } => unreachable!("refusals go another way"),
+        Response::Rejected { .. } => unreachable!("the caller handles rejections"),
     }
 }
 

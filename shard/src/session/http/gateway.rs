@@ -425,7 +425,7 @@ impl GatewayCall {
             Kind::Unary => json::write_response,
             Kind::ServerStream | Kind::BidiStream => json::write_stream_response,
         };
-        write(&mut body, self.method, message).expect("the message was written here");
+        write(&mut body, self.method, message).expect("this server encoded the message");
         if self.method.kind() == Kind::Unary {
             http.respond(200, JSON, &body);
             return self.finish(&OK, context);

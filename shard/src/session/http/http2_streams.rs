@@ -96,7 +96,9 @@ impl PlainStreams {
         if !ends {
             return;
         }
-        let Some(Pending::Body(body)) = self.0.remove(&id.0) else { unreachable!("just seen") };
+        let Some(Pending::Body(body)) = self.0.remove(&id.0) else {
+            unreachable!("the body was found above")
+        };
         context.release_input(body.bytes.len());
         let request_id = (connection, u64::from(id.0));
         let writer = &mut StreamWriter { transmit, id };

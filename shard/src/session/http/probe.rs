@@ -172,7 +172,7 @@ impl Probe {
                 http_response
             }
             (Probe::Checks(checks), Outcome::Health(report)) => checks_response(checks, report),
-            (probe, outcome) => unreachable!("{outcome:?} is no answer to {probe:?}"),
+            (probe, outcome) => unreachable!("unexpected outcome for {probe:?}: {outcome:?}"),
         }
     }
 
@@ -394,7 +394,7 @@ mod tests {
     #[test]
     fn checks_are_listed_when_verbose_or_failing() {
         let Probe::Checks(checks) = parse(b"GET", b"/readyz?verbose&exclude=non_learner") else {
-            panic!("a check");
+            panic!("expected Probe::Checks");
         };
         let mut report = HealthReport { has_leader: true, ..HealthReport::default() };
         let well = checks_response(&checks, &report);
@@ -407,7 +407,7 @@ mod tests {
         assert_eq!(bad.status, 503);
         assert!(body(&bad).starts_with("[-]data_corruption failed: "));
         let Probe::Checks(checks) = parse(b"GET", b"/readyz/non_learner") else {
-            panic!("a check")
+            panic!("expected Probe::Checks")
         };
         let report = HealthReport { is_learner: true, ..HealthReport::default() };
         let line = "[-]non_learner failed: not supported for learner\n";
