@@ -6,27 +6,17 @@
 //! - A lost connection is redialed at once. If that dial is refused, the peer's process has exited
 //!   and is not merely slow.
 
-use api::random::Random;
 use net::peer::Purpose;
 use serde_json::json;
 
 use super::link::{Link, Phase};
-use super::{Dialing, HANDSHAKE_US_MAX, LINKS_MAX, Peer, PeerEvent, Peers};
+use super::peer::{Dialing, Peer};
+use super::{LINKS_MAX, PeerEvent, Peers};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, DialFailure, DialId};
 
-/// The backoff after the first failed dial.
-const BACKOFF_US_MIN: u64 = 50_000;
-/// The maximum backoff.
-const BACKOFF_US_MAX: u64 = 1_000_000;
-
-impl Peer {
-    pub(super) fn back_off(&mut self, now_us: u64, random: &mut Random) {
-        self.backoff_us = (2 * self.backoff_us).clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
-        self.redial_at_us = now_us + self.backoff_us / 2 + random.bits() % (self.backoff_us / 2);
-        self.url_next = (self.url_next + 1) % self.urls.len().max(1);
-    }
-}
+/// The time limit for a handshake.
+const HANDSHAKE_US_MAX: u64 = 2_000_000;
 
 impl Peers {
     /// Warns once that recovery lost WAL metadata records. The records about peers may then be out
@@ -152,11 +142,5 @@ impl Peers {
             // An unreachable peer may still be running, so the election timeout decides.
             DialFailure::Unreachable => peer.back_off(self.now_us, &mut self.random),
         }
-    }
-}
-
-impl Peer {
-    fn wants_dial(&self) -> bool {
-        self.is_member && self.link.is_none() && self.dialing.is_none() && !self.urls.is_empty()
     }
 }

@@ -19,13 +19,16 @@ use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Waterm
 use serde_json::json;
 
 use super::link::{Link, Phase};
-use super::{Dialing, HandshakeContext, NON_MEMBERS_MAX, Peer, PeerEvent, PeerIdentity, Peers};
+use super::peer::{Dialing, Peer, PeerIdentity, encode_peer_record};
+use super::{HandshakeContext, PeerEvent, Peers};
 use crate::effect::{Effect, Effects, hex_id};
 use crate::input::ConnectionId;
 use crate::wal::ShardWal;
 
 /// A connection that has been silent for this long may be replaced by a new one from the same peer.
 const SILENCE_US: u64 = 1_000_000;
+/// The maximum number of known peers that are not in the configuration. Further ones are refused.
+const NON_MEMBERS_MAX: usize = 16;
 /// The maximum number of peers with a WAL metadata record. A few records are reserved for other
 /// uses.
 const RECORDED_PEERS_MAX: usize = METADATA_RECORDS_MAX - 8;
@@ -407,24 +410,4 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
         Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
         _ => None,
     }
-}
-
-/// Encodes the WAL metadata record for a peer: its data-directory ID, incarnation and watermark.
-pub(super) fn encode_peer_record(identity: PeerIdentity, watermark: Watermark) -> Vec<u8> {
-    [
-        &identity.birth_id.to_le_bytes()[..],
-        &identity.incarnation.to_le_bytes(),
-        &watermark.to_bytes(),
-    ]
-    .concat()
-}
-
-/// Decodes the WAL metadata record for a peer. Release 0.1 wrote it without a watermark.
-pub(super) fn decode_peer_record(value: &[u8]) -> (Option<PeerIdentity>, Watermark) {
-    let ([birth_id, incarnation, rest @ ..], _) = value.as_chunks() else {
-        return (None, Watermark::default());
-    };
-    let [birth_id, incarnation] = [birth_id, incarnation].map(|word| u64::from_le_bytes(*word));
-    let watermark = rest.as_flattened().first_chunk().map(Watermark::from_bytes);
-    (Some(PeerIdentity { birth_id, incarnation }), watermark.unwrap_or_default())
 }

@@ -14,61 +14,36 @@
 //! Source: docs/design/replication.md.
 
 mod dialing;
+mod event;
 mod handshake;
 mod link;
+mod peer;
 mod traffic;
+mod transport;
 
 use std::collections::BTreeMap;
 
 use api::ClusterVersion;
 use api::random::Random;
-use link::{Link, Phase};
-use net::peer::{
-    Event, Hello, PeerError, PeerMessage, Purpose, Refusal, SendError, Sniff, Watermark, is_hello,
-    peek_cluster_id,
-};
+pub(crate) use event::PeerEvent;
+use link::Link;
+use net::peer::{Event, Hello, Purpose, Watermark};
+use peer::{Dialing, Peer, decode_peer_record, encode_peer_record};
 use serde_json::json;
-use traffic::{TimedHeartbeat, Traffic};
+use traffic::{ROUND_TRIP_US_MAX, TimedHeartbeat};
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, DialId};
-use crate::limits::UNSENT_BYTES_MAX;
 use crate::log_limiter::LogLimiter;
+use crate::metrics::Metrics;
+use crate::metrics::peer::PeerScalar;
 use crate::wal::ShardWal;
 
-/// The maximum number of known peers that are not in the configuration. Further ones are refused.
-const NON_MEMBERS_MAX: usize = 16;
 /// The maximum number of peer connections, including snapshot connections and handshakes.
 const LINKS_MAX: usize = 128;
 /// The maximum number of connections that have not sent a hello yet.
 const UNIDENTIFIED_LINKS_MAX: usize = 32;
-/// The time limit for a handshake.
-const HANDSHAKE_US_MAX: u64 = 2_000_000;
-
-/// An event for the replica.
-#[derive(Debug)]
-pub(crate) enum PeerEvent {
-    /// The Raft connection to a member is open.
-    Opened { member: u64, cluster_version_max: u16 },
-    /// A member reports the furthest watermark that it has seen from this one. Precedes its
-    /// `Opened`.
-    Witnessed { member: u64, watermark: Watermark },
-    /// A member has recorded another data-directory ID for this one.
-    DataDirectoryMismatch { member: u64 },
-    /// A member reports that this one was removed from the cluster.
-    Removed,
-    /// The Raft connection to a member closed. Messages in flight are lost.
-    Closed { member: u64 },
-    /// A member's process seems to have exited: it refused a redial, or it has restarted.
-    Gone { member: u64 },
-    /// A message arrived on a member's Raft connection or on a snapshot connection.
-    Message { member: u64, connection: ConnectionId, message: PeerMessage },
-    /// A snapshot connection is open.
-    SnapshotLinkOpened { member: u64, connection: ConnectionId },
-    /// A snapshot connection closed, or could not be established.
-    SnapshotLinkClosed { member: u64, connection: Option<ConnectionId> },
-}
 
 /// The group's state that the handshake checks a hello against.
 pub(crate) struct HandshakeContext<'a> {
@@ -76,62 +51,6 @@ pub(crate) struct HandshakeContext<'a> {
     pub removed_ids: &'a [u64],
     /// The cluster version, which a peer must support.
     pub cluster_version: ClusterVersion,
-}
-
-/// Identifies a peer's data directory and one start of its process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PeerIdentity {
-    birth_id: u64,
-    incarnation: u64,
-}
-
-/// What this member knows about one peer.
-#[derive(Debug, Default)]
-struct Peer {
-    urls: Vec<String>,
-    /// The index of the URL to dial next.
-    url_next: usize,
-    /// Whether the peer is in the configuration.
-    is_member: bool,
-    identity: Option<PeerIdentity>,
-    /// The last watermark that the peer sent. It is stored in the same record as `identity`.
-    watermark: Watermark,
-    /// The number of the WAL metadata record that holds `identity`.
-    record: u64,
-    /// The record may have been lost, so it is rewritten at the next hello.
-    is_record_stale: bool,
-    /// The open Raft connection.
-    link: Option<ConnectionId>,
-    /// The dial or outbound handshake in progress.
-    dialing: Option<Dialing>,
-    redial_at_us: u64,
-    backoff_us: u64,
-    /// The connection was lost, and the peer has neither reconnected nor been reported as gone.
-    is_link_lost: bool,
-    /// The last refusal logged for this peer, so that it is not repeated.
-    last_logged_refusal: Option<Refusal>,
-    traffic: Traffic,
-    /// The published value of the "connected" gauge, or `None` if it must be published again.
-    published_active: Option<bool>,
-    timed_heartbeat: Option<TimedHeartbeat>,
-}
-
-impl Peer {
-    /// The furthest watermark that the peer is known to have reached.
-    fn witnessed(&self) -> Watermark {
-        match self.identity {
-            Some(PeerIdentity { incarnation, .. }) if self.watermark.incarnation < incarnation => {
-                Watermark { incarnation, start_id: 0, ..self.watermark }
-            }
-            _ => self.watermark,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Dialing {
-    Dial(DialId),
-    Handshake(ConnectionId),
 }
 
 /// The connections to all other members of one Raft group.
@@ -195,7 +114,7 @@ impl Peers {
         for (member, value) in
             wal.metadata_records().filter(|(member, _)| *member != config.member_id)
         {
-            let (identity, watermark) = handshake::decode_peer_record(value);
+            let (identity, watermark) = decode_peer_record(value);
             peers.insert(member, Peer { identity, watermark, ..Peer::default() });
         }
         Peers {
@@ -278,120 +197,15 @@ impl Peers {
         self.unopened.push(connection);
     }
 
-    /// Marks a connection for the next `flush`.
-    fn touch(&mut self, connection: ConnectionId) {
-        if !self.touched.contains(&connection) {
-            self.touched.push(connection);
-        }
-    }
-
     /// Whether `connection` is a peer connection.
     pub fn has(&self, connection: ConnectionId) -> bool {
         self.links.contains_key(&connection)
-    }
-
-    /// Handles received bytes. Returns the connection to the caller if it does not use the peer
-    /// protocol.
-    pub fn on_received(
-        &mut self,
-        connection: ConnectionId,
-        bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
-        fx: &mut Effects,
-    ) -> Option<NonPeerConnection> {
-        let link = self.links.get_mut(&connection)?;
-        link.received_us = self.now_us;
-        if let Phase::HandingOver { .. } | Phase::Sniffing(_) = link.phase {
-            return self.sniff(connection, bytes, context, wal, fx);
-        }
-        self.feed(connection, bytes, context, wal, fx);
-        None
-    }
-
-    /// Detects a new connection's protocol and keyspace from its first bytes.
-    #[cold]
-    #[inline(never)]
-    fn sniff(
-        &mut self,
-        connection: ConnectionId,
-        bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
-        fx: &mut Effects,
-    ) -> Option<NonPeerConnection> {
-        let link = self.links.get_mut(&connection)?;
-        if let Phase::HandingOver { bytes: held, .. } = &mut link.phase {
-            held.extend_from_slice(bytes);
-            return None;
-        }
-        if let Phase::Sniffing(sniffed) = &mut link.phase {
-            sniffed.extend_from_slice(bytes);
-            let cluster_id = peek_cluster_id(sniffed);
-            match is_hello(sniffed) {
-                Sniff::No => {
-                    let bytes = std::mem::take(sniffed);
-                    self.links.remove(&connection);
-                    return Some(NonPeerConnection { bytes });
-                }
-                Sniff::Yes if self.other_keyspaces.is_empty() || cluster_id.is_some() => {
-                    let bytes = std::mem::take(sniffed);
-                    let other = self.other_keyspaces.iter().find(|(id, _)| Some(*id) == cluster_id);
-                    if let Some((_, to)) = other {
-                        link.phase = Phase::HandingOver { to: *to, bytes };
-                        self.touch(connection);
-                        return None;
-                    }
-                    link.phase = Phase::Handshake;
-                    self.feed(connection, &bytes, context, wal, fx);
-                    return None;
-                }
-                Sniff::NeedMore | Sniff::Yes => return None,
-            }
-        }
-        None
-    }
-
-    /// Records that the kernel accepted `size_bytes` of a connection's output.
-    pub fn on_transmitted(&mut self, connection: ConnectionId, size_bytes: usize) {
-        let Some(link) = self.links.get_mut(&connection) else { return };
-        assert!(size_bytes <= link.unsent_bytes);
-        // Output can be waiting only if the limit was reached.
-        let was_full = UNSENT_BYTES_MAX <= link.unsent_bytes;
-        link.unsent_bytes -= size_bytes;
-        if was_full {
-            self.touch(connection);
-        }
     }
 
     /// Handles a closed connection.
     pub fn on_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else { return };
         self.on_link_removed(connection, &link);
-    }
-
-    /// Sends a message on a member's Raft connection.
-    ///
-    /// # Errors
-    /// The connection is not open, or its send queue is full.
-    pub fn send(&mut self, member: u64, message: &PeerMessage) -> Result<(), SendError> {
-        let connection = self.peers.get(&member).and_then(|peer| peer.link);
-        let sent = connection
-            .ok_or(SendError::NotOpen)
-            .and_then(|connection| self.send_on(connection, message));
-        if let (Err(_), Some(traffic)) = (&sent, self.traffic(Some(member))) {
-            traffic.sent_failures += 1;
-        }
-        sent
-    }
-
-    /// Sends a message that older releases do not support, and skips a member that runs one.
-    /// Returns false if the message should be sent again later.
-    pub fn send_if_supported(&mut self, member: u64, message: &PeerMessage) -> bool {
-        let Some(connection) = self.peers.get(&member).and_then(|peer| peer.link) else {
-            return false;
-        };
-        matches!(self.send_on(connection, message), Ok(()) | Err(SendError::Version))
     }
 
     /// Records a watermark that a member sent.
@@ -407,27 +221,9 @@ impl Peers {
         while let Some(member) = self.unstored_watermarks.pop() {
             if let Some(Peer { identity: Some(identity), watermark, .. }) = self.peers.get(&member)
             {
-                wal.append_metadata(member, &handshake::encode_peer_record(*identity, *watermark));
+                wal.append_metadata(member, &encode_peer_record(*identity, *watermark));
             }
         }
-    }
-
-    /// Sends a message on a specific connection.
-    ///
-    /// # Errors
-    /// As for [`Peers::send`].
-    pub fn send_on(
-        &mut self,
-        connection: ConnectionId,
-        message: &PeerMessage,
-    ) -> Result<(), SendError> {
-        let link = self.links.get_mut(&connection).ok_or(SendError::NotOpen)?;
-        if !matches!(link.phase, Phase::Open) {
-            return Err(SendError::NotOpen);
-        }
-        link.peer.send(self.group, message)?;
-        self.touch(connection);
-        Ok(())
     }
 
     /// The sequence number of the next proposal forwarded to a member.
@@ -475,46 +271,6 @@ impl Peers {
         if self.events.is_empty() {
             self.events = events;
         }
-    }
-
-    fn feed(
-        &mut self,
-        connection: ConnectionId,
-        bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
-        fx: &mut Effects,
-    ) {
-        let link = self.links.get_mut(&connection).expect("the caller looked it up");
-        let mut received = std::mem::take(&mut self.received);
-        let result = link.peer.receive(bytes, &mut received);
-        let (member, is_open, is_error) = (link.member, link.is_open(), result.is_err());
-        if let Some(traffic) = self.traffic(member) {
-            traffic.received_bytes += bytes.len() as u64;
-            traffic.received_failures += u64::from(is_error);
-        }
-        if !is_open {
-            // The handshake may have produced output.
-            self.touch(connection);
-        }
-        for event in received.drain(..) {
-            self.on_event(connection, event, context, wal, fx);
-        }
-        self.received = received;
-        if let Err(error) = result {
-            self.on_protocol_error(connection, error, fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn on_protocol_error(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
-        let fields = vec![("error", json!(error.to_string()))];
-        let message = "closing a peer connection after a protocol error; check the network and \
-                       any proxy between the members";
-        self.warn(message, fields, fx);
-        self.flush_link(connection, fx);
-        self.close(connection, fx);
     }
 
     /// Logs a warning, subject to the rate limit. Returns false if the line was suppressed.
@@ -567,36 +323,40 @@ impl Peers {
         }
     }
 
-    /// Hands pending output to the driver, up to each connection's limit.
-    pub fn flush(&mut self, fx: &mut Effects) {
-        while !self.touched.is_empty() {
-            let mut touched = std::mem::take(&mut self.touched);
-            touched.sort_unstable();
-            for connection in touched.drain(..) {
-                self.flush_link(connection, fx);
+    /// Adds this step's traffic to the metrics.
+    pub fn publish(&mut self, metrics: &mut Metrics) {
+        if std::mem::take(&mut self.have_members_changed) {
+            let members = self.peers.iter().filter(|(_, peer)| peer.is_member);
+            let members: Vec<_> = members.map(|(member, _)| *member).collect();
+            metrics.set_peers(&members);
+            self.peers.values_mut().for_each(|peer| peer.published_active = None);
+        }
+        for (member, peer) in &mut self.peers {
+            let is_active = peer.link.is_some();
+            if peer.published_active != Some(is_active) {
+                peer.published_active = Some(is_active);
+                metrics.set_for_peer(*member, PeerScalar::Active, u64::from(is_active));
             }
-            if self.touched.is_empty() {
-                // No link was marked during the flush, so the allocation can be reused.
-                return self.touched = touched;
-            }
+            peer.traffic.publish(*member, metrics);
         }
     }
 
-    fn flush_link(&mut self, connection: ConnectionId, fx: &mut Effects) {
-        let Some(link) = self.links.get_mut(&connection) else { return };
-        if let Phase::HandingOver { to, bytes } = &mut link.phase {
-            let (to, bytes) = (*to, std::mem::take(bytes));
-            self.links.remove(&connection);
-            return fx.push(Effect::HandOver { connection, to, bytes });
+    /// Starts timing a heartbeat, unless an earlier one is still being timed and has not timed out.
+    #[inline(never)]
+    pub fn on_heartbeat_sent(&mut self, member: u64, round: u64) {
+        let now_us = self.now_us;
+        let Some(peer) = self.peers.get_mut(&member) else { return };
+        if peer.timed_heartbeat.is_none_or(|timed| timed.sent_us + ROUND_TRIP_US_MAX <= now_us) {
+            peer.timed_heartbeat = Some(TimedHeartbeat { round, sent_us: now_us });
         }
-        let sent_bytes = link.flush(connection, fx);
-        let member = link.member;
-        if let Some(traffic) = self.traffic(member) {
-            traffic.sent_bytes += sent_bytes;
-        }
-        let Some(link) = self.links.get_mut(&connection) else { return };
-        if link.peer.is_closed() && !link.peer.has_output() {
-            self.close(connection, fx);
+    }
+
+    /// Completes the measurement if this is the response to the timed heartbeat.
+    #[inline(never)]
+    pub fn on_heartbeat_response(&mut self, member: u64, round: u64) {
+        let Some(peer) = self.peers.get_mut(&member) else { return };
+        if let Some(timed) = peer.timed_heartbeat.take_if(|timed| timed.round == round) {
+            peer.traffic.round_trip_us = Some(self.now_us - timed.sent_us);
         }
     }
 

@@ -6,7 +6,7 @@
 
 use api::MemoryBudget;
 use api::random::Random;
-use net::etcd::encode::Ids;
+use net::etcd::encode::{Ids, Responder};
 use net::etcd::method::Method;
 
 use super::entry_arena::EntryArena;
@@ -140,6 +140,12 @@ impl Context {
     /// Whether a list returned by a write would probably not fit in the memory budget.
     pub fn is_response_memory_low(&self) -> bool {
         self.memory.is_low()
+    }
+
+    /// The cluster ID, member ID and term for response headers.
+    #[inline]
+    pub fn responder(&self, raft_term: u64) -> Responder {
+        Responder { ids: self.ids, raft_term }
     }
 
     /// This core.

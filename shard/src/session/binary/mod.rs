@@ -23,7 +23,9 @@ use api::wire::{
 use api::{ClusterVersion, EventList, Reject, status};
 use watch::{Backlog, Watch, WatchState};
 
-use super::{Context, admission, status_of};
+use super::errors::status_of;
+use super::output_buffer::next_output_buffer;
+use super::{Context, admission};
 use crate::call::{
     AuthCall, AuthResponse, Call, CallResponse, Claim, MemberChange, MemberChangeKind, Outcome,
     PutAck, WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
@@ -95,7 +97,7 @@ impl BinarySession {
         let bytes = match outbox.output() {
             [] => Vec::new(),
             output => {
-                let next_buffer = super::next_output_buffer(output);
+                let next_buffer = next_output_buffer(output);
                 outbox.take_output(next_buffer)
             }
         };

@@ -29,7 +29,7 @@ use parts::{
     first_of, header, is_created, leader_message, oldest_of, prefix_end, with_unknown_code,
 };
 
-use super::grpc::response;
+use super::errors::error_status;
 use super::{Context, admission};
 use crate::call::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
@@ -143,7 +143,7 @@ impl Recipe {
 
     /// Advances the recipe with the response to its outstanding call.
     pub fn on_response(&mut self, outcome: &Outcome, context: &mut Context) -> RecipeOutput {
-        if let Some(status) = response::error_status(outcome) {
+        if let Some(status) = error_status(outcome) {
             return RecipeOutput::Failure(with_unknown_code(status));
         }
         match (self.step, outcome) {

@@ -7,7 +7,7 @@ use api::{
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{etcdserverpb, mvccpb, v3electionpb};
 
-use crate::session::{Context, grpc};
+use crate::session::Context;
 
 /// The range end that selects all keys with `prefix`, which must end with a slash.
 pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
@@ -50,7 +50,7 @@ pub(super) fn with_unknown_code(status: Status) -> Status {
 }
 
 pub(super) fn header(revision: i64, context: &Context) -> Option<etcdserverpb::ResponseHeader> {
-    Some(grpc::responder(context, context.raft_term).at(revision).into())
+    Some(context.responder(context.raft_term).at(revision).into())
 }
 
 /// Encodes the `LeaderResponse` for the leader's key.

@@ -6,7 +6,7 @@
 use net::etcd::encode::encode_snapshot;
 use net::http2::{StreamId, Transmit};
 
-use super::Stream;
+use super::stream::Stream;
 use crate::call::{BackupPiece, Call};
 use crate::input::ConnectionId;
 use crate::metrics::cluster_version;
@@ -40,7 +40,7 @@ pub(crate) fn for_each_message(
 }
 
 /// Sends a piece. Returns true if it was the last one.
-pub(crate) fn send(
+pub(super) fn send(
     transmit: &mut Transmit,
     (connection, id): (ConnectionId, u32),
     stream: &mut Stream,
@@ -64,7 +64,7 @@ pub(crate) fn send(
 }
 
 /// Requests the next piece, if the stream is waiting for one.
-pub(crate) fn request_next_piece(
+pub(super) fn request_next_piece(
     (connection, id): (ConnectionId, u32),
     stream: &mut Stream,
     context: &mut Context,

@@ -10,9 +10,10 @@ use net::etcd::encode::{Header, ResponsePieces, encode_range_stream};
 use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};
 
-use super::{OK, Stream, finish, responder};
+use super::stream::{Stream, finish};
 use crate::call::{CallResponse, Outcome, Unavailable};
 use crate::session::Context;
+use crate::session::errors::OK;
 
 /// A response with at least this many bytes of key-values is sent in pieces.
 const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
@@ -51,7 +52,7 @@ impl LargeResponse {
         if !has_lists || response.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
             return None;
         }
-        let responder = responder(context, response.raft_term);
+        let responder = context.responder(response.raft_term);
         let outcome =
             std::mem::replace(&mut response.outcome, Outcome::Failed(Unavailable::Stopped));
         let body = match outcome {
@@ -133,7 +134,7 @@ impl RangeMessages {
 
 /// Starts a large response and sends until the stream is congested. Returns true if the stream has
 /// ended.
-pub(crate) fn begin(
+pub(super) fn begin(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
@@ -149,7 +150,7 @@ pub(crate) fn begin(
 }
 
 /// Continues a large response until the stream is congested. Returns true if the stream has ended.
-pub(crate) fn resume(
+pub(super) fn resume(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,

@@ -210,7 +210,7 @@ fn alarm(body: &[u8], context: &mut Context) -> Result<Action, Status> {
         }
         AlarmRequest::Nothing => {
             let mut out = Vec::new();
-            let header = super::responder(context, context.raft_term).at(context.revision);
+            let header = context.responder(context.raft_term).at(context.revision);
             encode::encode_alarms(&mut out, &header, []);
             Ok(Action::Respond(out))
         }

@@ -5,7 +5,6 @@
 //! - An outcome is encoded directly into the connection's output. A large one is encoded in pieces
 //!   as the client reads it.
 
-use api::status::Status;
 use api::{Member, Response, status};
 use net::etcd::cancel_reason;
 use net::etcd::decode::WatchFilters;
@@ -16,15 +15,17 @@ use net::http2::{StreamId, Transmit};
 
 use super::large_response::LargeResponse;
 use super::shared_events::SharedEvents;
-use super::{OK, Stream, auth, backup, finish, large_response, respond, responder};
+use super::stream::{Stream, finish, respond};
+use super::{auth, backup, large_response};
 use crate::call::{
     CallResponse, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
     WatchNoticeKind,
 };
-use crate::session::{Context, status_of};
+use crate::session::Context;
+use crate::session::errors::{OK, error_status};
 
 /// Sends a response, or starts a large one. Returns true if the stream has ended.
-pub(crate) fn send(
+pub(super) fn send(
     transmit: &mut Transmit,
     id: u32,
     stream: &mut Stream,
@@ -48,7 +49,7 @@ pub(crate) fn send(
         finish(transmit, id, stream, &status, context);
         return true;
     }
-    let responder = responder(context, response.raft_term);
+    let responder = context.responder(response.raft_term);
     let write = |out: &mut Vec<u8>, context: &Context| match &response.outcome {
         // A range that is not large fits in one message.
         Outcome::Range(Ok(range)) if method == Method::RangeStream => {
@@ -63,20 +64,6 @@ pub(crate) fn send(
     }
     respond(transmit, id, stream, context, write);
     true
-}
-
-/// The error status of an outcome, or `None` if it is a success.
-pub(crate) fn error_status(outcome: &Outcome) -> Option<Status> {
-    match outcome {
-        Outcome::Applied(Response::Rejected { reject, .. })
-        | Outcome::Refused(reject)
-        | Outcome::Range(Err(reject))
-        | Outcome::ReadTxn(Err(reject))
-        | Outcome::HashKv(Err(reject))
-        | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
-        Outcome::Failed(why) => Some(status_of(*why)),
-        _ => None,
-    }
 }
 
 /// Encodes the message for a successful outcome. Backups and health reports are handled elsewhere.
@@ -271,7 +258,7 @@ pub(crate) fn send_events(
     let method = Method::Watch.id() as usize - 1;
     if delivery.is_shared {
         context.metrics.grpc_sent(method);
-        let header = responder(context, batch.raft_term).at(batch.header_revision);
+        let header = context.responder(batch.raft_term).at(batch.header_revision);
         let mut head = Vec::new();
         encode::encode_watch(
             &mut head,
@@ -288,7 +275,7 @@ pub(crate) fn send_events(
         context.metrics.grpc_sent(method);
         return transmit.send(stream, |out| encode_events(out, batch, delivery, context));
     }
-    let header = responder(context, batch.raft_term).at(batch.header_revision);
+    let header = context.responder(batch.raft_term).at(batch.header_revision);
     let events = delivery.events(batch);
     let filters = WatchFilters::default();
     let size_bytes_max = context.config.clients.max_request_bytes + FRAGMENT_SLACK_BYTES;
@@ -310,7 +297,7 @@ pub(crate) fn encode_events(
     delivery: &WatchDelivery,
     context: &Context,
 ) {
-    let header = responder(context, batch.raft_term).at(batch.header_revision);
+    let header = context.responder(batch.raft_term).at(batch.header_revision);
     let (filters, events) = (WatchFilters::default(), delivery.events(batch));
     let (watch_id, prev_kv) = (delivery.watch_id, delivery.prev_kv);
     let sent = encode::encode_watch_events(out, &header, watch_id, filters, prev_kv, events);
@@ -335,7 +322,7 @@ pub(crate) fn send_notice(
 
 /// Encodes a watch notice as a `WatchResponse`.
 pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &Context) {
-    let header = responder(context, notice.raft_term).at(notice.revision);
+    let header = context.responder(notice.raft_term).at(notice.revision);
     let refused = |cancel_reason| WatchHead {
         watch_id: cancel_reason::WATCH_ID_NONE,
         created: true,

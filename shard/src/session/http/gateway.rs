@@ -25,12 +25,12 @@ use crate::call::{
 use crate::input::ConnectionId;
 use crate::limits::GATEWAY_LIST_BYTES_MAX;
 use crate::session::concurrency::{Recipe, RecipeOutput};
+use crate::session::errors::{OK, error_status, status_of};
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
-use crate::session::{Context, grpc, status_of};
+use crate::session::{Context, grpc};
 
 const JSON: &str = "application/json";
-const OK: Status = Status::fixed(Code::Ok, "");
 /// The maximum number of outstanding requests from one body.
 const REQUESTS_MAX: usize = 1_024;
 /// The allowance in a request body for field names and punctuation.
@@ -313,7 +313,7 @@ impl GatewayCall {
             let output = recipe.on_response(&response.outcome, context);
             return self.send_recipe_output(output, http, context);
         }
-        if let Some(status) = response::error_status(&response.outcome) {
+        if let Some(status) = error_status(&response.outcome) {
             return self.fail(&status, http, context);
         }
         if let Outcome::Backup(Ok(piece)) = &response.outcome {
@@ -334,7 +334,7 @@ impl GatewayCall {
             return self.fail(&status::TOO_MANY_REQUESTS, http, context);
         }
         let mut message = Vec::new();
-        let responder = grpc::responder(context, response.raft_term);
+        let responder = context.responder(response.raft_term);
         response::encode(&mut message, &responder, &response.outcome, context);
         self.send_message(&message, http, context);
         self.pending_responses = self.pending_responses.saturating_sub(1);

@@ -18,7 +18,7 @@ use super::probe::{self, HttpResponse, Probe};
 use crate::call::{CallResponse, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
 use crate::input::ConnectionId;
 use crate::session::Context;
-use crate::session::grpc::DEADLINE_EXCEEDED;
+use crate::session::errors::DEADLINE_EXCEEDED;
 
 /// The non-gRPC requests of one connection, by stream ID.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use net::http1::{BodyLimit, Http1, HttpFields};
 use probe::{HttpResponse, Probe};
 
 use super::Context;
-use super::grpc::DEADLINE_EXCEEDED;
+use super::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use crate::input::{ConnectionId, ListenerKind};

@@ -11,6 +11,7 @@ use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unav
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
+use crate::session::errors::status_of;
 
 /// A parsed request for one of the plain HTTP endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -275,7 +276,7 @@ fn not_found_response() -> HttpResponse {
 
 /// The response for a probe that the replica could not serve.
 pub fn failed_response(why: Unavailable) -> HttpResponse {
-    let body = format!("{}\n", crate::session::status_of(why).message);
+    let body = format!("{}\n", status_of(why).message);
     HttpResponse { status: 503, content_type: TEXT, body: body.into_bytes() }
 }
 
@@ -312,7 +313,7 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
     } else if needs_leader && !report.has_leader {
         "RAFT NO LEADER".to_string()
     } else if let Some(failure) = report.read_failure {
-        format!("RANGE ERROR:{}", crate::session::status_of(failure).message)
+        format!("RANGE ERROR:{}", status_of(failure).message)
     } else {
         String::new()
     };
@@ -356,9 +357,9 @@ fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
         "data_corruption" if report.alarms.contains(&AlarmType::Corrupt) => {
             Some("alarm activated: CORRUPT".to_string())
         }
-        "linearizable_read" => report
-            .read_failure
-            .map(|failure| crate::session::status_of(failure).message.to_string()),
+        "linearizable_read" => {
+            report.read_failure.map(|failure| status_of(failure).message.to_string())
+        }
         _ => None,
     }
 }

@@ -1,0 +1,30 @@
+//! The events that the peer connections report to the replica: connections that open and close,
+//! messages, and what a handshake reveals about this member.
+
+use net::peer::{PeerMessage, Watermark};
+
+use crate::input::ConnectionId;
+
+/// An event for the replica.
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    /// The Raft connection to a member is open.
+    Opened { member: u64, cluster_version_max: u16 },
+    /// A member reports the furthest watermark that it has seen from this one. Precedes its
+    /// `Opened`.
+    Witnessed { member: u64, watermark: Watermark },
+    /// A member has recorded another data-directory ID for this one.
+    DataDirectoryMismatch { member: u64 },
+    /// A member reports that this one was removed from the cluster.
+    Removed,
+    /// The Raft connection to a member closed. Messages in flight are lost.
+    Closed { member: u64 },
+    /// A member's process seems to have exited: it refused a redial, or it has restarted.
+    Gone { member: u64 },
+    /// A message arrived on a member's Raft connection or on a snapshot connection.
+    Message { member: u64, connection: ConnectionId, message: PeerMessage },
+    /// A snapshot connection is open.
+    SnapshotLinkOpened { member: u64, connection: ConnectionId },
+    /// A snapshot connection closed, or could not be established.
+    SnapshotLinkClosed { member: u64, connection: Option<ConnectionId> },
+}

@@ -1,0 +1,254 @@
+//! One client connection, whatever its protocol: detects the protocol from the first bytes, hands
+//! output to the driver, applies backpressure, and closes gracefully.
+//!
+//! Invariants:
+//! - No more output goes to the driver while it holds the maximum of unsent bytes.
+//! - A closing connection stays open until its output is sent or its client stops reading.
+
+use net::http1::{self, Protocol};
+
+use super::Context;
+use super::binary::BinarySession;
+use super::grpc::GrpcSession;
+use super::http::HttpSession;
+use super::output_meter::OutputMeter;
+use crate::call::Claim;
+use crate::effect::{Effect, Effects};
+use crate::input::{ConnectionId, ListenerKind};
+use crate::limits::{UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
+use crate::metrics::Scalar;
+
+/// The response to bytes that match no protocol of the port, typically a TLS hello on a plaintext
+/// port.
+const UNKNOWN_PROTOCOL_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+    Content-Type: text/plain; charset=utf-8\r\nContent-Length: 66\r\nConnection: close\r\n\r\n\
+    unrecognized protocol; check the port and whether the URL has TLS\n";
+
+/// A closing connection is dropped if its client reads nothing for this long.
+const LINGER_US_MAX: u64 = 20_000_000;
+
+/// Replaces `LINGER_US_MAX` while the member shuts down.
+const SHUTDOWN_LINGER_US_MAX: u64 = 1_000_000;
+
+/// The state of one client connection.
+pub(super) struct Session {
+    listener: ListenerKind,
+    /// The user named in the client's certificate.
+    pub caller: Claim,
+    pub opened_us: u64,
+    pub codec: Codec,
+    pub unsent_bytes: usize,
+    pub output: OutputMeter,
+    /// When the client last read output, or when output began to wait.
+    pub taken_us: u64,
+    /// Whether a closing connection has requested a step to learn that its output was sent.
+    is_step_requested: bool,
+    pub is_touched: bool,
+    is_paused: bool,
+    pub is_closing: bool,
+    pub is_close_sent: bool,
+}
+
+/// A connection's protocol, with that protocol's state.
+pub(super) enum Codec {
+    /// Too few bytes have arrived to detect the protocol.
+    Unknown(Vec<u8>),
+    /// The protocol is not served. Holds the error response to send before closing.
+    Refused(Vec<u8>),
+    Grpc(Box<GrpcSession>),
+    Http(Box<HttpSession>),
+    Binary(Box<BinarySession>),
+}
+
+impl Session {
+    pub fn new(listener: ListenerKind, context: &Context) -> Session {
+        let codec = match listener {
+            ListenerKind::Binary => Codec::Binary(Box::new(BinarySession::new(context))),
+            ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer => {
+                Codec::Unknown(Vec::new())
+            }
+        };
+        Session {
+            listener,
+            caller: Claim::Anonymous,
+            opened_us: context.now_us,
+            codec,
+            unsent_bytes: 0,
+            output: OutputMeter::default(),
+            taken_us: context.now_us,
+            is_step_requested: false,
+            is_touched: false,
+            is_paused: false,
+            is_closing: false,
+            is_close_sent: false,
+        }
+    }
+
+    /// Bytes that the client has yet to read, wherever they are held.
+    pub fn waiting_bytes(&self) -> usize {
+        let held_bytes = match &self.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => 0,
+            Codec::Grpc(grpc) => grpc.held_bytes(),
+            Codec::Http(http) => http.held_bytes(),
+            Codec::Binary(binary) => binary.held_bytes(),
+        };
+        self.unsent_bytes + held_bytes
+    }
+
+    /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
+    #[inline]
+    pub fn charge_output(&mut self, context: &Context) {
+        let buffered_bytes = match &self.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => 0,
+            Codec::Grpc(grpc) => grpc.buffered_bytes(),
+            Codec::Http(http) => http.held_bytes(),
+            Codec::Binary(binary) => binary.buffered_bytes(),
+        };
+        self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
+    }
+
+    /// Marks the session for the next `flush`.
+    pub fn touch(&mut self, connection: ConnectionId, touched: &mut Vec<ConnectionId>) {
+        if !self.is_touched {
+            self.is_touched = true;
+            touched.push(connection);
+        }
+    }
+
+    /// Returns the number of unprocessed bytes at the end.
+    pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
+        if let Codec::Unknown(sniffed) = &mut self.codec {
+            sniffed.extend_from_slice(bytes);
+            let sniffed = std::mem::take(sniffed);
+            self.codec = match http1::sniff(&sniffed) {
+                Protocol::NeedMore => {
+                    self.codec = Codec::Unknown(sniffed);
+                    return 0;
+                }
+                Protocol::Http2 if self.listener == ListenerKind::Client => {
+                    Codec::Grpc(Box::new(GrpcSession::new(self.caller.clone(), context)))
+                }
+                Protocol::Http1 => Codec::Http(Box::new(HttpSession::new(self.listener, context))),
+                Protocol::Http2 | Protocol::Unknown => {
+                    self.codec = Codec::Refused(UNKNOWN_PROTOCOL_RESPONSE.to_vec());
+                    return 0;
+                }
+            };
+            return self.codec.feed(connection, &sniffed, context);
+        }
+        self.codec.feed(connection, bytes, context)
+    }
+
+    pub fn flush(&mut self, connection: ConnectionId, context: &mut Context, fx: &mut Effects) {
+        let unsent_bytes_max =
+            if context.memory.is_low() { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
+        while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
+            let bytes = self.codec.take_output(connection, context);
+            if bytes.is_empty() {
+                break;
+            }
+            let sent = match self.codec {
+                Codec::Binary(_) => Scalar::BinarySentBytes,
+                _ => Scalar::GrpcSentBytes,
+            };
+            context.metrics.add(sent, bytes.len() as u64);
+            if self.unsent_bytes == 0 {
+                self.taken_us = context.now_us;
+            }
+            self.unsent_bytes += bytes.len();
+            self.output.on_handed_over(bytes.len());
+            self.is_step_requested = false;
+            fx.push(Effect::Transmit { connection, bytes });
+        }
+        self.charge_output(context);
+        if self.codec.is_finished() {
+            self.is_closing = true;
+        }
+        if self.is_closing {
+            return self.close(connection, context, fx);
+        }
+        // gRPC multiplexes streams, so keep-alives must still be read while a large response is
+        // being sent.
+        let is_shared = matches!(self.codec, Codec::Grpc(_));
+        let has_capacity = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
+        let wants_input = has_capacity && self.codec.wants_input();
+        if wants_input == self.is_paused {
+            self.is_paused = !wants_input;
+            fx.push(match wants_input {
+                true => Effect::ResumeReceive { connection },
+                false => {
+                    let allows_half_close = self.codec.has_pending_probe();
+                    Effect::PauseReceive { connection, allows_half_close }
+                }
+            });
+        }
+    }
+
+    /// Closes the connection once the driver has sent everything. Closing earlier would give the
+    /// driver only a second to finish, and would lose the output that is still in the codec.
+    fn close(&mut self, connection: ConnectionId, context: &Context, fx: &mut Effects) {
+        let linger_us = match context.is_stopping {
+            true => SHUTDOWN_LINGER_US_MAX,
+            false => LINGER_US_MAX,
+        };
+        if 0 < self.unsent_bytes && context.now_us < self.taken_us + linger_us {
+            // The driver does not run a step just to report a small send that completed at once.
+            if !std::mem::replace(&mut self.is_step_requested, true) {
+                fx.step_again();
+            }
+        } else if !self.is_close_sent {
+            self.is_close_sent = true;
+            fx.push(Effect::Close { connection });
+        }
+    }
+}
+
+impl Codec {
+    /// Returns the number of unprocessed bytes at the end. Only gRPC leaves any.
+    fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
+        match self {
+            Codec::Unknown(_) => unreachable!("the session detects the protocol first"),
+            Codec::Refused(_) => {}
+            Codec::Grpc(grpc) => return grpc.feed(connection, bytes, context),
+            Codec::Http(http) => http.feed(connection, bytes, context),
+            Codec::Binary(binary) => binary.feed(connection, bytes, context),
+        }
+        0
+    }
+
+    fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+        match self {
+            Codec::Unknown(_) => Vec::new(),
+            Codec::Refused(response) => std::mem::take(response),
+            Codec::Grpc(grpc) => grpc.take_output(connection, context),
+            Codec::Http(http) => http.take_output(connection, context),
+            Codec::Binary(binary) => binary.take_output(connection, context),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        match self {
+            Codec::Unknown(_) => false,
+            Codec::Refused(_) => true,
+            Codec::Grpc(grpc) => grpc.is_finished(),
+            Codec::Http(http) => http.is_finished(),
+            Codec::Binary(binary) => binary.is_finished(),
+        }
+    }
+
+    /// Whether a probe is waiting for its response. Some probing clients half-close after their
+    /// request.
+    fn has_pending_probe(&self) -> bool {
+        matches!(self, Codec::Http(http) if http.has_pending_probe())
+    }
+
+    fn wants_input(&self) -> bool {
+        match self {
+            Codec::Unknown(_) => true,
+            Codec::Refused(_) => false,
+            Codec::Grpc(grpc) => grpc.wants_input(),
+            Codec::Http(http) => http.wants_input(),
+            Codec::Binary(binary) => binary.wants_input(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Maps failed calls to the gRPC statuses that clients see, whichever protocol they use.
+//!
+//! Invariants:
+//! - An error that etcd also has keeps etcd's code and text, because clients match on both.
+
+use api::status::{Code, Status};
+use api::{Response, status};
+
+use crate::call::{Outcome, Unavailable};
+
+pub(super) const OK: Status = Status::fixed(Code::Ok, "");
+
+pub(super) const DEADLINE_EXCEEDED: Status =
+    Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
+
+const RESPONSE_TOO_LARGE: Status = Status::fixed(
+    Code::ResourceExhausted,
+    "corestone: the response exceeds the response memory limit; set a limit and read the range in \
+     pages",
+);
+
+/// An applied write cannot be undone because its response is too large.
+const RESPONSE_LOST: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: the transaction was applied, but its results do not fit in response memory; do not \
+     retry it, and read the keys in pages",
+);
+
+const PREV_KV_LOST: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: the write was applied, but the previous key-values do not fit in response memory; \
+     do not retry it, and use prev_kv only on smaller ranges",
+);
+
+/// etcd has no such limit.
+const TOO_MANY_MEMBERS: Status =
+    Status::fixed(Code::FailedPrecondition, "etcdserver: too many members in cluster");
+
+const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: only the default keyspace can change the members or the cluster version; send the \
+     request there, and this keyspace will follow",
+);
+
+const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: the request needs a newer cluster version; upgrade every member, then run \
+     `corestone ctl cluster upgrade`",
+);
+
+/// The error status of an outcome, or `None` if it is a success.
+pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
+    match outcome {
+        Outcome::Applied(Response::Rejected { reject, .. })
+        | Outcome::Refused(reject)
+        | Outcome::Range(Err(reject))
+        | Outcome::ReadTxn(Err(reject))
+        | Outcome::HashKv(Err(reject))
+        | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
+        Outcome::Failed(why) => Some(status_of(*why)),
+        _ => None,
+    }
+}
+
+/// The gRPC status for a failed call, with etcd's text where etcd has the same error.
+pub(super) fn status_of(why: Unavailable) -> Status {
+    match why {
+        Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
+        Unavailable::TimedOut => status::TIMEOUT,
+        Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,
+        Unavailable::TokensReadOnly => status::TOKENS_READ_ONLY,
+        Unavailable::NoLeader => status::NO_LEADER,
+        Unavailable::LeaderChanged => status::LEADER_CHANGED,
+        Unavailable::Stopped => status::STOPPED,
+        Unavailable::NoSpace => status::NO_SPACE,
+        Unavailable::Corrupt => status::CORRUPT_CLUSTER,
+        Unavailable::ResponseTooLarge => RESPONSE_TOO_LARGE,
+        Unavailable::ResponseLost => RESPONSE_LOST,
+        Unavailable::PrevKvLost => PREV_KV_LOST,
+        Unavailable::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
+        Unavailable::NotLeader => status::NOT_LEADER,
+        Unavailable::BadTransferee => status::BAD_LEADER_TRANSFEREE,
+        Unavailable::TransferTimedOut => status::TIMEOUT_LEADER_TRANSFER,
+        Unavailable::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
+        Unavailable::Unhealthy => status::UNHEALTHY,
+        Unavailable::TooManyLearners => status::TOO_MANY_LEARNERS,
+        Unavailable::PeerUrlExists => status::PEER_URL_EXISTS,
+        Unavailable::TooManyMembers => TOO_MANY_MEMBERS,
+        Unavailable::MemberNotFound => status::MEMBER_NOT_FOUND,
+        Unavailable::LearnerNotReady => status::LEARNER_NOT_READY,
+        Unavailable::Learner => status::NOT_SUPPORTED_FOR_LEARNER,
+        Unavailable::NotDefaultKeyspace => NOT_DEFAULT_KEYSPACE,
+        Unavailable::ClusterVersionTooOld => CLUSTER_VERSION_TOO_OLD,
+        Unavailable::UpgradeMemberUnreachable { member_id } => {
+            upgrade_refused(member_id, "is not connected; start it or remove it")
+        }
+        Unavailable::UpgradeMemberTooOld { member_id } => {
+            upgrade_refused(member_id, "runs an older release; upgrade it first")
+        }
+        Unavailable::BadDowngradeVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
+        Unavailable::BadDowngradeTarget => status::INVALID_DOWNGRADE_TARGET_VERSION,
+    }
+}
+
+fn upgrade_refused(member_id: u64, why: &str) -> Status {
+    let message =
+        format!("corestone: cannot raise the cluster version: member {member_id:x} {why}");
+    Status { code: Code::FailedPrecondition, message: message.into() }
+}

@@ -1,0 +1,212 @@
+//! Handles what a client sends on an HTTP/2 connection: it opens gRPC streams, dispatches their
+//! messages, and cleans up after resets. Requests that are not gRPC go to the HTTP code.
+//!
+//! Invariants:
+//! - Only a bidirectional stream may carry more than one request message.
+//! - Half of the core's input budget is reserved for messages.
+
+use api::status;
+use api::status::{Code, Status};
+use net::etcd::method::{Kind, Method};
+use net::grpc::Metadata;
+use net::http2::{Application, HttpRequest, InputPurpose, StreamId, Transmit, Work};
+
+use super::stream::{
+    Stream, Streams, credit, end_at_replica, finish, is_keep_alive, respond, send_recipe_output,
+};
+use super::{backup, large_response, request};
+use crate::call::{Call, Claim};
+use crate::input::ConnectionId;
+use crate::metrics::Scalar;
+use crate::session::Context;
+use crate::session::context::INPUT_BUDGET_BYTES;
+use crate::session::errors::OK;
+use crate::session::http::http2_streams::PlainStreams;
+
+const SECOND_MESSAGE: Status = Status::fixed(
+    Code::Internal,
+    "grpc: received a second request message for a method that takes one",
+);
+
+const NO_MESSAGE: Status = Status::fixed(Code::Internal, "grpc: the request message is missing");
+
+/// Receives the HTTP/2 connection's callbacks. It borrows the session for one call into the
+/// connection.
+pub(super) struct Handler<'a> {
+    pub connection: ConnectionId,
+    pub caller: &'a Claim,
+    pub streams: &'a mut Streams,
+    pub plain: &'a mut PlainStreams,
+    pub context: &'a mut Context,
+}
+
+impl Handler<'_> {
+    /// Ends an RPC at once.
+    fn refuse(&mut self, transmit: &mut Transmit, id: StreamId, status: &Status) {
+        if let Some(stream) = self.streams.remove(id.0) {
+            end_at_replica(self.connection, id.0, &stream, self.context);
+            finish(transmit, id.0, &stream, status, self.context);
+        }
+    }
+}
+
+impl Application for Handler<'_> {
+    fn route(&mut self, path: &[u8]) -> u32 {
+        Method::from_path(path).map_or(0, Method::id)
+    }
+
+    fn has_service(&mut self, service: &[u8]) -> bool {
+        Method::ALL.iter().any(|method| method.service().as_bytes() == service)
+    }
+
+    fn open(
+        &mut self,
+        transmit: &mut Transmit,
+        id: StreamId,
+        method: u32,
+        metadata: &Metadata<'_>,
+    ) {
+        let method = Method::from_id(method).expect("route returned this method ID");
+        self.context.metrics.grpc_started(method.id() as usize - 1);
+        let is_unary = method.kind() == Kind::Unary;
+        self.context.metrics.client_request(is_unary, metadata.client_minor);
+        // A token takes precedence over the certificate, even if the token is invalid.
+        let claim = match Claim::from_token(metadata.token) {
+            Claim::Anonymous => self.caller.clone(),
+            claim => claim,
+        };
+        let stream = Stream::new(method, claim, metadata, self.context.now_us);
+        self.streams.insert(id.0, stream);
+        if method == Method::Watch {
+            self.context.metrics.add(Scalar::WatchStreams, 1);
+        }
+        if metadata.has_leader && self.context.lacks_leader() {
+            self.refuse(transmit, id, &status::NO_LEADER);
+        }
+    }
+
+    fn message(&mut self, transmit: &mut Transmit, id: StreamId, method: u32, body: &[u8]) {
+        let method = Method::from_id(method).expect("route returned this method ID");
+        self.context.metrics.grpc_received(method.id() as usize - 1);
+        let Some(stream) =
+            self.streams.get_mut(id.0).filter(|stream| stream.large_response.is_none())
+        else {
+            return;
+        };
+        if method.kind() != Kind::BidiStream && 0 < stream.pending_responses {
+            return self.refuse(transmit, id, &SECOND_MESSAGE);
+        }
+        stream.pending_responses += 1;
+        // Most requests are puts, so they have a fast path.
+        if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
+            let request_id = (self.connection, u64::from(id.0));
+            if let Err(status) = request::call_put(request_id, body, self.context) {
+                self.refuse(transmit, id, &status);
+            }
+            return;
+        }
+        let action = request::action_of(method, body, self.context);
+        match action {
+            Ok(request::Action::Call(mut call)) => {
+                if let Call::WatchCreate(create) = &mut call {
+                    stream.watches += 1;
+                    create.shares_events = !create.fragment;
+                }
+                self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
+            }
+            Ok(request::Action::Respond(bytes)) => {
+                let Some(stream) = self.streams.remove(id.0) else { return };
+                let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
+                respond(transmit, id.0, &stream, self.context, encode);
+            }
+            Ok(request::Action::SendAndKeepOpen(bytes)) => {
+                self.context.metrics.grpc_sent(method.id() as usize - 1);
+                transmit.send(id, |out| out.extend_from_slice(&bytes));
+            }
+            Ok(request::Action::Recipe(recipe)) => {
+                let recipe = stream.recipe.insert(recipe);
+                let request_id = (self.connection, u64::from(id.0));
+                let output = recipe.begin(request_id, &stream.claim, self.context);
+                send_recipe_output(transmit, self.streams, id.0, output, self.context);
+            }
+            Ok(request::Action::Nothing) => {}
+            Err(status) => self.refuse(transmit, id, &status),
+        }
+    }
+
+    fn half_close(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
+        let Some(stream) = self.streams.get_mut(id.0) else { return };
+        stream.is_half_closed = true;
+        if stream.large_response.is_some() {
+            return;
+        }
+        if stream.is_exhausted_watch() {
+            self.refuse(transmit, id, &OK);
+        } else if stream.pending_responses == 0 && stream.method != Method::Watch {
+            let status = if is_keep_alive(stream) { OK } else { NO_MESSAGE };
+            self.refuse(transmit, id, &status);
+        }
+    }
+
+    fn aborted(&mut self, id: StreamId, _method: u32) -> Work {
+        let Some(stream) = self.streams.get_mut(id.0) else {
+            self.plain.forget(id.0, self.context);
+            return Work::Cancelled;
+        };
+        let is_write = matches!(
+            stream.method,
+            Method::Put | Method::DeleteRange | Method::Txn | Method::Compact
+        );
+        if is_write && 0 < stream.pending_responses {
+            stream.is_reset = true;
+            return Work::Lingers;
+        }
+        let stream = self.streams.remove(id.0).expect("the stream was found above");
+        end_at_replica(self.connection, id.0, &stream, self.context);
+        self.context.on_call_ended(stream.method, Code::Canceled as u32, stream.begun_us);
+        Work::Cancelled
+    }
+
+    fn writable(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
+        let Some(stream) = self.streams.get_mut(id.0) else {
+            return self.plain.on_writable(id.0, self.context);
+        };
+        credit(self.connection, id.0, stream, self.context);
+        backup::request_next_piece((self.connection, id.0), stream, self.context);
+        if stream.large_response.is_some()
+            && large_response::resume(transmit, id.0, stream, self.context)
+        {
+            self.streams.forget(id.0);
+        }
+    }
+
+    fn http_request(&mut self, transmit: &mut Transmit, id: StreamId, request: &HttpRequest<'_>) {
+        self.plain.begin(transmit, (self.connection, id), request, self.context);
+    }
+
+    fn http_body(&mut self, transmit: &mut Transmit, id: StreamId, piece: &[u8], ends: bool) {
+        self.plain.on_body(transmit, (self.connection, id), (piece, ends), self.context);
+    }
+
+    fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
+        // Half of the budget is reserved for messages, however many windows and streams there are.
+        let left_bytes = match purpose {
+            InputPurpose::Message => 0,
+            InputPurpose::Window | InputPurpose::Stream => INPUT_BUDGET_BYTES / 2,
+        };
+        let has_capacity = self.context.reserve_input(size_bytes + left_bytes);
+        if has_capacity {
+            self.context.release_input(left_bytes);
+        }
+        has_capacity
+    }
+
+    fn release_input(&mut self, size_bytes: usize) {
+        self.context.release_input(size_bytes);
+    }
+
+    fn inflated(&mut self, size_bytes: usize) -> bool {
+        self.context.inflated_bytes += size_bytes;
+        self.context.is_step_full()
+    }
+}

@@ -1,0 +1,198 @@
+//! The state of one gRPC stream, and the operations that respond on it, return its watch credit and
+//! end it.
+//!
+//! Invariants:
+//! - Every status that is sent is also counted in the metrics of the stream's method.
+
+use api::status::{Code, Status};
+use net::etcd::method::{Kind, Method};
+use net::grpc::Metadata;
+use net::http2::{StreamId, StreamMap, Transmit};
+
+use super::large_response::LargeResponse;
+use super::request;
+use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
+use crate::input::ConnectionId;
+use crate::metrics::Scalar;
+use crate::session::Context;
+use crate::session::concurrency::{Recipe, RecipeOutput};
+use crate::session::errors::OK;
+
+/// The active gRPC streams. The map has no defined order, so iterate with [`ids_where`].
+pub(super) type Streams = StreamMap<Stream>;
+
+/// The IDs of the streams that match `is_wanted`, in ascending order.
+pub(super) fn ids_where(streams: &Streams, is_wanted: impl Fn(&Stream) -> bool) -> Vec<u32> {
+    let wanted = streams.iter().filter(|(_, stream)| is_wanted(stream));
+    let mut ids: Vec<u32> = wanted.map(|(id, _)| id).collect();
+    ids.sort_unstable();
+    ids
+}
+
+/// The state of one active RPC.
+pub(super) struct Stream {
+    pub method: Method,
+    /// The caller's credentials.
+    pub claim: Claim,
+    pub begun_us: u64,
+    /// The caller's deadline.
+    deadline_us: Option<u64>,
+    /// Whether the client set etcd's "require leader" metadata.
+    requires_leader: bool,
+    /// The number of request messages that have not had a response.
+    pub pending_responses: u32,
+    pub is_half_closed: bool,
+    /// Bytes of events sent for which no credit has been returned yet.
+    pub uncredited_bytes: usize,
+    /// The number of watches that were requested and have not ended.
+    pub watches: u32,
+    /// The unsent part of a large response.
+    pub large_response: Option<Box<LargeResponse>>,
+    /// The next piece of a backup is to be requested once the stream is writable.
+    pub needs_backup_piece: bool,
+    /// The state of a Lock or Election RPC.
+    pub recipe: Option<Box<Recipe>>,
+    /// The client reset the stream, which is kept until its response arrives.
+    pub is_reset: bool,
+}
+
+impl Stream {
+    pub fn new(method: Method, claim: Claim, metadata: &Metadata<'_>, now_us: u64) -> Stream {
+        Stream {
+            method,
+            claim,
+            begun_us: now_us,
+            deadline_us: metadata.timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us)),
+            requires_leader: metadata.has_leader,
+            pending_responses: 0,
+            is_half_closed: false,
+            uncredited_bytes: 0,
+            watches: 0,
+            large_response: None,
+            needs_backup_piece: false,
+            recipe: None,
+            is_reset: false,
+        }
+    }
+
+    /// Whether the caller's deadline has passed.
+    pub fn is_late(&self, now_us: u64) -> bool {
+        self.large_response.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
+    }
+
+    /// Whether the RPC ends when the leader is lost. A unary call is checked only at its start,
+    /// because its write may be in the log by now.
+    pub fn ends_without_leader(&self) -> bool {
+        self.requires_leader && self.large_response.is_none() && self.method.kind() != Kind::Unary
+    }
+
+    /// Whether this is a watch stream with no watches left whose client has half-closed, so that
+    /// nothing more can be sent on it. etcd keeps such a stream open forever.
+    pub fn is_exhausted_watch(&self) -> bool {
+        self.method == Method::Watch && self.is_half_closed && self.watches == 0
+    }
+}
+
+pub(super) fn is_keep_alive(stream: &Stream) -> bool {
+    stream.method == Method::LeaseKeepAlive
+}
+
+/// Ends an RPC with a status and records its metrics.
+pub(super) fn finish(
+    transmit: &mut Transmit,
+    id: u32,
+    stream: &Stream,
+    status: &Status,
+    context: &mut Context,
+) {
+    context.on_call_ended(stream.method, status.code as u32, stream.begun_us);
+    transmit.finish(StreamId(id), status.code as u32, &status.message);
+}
+
+/// Sends a unary RPC's response message, ends the RPC and records its metrics.
+pub(super) fn respond(
+    transmit: &mut Transmit,
+    id: u32,
+    stream: &Stream,
+    context: &mut Context,
+    encode: impl FnOnce(&mut Vec<u8>, &Context),
+) {
+    context.metrics.grpc_sent(stream.method.id() as usize - 1);
+    context.on_call_ended(stream.method, Code::Ok as u32, stream.begun_us);
+    transmit.send_unary(StreamId(id), |out| encode(out, context));
+}
+
+pub(super) fn credit(
+    connection: ConnectionId,
+    id: u32,
+    stream: &mut Stream,
+    context: &mut Context,
+) {
+    let size_bytes = std::mem::take(&mut stream.uncredited_bytes);
+    if 0 < size_bytes {
+        context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });
+    }
+}
+
+/// Sends a recipe's output, and ends the stream if the recipe is finished.
+pub(super) fn send_recipe_output(
+    transmit: &mut Transmit,
+    streams: &mut Streams,
+    id: u32,
+    output: RecipeOutput,
+    context: &mut Context,
+) {
+    let (message, status) = match output {
+        RecipeOutput::Pending => return,
+        RecipeOutput::Message(message) => (Some(message), None),
+        RecipeOutput::Last(message) => (Some(message), Some(OK)),
+        RecipeOutput::Failure(status) => (None, Some(status)),
+    };
+    let stream = streams.get(id).expect("a recipe has its stream");
+    if let Some(message) = message {
+        context.metrics.grpc_sent(stream.method.id() as usize - 1);
+        transmit.send(StreamId(id), |out| out.extend_from_slice(&message));
+    }
+    if let Some(status) = status {
+        if let Some(recipe) = &stream.recipe {
+            recipe.end(status != OK, context);
+        }
+        finish(transmit, id, stream, &status, context);
+        streams.forget(id);
+    }
+}
+
+/// Passes events to a recipe, which may finish before the last one.
+pub(super) fn feed_recipe(
+    transmit: &mut Transmit,
+    streams: &mut Streams,
+    id: u32,
+    batch: &WatchBatch,
+    delivery: &WatchDelivery,
+    context: &mut Context,
+) {
+    for event in delivery.events(batch) {
+        let stream = streams.get_mut(id);
+        let Some(recipe) = stream.and_then(|stream| stream.recipe.as_mut()) else { return };
+        let output = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
+        send_recipe_output(transmit, streams, id, output, context);
+    }
+}
+
+/// Makes the replica release what it holds for a stream that has ended.
+pub(super) fn end_at_replica(
+    connection: ConnectionId,
+    id: u32,
+    stream: &Stream,
+    context: &mut Context,
+) {
+    if let Some(recipe) = &stream.recipe {
+        return recipe.end(true, context);
+    }
+    if stream.method == Method::Watch {
+        context.metrics.subtract(Scalar::WatchStreams, 1);
+    }
+    if let Some(call) = request::cancellation_of(stream.method) {
+        context.call(connection, u64::from(id), call);
+    }
+}
