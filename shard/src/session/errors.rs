@@ -58,7 +58,34 @@ pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::HashKv(Err(reject))
         | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
         Outcome::Failed(why) => Some(status_of(*why)),
-        _ => None,
+        Outcome::Applied(
+            Response::Put(_)
+            | Response::DeleteRange(_)
+            | Response::Txn(_)
+            | Response::Compact { .. }
+            | Response::LeaseGrant { .. }
+            | Response::LeaseRevoke { .. }
+            | Response::Alarm { .. }
+            | Response::Done { .. }
+            | Response::Authenticated { .. },
+        )
+        | Outcome::Range(Ok(_))
+        | Outcome::ReadTxn(Ok(_))
+        | Outcome::HashKv(Ok(_))
+        | Outcome::Backup(Ok(_))
+        | Outcome::LeaseKeepAlive { .. }
+        | Outcome::LeaseTimeToLive(_)
+        | Outcome::LeaseLeases { .. }
+        | Outcome::Status(_)
+        | Outcome::Auth(_)
+        | Outcome::Hash { .. }
+        | Outcome::AlarmList { .. }
+        | Outcome::MemberList(_)
+        | Outcome::MembersChanged { .. }
+        | Outcome::Done
+        | Outcome::Upgraded(_)
+        | Outcome::NoDowngrade
+        | Outcome::Health(_) => None,
     }
 }
 

@@ -18,6 +18,7 @@ mod entry_arena;
 mod errors;
 mod grpc;
 mod http;
+mod method;
 mod output_buffer;
 mod output_meter;
 mod slow_calls;

@@ -4,6 +4,7 @@
 use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
+use super::method::properties;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 
@@ -25,9 +26,7 @@ impl SlowCalls {
     #[cold]
     #[inline(never)]
     pub fn on_end(&mut self, method: Method, code: u32, spent_us: u64, now_us: u64) {
-        // Lock and Campaign are meant to block.
-        let may_block = matches!(method, Method::Lock | Method::Campaign);
-        if may_block || method.kind() != Kind::Unary {
+        if properties(method).may_block || method.kind() != Kind::Unary {
             return;
         }
         let Some(suppressed) = self.limiter.take(now_us) else { return };

@@ -403,10 +403,7 @@ impl Handler<'_> {
     }
 
     fn call_of(&mut self, id: u64, request: Request<'_>) -> Result<Call, Status> {
-        // Watch requests still go to the replica, which may be about to confirm the watch's
-        // creation.
-        let is_watch_control = matches!(request, Request::WatchCancel | Request::WatchProgress);
-        if self.context.is_stopping && !is_watch_control {
+        if self.context.is_stopping && !is_served_while_stopping(&request) {
             return Err(status::STOPPED);
         }
         match request {
@@ -451,6 +448,27 @@ impl Handler<'_> {
             fragment: false,
             shares_events: false,
         })
+    }
+}
+
+/// Whether a request is accepted during shutdown. Those about an existing watch are, because the
+/// replica may be about to confirm the watch's creation.
+fn is_served_while_stopping(request: &Request<'_>) -> bool {
+    match request {
+        Request::WatchCancel | Request::WatchProgress => true,
+        Request::Authenticate { .. }
+        | Request::Range(_)
+        | Request::Put(_)
+        | Request::DeleteRange(_)
+        | Request::Txn(_)
+        | Request::Compact { .. }
+        | Request::WatchCreate(_)
+        | Request::LeaseGrant { .. }
+        | Request::LeaseRevoke { .. }
+        | Request::LeaseKeepAlive { .. }
+        | Request::LeaseTimeToLive { .. }
+        | Request::Leases
+        | Request::Status => false,
     }
 }
 

@@ -66,7 +66,7 @@ pub(super) struct Recipe {
 
 /// The RPC that the client called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Goal {
+pub(super) enum Goal {
     Lock,
     Unlock,
     Campaign,

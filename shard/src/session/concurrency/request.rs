@@ -3,7 +3,6 @@
 
 use api::status::{Code, Status};
 use net::etcd::decode;
-use net::etcd::method::Method;
 use net::etcd::proto::{v3electionpb, v3lockpb};
 
 use super::{Goal, Recipe, Step};
@@ -17,12 +16,12 @@ impl Recipe {
     ///
     /// # Errors
     /// The message is malformed, or lacks a field that etcd requires.
-    pub fn new(method: Method, body: &[u8]) -> Result<Recipe, Status> {
+    pub fn new(goal: Goal, body: &[u8]) -> Result<Recipe, Status> {
         let mut recipe = Recipe {
             connection: ConnectionId(0),
             stream: 0,
             claim: Claim::Anonymous,
-            goal: Goal::Unlock,
+            goal,
             step: Step::Start,
             prefix: Vec::new(),
             key: Vec::new(),
@@ -32,51 +31,45 @@ impl Recipe {
             enqueue_revision: 0,
             watch_id: 0,
         };
-        match method {
-            Method::Lock => {
+        match goal {
+            Goal::Lock => {
                 let request: v3lockpb::LockRequest = decode::decode_message(body)?;
-                recipe.set_name(Goal::Lock, &request.name, request.lease);
+                recipe.set_name(&request.name, request.lease);
             }
-            Method::Unlock => {
+            Goal::Unlock => {
                 let request: v3lockpb::UnlockRequest = decode::decode_message(body)?;
                 recipe.key = request.key.into();
             }
-            Method::Campaign => {
+            Goal::Campaign => {
                 let request: v3electionpb::CampaignRequest = decode::decode_message(body)?;
-                recipe.set_name(Goal::Campaign, &request.name, request.lease);
+                recipe.set_name(&request.name, request.lease);
                 recipe.value = request.value.into();
             }
-            Method::Proclaim => {
+            Goal::Proclaim => {
                 let request: v3electionpb::ProclaimRequest = decode::decode_message(body)?;
-                recipe.set_leader_key(Goal::Proclaim, request.leader)?;
+                recipe.set_leader_key(request.leader)?;
                 recipe.value = request.value.into();
             }
-            Method::Resign => {
+            Goal::Resign => {
                 let request: v3electionpb::ResignRequest = decode::decode_message(body)?;
-                recipe.set_leader_key(Goal::Resign, request.leader)?;
+                recipe.set_leader_key(request.leader)?;
             }
-            Method::Leader | Method::Observe => {
+            Goal::Leader | Goal::Observe => {
                 let request: v3electionpb::LeaderRequest = decode::decode_message(body)?;
-                let goal = if method == Method::Leader { Goal::Leader } else { Goal::Observe };
-                recipe.set_name(goal, &request.name, 0);
+                recipe.set_name(&request.name, 0);
             }
-            other => unreachable!("{other:?} is no recipe"),
         }
         Ok(recipe)
     }
 
-    fn set_name(&mut self, goal: Goal, name: &[u8], lease: i64) {
-        (self.goal, self.lease) = (goal, lease);
+    fn set_name(&mut self, name: &[u8], lease: i64) {
+        self.lease = lease;
         self.prefix = [name, b"/"].concat();
     }
 
-    fn set_leader_key(
-        &mut self,
-        goal: Goal,
-        leader: Option<v3electionpb::LeaderKey>,
-    ) -> Result<(), Status> {
+    fn set_leader_key(&mut self, leader: Option<v3electionpb::LeaderKey>) -> Result<(), Status> {
         let leader = leader.ok_or(LEADER_MISSING)?;
-        (self.goal, self.lease, self.create_revision) = (goal, leader.lease, leader.rev);
+        (self.lease, self.create_revision) = (leader.lease, leader.rev);
         self.key = leader.key.into();
         Ok(())
     }

@@ -6,7 +6,6 @@ use api::{Access, AuthChange, status};
 use engine::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use net::etcd::decode;
 use net::etcd::encode::{self, Responder};
-use net::etcd::method::Method;
 use net::etcd::proto::{authpb, etcdserverpb};
 
 use crate::call::{AuthCall, AuthResponse, Call};
@@ -15,71 +14,89 @@ use crate::session::{Context, admission};
 /// An upper bound on what a password hash or a token adds to a command.
 const HASH_ALLOWANCE_BYTES: usize = 1 << 10;
 
-pub(crate) fn call_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
+/// The methods of the Auth service.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AuthMethod {
+    AuthEnable,
+    AuthDisable,
+    AuthStatus,
+    Authenticate,
+    UserAdd,
+    UserGet,
+    UserList,
+    UserDelete,
+    UserChangePassword,
+    UserGrantRole,
+    UserRevokeRole,
+    RoleAdd,
+    RoleGet,
+    RoleList,
+    RoleDelete,
+    RoleGrantPermission,
+    RoleRevokePermission,
+}
+
+/// Decodes a request of the Auth service.
+pub(super) fn call_of(method: AuthMethod, body: &[u8], context: &Context) -> Result<Call, Status> {
     // The command holds the message's names and keys, and possibly a password hash.
     if AUTH_CHANGE_SIZE_BYTES_MAX - HASH_ALLOWANCE_BYTES < body.len() {
         return Err(status::REQUEST_TOO_LARGE);
     }
-    Ok(Call::Auth(match method {
-        Method::AuthStatus => AuthCall::Status,
-        Method::UserList => AuthCall::UserList,
-        Method::RoleList => AuthCall::RoleList,
-        Method::UserGet => {
-            let request: etcdserverpb::AuthUserGetRequest = decode::decode_message(body)?;
-            AuthCall::UserGet { name: request.name }
-        }
-        Method::RoleGet => {
-            let request: etcdserverpb::AuthRoleGetRequest = decode::decode_message(body)?;
-            AuthCall::RoleGet { role: request.role }
-        }
-        Method::Authenticate => {
-            let request: etcdserverpb::AuthenticateRequest = decode::decode_message(body)?;
-            AuthCall::Authenticate { name: request.name, password: request.password }
-        }
-        Method::UserAdd => {
-            let request: etcdserverpb::AuthUserAddRequest = decode::decode_message(body)?;
-            let has_no_password = request.options.is_some_and(|options| options.no_password);
-            AuthCall::UserAdd {
-                name: request.name,
-                password: (!has_no_password).then_some(request.password),
-            }
-        }
-        Method::UserChangePassword => {
-            let request: etcdserverpb::AuthUserChangePasswordRequest =
-                decode::decode_message(body)?;
-            AuthCall::UserChangePassword { name: request.name, password: request.password }
-        }
-        _ => return change_of(method, body, context),
-    }))
-}
-
-/// Builds the proposal for a change of users or roles that involves no password.
-fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Status> {
+    // Reads, and operations that need a password hashed or checked first, are calls of their own.
+    let call = |call: AuthCall| Ok(Call::Auth(call));
     let propose = |change: AuthChange<'_>| admission::auth_change(context, change);
     match method {
-        Method::AuthEnable => propose(AuthChange::Enable),
-        Method::AuthDisable => propose(AuthChange::Disable),
-        Method::UserDelete => {
+        AuthMethod::AuthStatus => call(AuthCall::Status),
+        AuthMethod::UserList => call(AuthCall::UserList),
+        AuthMethod::RoleList => call(AuthCall::RoleList),
+        AuthMethod::UserGet => {
+            let request: etcdserverpb::AuthUserGetRequest = decode::decode_message(body)?;
+            call(AuthCall::UserGet { name: request.name })
+        }
+        AuthMethod::RoleGet => {
+            let request: etcdserverpb::AuthRoleGetRequest = decode::decode_message(body)?;
+            call(AuthCall::RoleGet { role: request.role })
+        }
+        AuthMethod::Authenticate => {
+            let request: etcdserverpb::AuthenticateRequest = decode::decode_message(body)?;
+            call(AuthCall::Authenticate { name: request.name, password: request.password })
+        }
+        AuthMethod::UserAdd => {
+            let request: etcdserverpb::AuthUserAddRequest = decode::decode_message(body)?;
+            let has_no_password = request.options.is_some_and(|options| options.no_password);
+            call(AuthCall::UserAdd {
+                name: request.name,
+                password: (!has_no_password).then_some(request.password),
+            })
+        }
+        AuthMethod::UserChangePassword => {
+            let request: etcdserverpb::AuthUserChangePasswordRequest =
+                decode::decode_message(body)?;
+            call(AuthCall::UserChangePassword { name: request.name, password: request.password })
+        }
+        AuthMethod::AuthEnable => propose(AuthChange::Enable),
+        AuthMethod::AuthDisable => propose(AuthChange::Disable),
+        AuthMethod::UserDelete => {
             let request: etcdserverpb::AuthUserDeleteRequest = decode::decode_message(body)?;
             propose(AuthChange::UserDelete { name: &request.name })
         }
-        Method::UserGrantRole => {
+        AuthMethod::UserGrantRole => {
             let request: etcdserverpb::AuthUserGrantRoleRequest = decode::decode_message(body)?;
             propose(AuthChange::UserGrantRole { name: &request.user, role: &request.role })
         }
-        Method::UserRevokeRole => {
+        AuthMethod::UserRevokeRole => {
             let request: etcdserverpb::AuthUserRevokeRoleRequest = decode::decode_message(body)?;
             propose(AuthChange::UserRevokeRole { name: &request.name, role: &request.role })
         }
-        Method::RoleAdd => {
+        AuthMethod::RoleAdd => {
             let request: etcdserverpb::AuthRoleAddRequest = decode::decode_message(body)?;
             propose(AuthChange::RoleAdd { role: &request.name })
         }
-        Method::RoleDelete => {
+        AuthMethod::RoleDelete => {
             let request: etcdserverpb::AuthRoleDeleteRequest = decode::decode_message(body)?;
             propose(AuthChange::RoleDelete { role: &request.role })
         }
-        Method::RoleGrantPermission => {
+        AuthMethod::RoleGrantPermission => {
             let request: etcdserverpb::AuthRoleGrantPermissionRequest =
                 decode::decode_message(body)?;
             let permission = request.perm.ok_or(status::PERMISSION_NOT_GIVEN)?;
@@ -91,13 +108,12 @@ fn change_of(method: Method, body: &[u8], context: &Context) -> Result<Call, Sta
             let role = &request.name;
             propose(AuthChange::RoleGrantPermission { role, access, key, range_end })
         }
-        Method::RoleRevokePermission => {
+        AuthMethod::RoleRevokePermission => {
             let request: etcdserverpb::AuthRoleRevokePermissionRequest =
                 decode::decode_message(body)?;
             let (key, range_end) = (&request.key[..], &request.range_end[..]);
             propose(AuthChange::RoleRevokePermission { role: &request.role, key, range_end })
         }
-        other => unreachable!("{other:?} changes no users"),
     }
 }
 

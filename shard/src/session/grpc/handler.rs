@@ -22,6 +22,7 @@ use crate::session::Context;
 use crate::session::context::INPUT_BUDGET_BYTES;
 use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
+use crate::session::method::properties;
 
 const SECOND_MESSAGE: Status = Status::fixed(
     Code::Internal,
@@ -153,12 +154,7 @@ impl Application for Handler<'_> {
             self.plain.forget(id.0, self.context);
             return Work::Cancelled;
         };
-        let is_write = matches!(
-            stream.method,
-            Method::Put | Method::DeleteRange | Method::Txn | Method::Compact
-        );
-        if is_write && 0 < stream.pending_responses {
-            stream.is_reset = true;
+        if properties(stream.method).outlives_reset && 0 < stream.pending_responses {
             return Work::Lingers;
         }
         let stream = self.streams.remove(id.0).expect("the stream was found above");

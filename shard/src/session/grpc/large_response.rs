@@ -43,13 +43,7 @@ impl LargeResponse {
         response: &mut CallResponse,
         context: &Context,
     ) -> Option<LargeResponse> {
-        let has_lists = matches!(
-            response.outcome,
-            Outcome::Range(_)
-                | Outcome::ReadTxn(_)
-                | Outcome::Applied(Response::DeleteRange(_) | Response::Txn(_))
-        );
-        if !has_lists || response.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
+        if response.outcome.size().bytes < LARGE_RESPONSE_BYTES_MIN {
             return None;
         }
         let responder = context.responder(response.raft_term);
@@ -67,7 +61,39 @@ impl LargeResponse {
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
                 Body::Message(ResponsePieces::of_txn(&responder, txn))
             }
-            _ => unreachable!("measured above"),
+            // These have no encoder that works in pieces.
+            Outcome::Applied(
+                Response::Put(_)
+                | Response::Compact { .. }
+                | Response::LeaseGrant { .. }
+                | Response::LeaseRevoke { .. }
+                | Response::Alarm { .. }
+                | Response::Done { .. }
+                | Response::Authenticated { .. }
+                | Response::Rejected { .. },
+            )
+            | Outcome::Range(Err(_))
+            | Outcome::ReadTxn(Err(_))
+            | Outcome::LeaseKeepAlive { .. }
+            | Outcome::LeaseTimeToLive(_)
+            | Outcome::LeaseLeases { .. }
+            | Outcome::Status(_)
+            | Outcome::Auth(_)
+            | Outcome::Refused(_)
+            | Outcome::Hash { .. }
+            | Outcome::HashKv(_)
+            | Outcome::Backup(_)
+            | Outcome::AlarmList { .. }
+            | Outcome::MemberList(_)
+            | Outcome::MembersChanged { .. }
+            | Outcome::Done
+            | Outcome::Upgraded(_)
+            | Outcome::NoDowngrade
+            | Outcome::Health(_)
+            | Outcome::Failed(_) => {
+                response.outcome = outcome;
+                return None;
+            }
         };
         Some(LargeResponse { body, _charge: std::mem::take(&mut response.charge) })
     }

@@ -2,8 +2,7 @@
 //! once, or start a recipe.
 //!
 //! Invariants:
-//! - Every match over `Method` lists all methods, so the compiler points to the places that a new
-//!   one needs.
+//! - `decode_action` has an arm for every method, so a new one does not compile until it is decoded.
 
 use api::status;
 use api::status::Status;
@@ -15,10 +14,10 @@ use net::etcd::proto::etcdserverpb::{self};
 use net::etcd::proto::health;
 use net::etcd::{check, encode};
 
-use super::auth;
+use super::auth::{self, AuthMethod};
 use crate::call::{Call, MemberChange, OwnedRange, Unavailable, WatchCreate};
 use crate::input::ConnectionId;
-use crate::session::concurrency::Recipe;
+use crate::session::concurrency::{Goal, Recipe};
 use crate::session::{Context, admission};
 
 /// What to do with a request message.
@@ -74,24 +73,8 @@ fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
     check::check_request_size(body.len(), context.config.clients.max_request_bytes)
 }
 
-/// The call that releases the replica's state when an RPC of this method ends early. `None` if the
-/// replica holds nothing that can be released.
-pub(crate) fn cancellation_of(method: Method) -> Option<Call> {
-    match method {
-        Method::Watch => Some(Call::WatchStreamClosed),
-        Method::Range
-        | Method::Txn
-        | Method::Hash
-        | Method::HashKv
-        | Method::LeaseLeases
-        | Method::LeaseTimeToLive
-        | Method::RangeStream
-        | Method::Snapshot => Some(Call::Abandon),
-        _ => None,
-    }
-}
-
 fn decode_action(method: Method, body: &[u8], context: &mut Context) -> Result<Action, Status> {
+    let auth_call = |method| auth::call_of(method, body, context);
     let call = match method {
         Method::Range => admission::range(&decode::decode_range(body)?)?,
         Method::RangeStream => {
@@ -140,36 +123,45 @@ fn decode_action(method: Method, body: &[u8], context: &mut Context) -> Result<A
         Method::Defragment => Call::Defragment,
         Method::HealthCheck | Method::HealthWatch => return health(method, body),
         Method::HealthList => return Ok(health_list()),
-        Method::MemberAdd
-        | Method::MemberRemove
-        | Method::MemberUpdate
-        | Method::MemberPromote
-        | Method::MoveLeader => members(method, body)?,
-        Method::Campaign
-        | Method::Proclaim
-        | Method::Leader
-        | Method::Observe
-        | Method::Resign
-        | Method::Lock
-        | Method::Unlock => return Ok(Action::Recipe(Box::new(Recipe::new(method, body)?))),
+        Method::MemberAdd => member_add(body)?,
+        Method::MemberUpdate => member_update(body)?,
+        Method::MemberRemove => {
+            let request: etcdserverpb::MemberRemoveRequest = decode::decode_message(body)?;
+            Call::MemberChange(MemberChange::Remove { id: request.id })
+        }
+        Method::MemberPromote => {
+            let request: etcdserverpb::MemberPromoteRequest = decode::decode_message(body)?;
+            Call::MemberChange(MemberChange::Promote { id: request.id })
+        }
+        Method::MoveLeader => {
+            let request: etcdserverpb::MoveLeaderRequest = decode::decode_message(body)?;
+            Call::MoveLeader { target: request.target_id }
+        }
+        Method::Campaign => return recipe(Goal::Campaign, body),
+        Method::Proclaim => return recipe(Goal::Proclaim, body),
+        Method::Leader => return recipe(Goal::Leader, body),
+        Method::Observe => return recipe(Goal::Observe, body),
+        Method::Resign => return recipe(Goal::Resign, body),
+        Method::Lock => return recipe(Goal::Lock, body),
+        Method::Unlock => return recipe(Goal::Unlock, body),
         Method::Snapshot => Call::Backup,
-        Method::AuthStatus
-        | Method::Authenticate
-        | Method::AuthEnable
-        | Method::AuthDisable
-        | Method::UserAdd
-        | Method::UserGet
-        | Method::UserList
-        | Method::UserDelete
-        | Method::UserChangePassword
-        | Method::UserGrantRole
-        | Method::UserRevokeRole
-        | Method::RoleAdd
-        | Method::RoleGet
-        | Method::RoleList
-        | Method::RoleDelete
-        | Method::RoleGrantPermission
-        | Method::RoleRevokePermission => auth::call_of(method, body, context)?,
+        Method::AuthEnable => auth_call(AuthMethod::AuthEnable)?,
+        Method::AuthDisable => auth_call(AuthMethod::AuthDisable)?,
+        Method::AuthStatus => auth_call(AuthMethod::AuthStatus)?,
+        Method::Authenticate => auth_call(AuthMethod::Authenticate)?,
+        Method::UserAdd => auth_call(AuthMethod::UserAdd)?,
+        Method::UserGet => auth_call(AuthMethod::UserGet)?,
+        Method::UserList => auth_call(AuthMethod::UserList)?,
+        Method::UserDelete => auth_call(AuthMethod::UserDelete)?,
+        Method::UserChangePassword => auth_call(AuthMethod::UserChangePassword)?,
+        Method::UserGrantRole => auth_call(AuthMethod::UserGrantRole)?,
+        Method::UserRevokeRole => auth_call(AuthMethod::UserRevokeRole)?,
+        Method::RoleAdd => auth_call(AuthMethod::RoleAdd)?,
+        Method::RoleGet => auth_call(AuthMethod::RoleGet)?,
+        Method::RoleList => auth_call(AuthMethod::RoleList)?,
+        Method::RoleDelete => auth_call(AuthMethod::RoleDelete)?,
+        Method::RoleGrantPermission => auth_call(AuthMethod::RoleGrantPermission)?,
+        Method::RoleRevokePermission => auth_call(AuthMethod::RoleRevokePermission)?,
         Method::Downgrade => downgrade(body)?,
     };
     if let Call::Propose { .. } = call {
@@ -233,33 +225,20 @@ fn downgrade(body: &[u8]) -> Result<Call, Status> {
     })))
 }
 
-/// Decodes the requests that change the membership or the leader.
-fn members(method: Method, body: &[u8]) -> Result<Call, Status> {
-    let change = match method {
-        Method::MemberAdd => {
-            let request: etcdserverpb::MemberAddRequest = decode::decode_message(body)?;
-            let peer_urls = check_urls(request.peer_urls)?;
-            MemberChange::Add { peer_urls, is_learner: request.is_learner }
-        }
-        Method::MemberRemove => {
-            let request: etcdserverpb::MemberRemoveRequest = decode::decode_message(body)?;
-            MemberChange::Remove { id: request.id }
-        }
-        Method::MemberUpdate => {
-            let request: etcdserverpb::MemberUpdateRequest = decode::decode_message(body)?;
-            let peer_urls = check_urls(request.peer_urls)?;
-            MemberChange::Update { id: request.id, peer_urls }
-        }
-        Method::MemberPromote => {
-            let request: etcdserverpb::MemberPromoteRequest = decode::decode_message(body)?;
-            MemberChange::Promote { id: request.id }
-        }
-        _ => {
-            let request: etcdserverpb::MoveLeaderRequest = decode::decode_message(body)?;
-            return Ok(Call::MoveLeader { target: request.target_id });
-        }
-    };
-    Ok(Call::MemberChange(change))
+fn recipe(goal: Goal, body: &[u8]) -> Result<Action, Status> {
+    Ok(Action::Recipe(Box::new(Recipe::new(goal, body)?)))
+}
+
+fn member_add(body: &[u8]) -> Result<Call, Status> {
+    let request: etcdserverpb::MemberAddRequest = decode::decode_message(body)?;
+    let peer_urls = check_urls(request.peer_urls)?;
+    Ok(Call::MemberChange(MemberChange::Add { peer_urls, is_learner: request.is_learner }))
+}
+
+fn member_update(body: &[u8]) -> Result<Call, Status> {
+    let request: etcdserverpb::MemberUpdateRequest = decode::decode_message(body)?;
+    let peer_urls = check_urls(request.peer_urls)?;
+    Ok(Call::MemberChange(MemberChange::Update { id: request.id, peer_urls }))
 }
 
 /// The maximum total size of a member's peer URLs, which must fit in its stored record.

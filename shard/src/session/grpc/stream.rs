@@ -10,13 +10,13 @@ use net::grpc::Metadata;
 use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
-use super::request;
 use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::errors::OK;
+use crate::session::method::properties;
 
 /// The active gRPC streams. The map has no defined order, so iterate with [`ids_where`].
 pub(super) type Streams = StreamMap<Stream>;
@@ -52,8 +52,6 @@ pub(super) struct Stream {
     pub needs_backup_piece: bool,
     /// The state of a Lock or Election RPC.
     pub recipe: Option<Box<Recipe>>,
-    /// The client reset the stream, which is kept until its response arrives.
-    pub is_reset: bool,
 }
 
 impl Stream {
@@ -71,7 +69,6 @@ impl Stream {
             large_response: None,
             needs_backup_piece: false,
             recipe: None,
-            is_reset: false,
         }
     }
 
@@ -192,7 +189,7 @@ pub(super) fn end_at_replica(
     if stream.method == Method::Watch {
         context.metrics.subtract(Scalar::WatchStreams, 1);
     }
-    if let Some(call) = request::cancellation_of(stream.method) {
+    if let Some(call) = properties(stream.method).held.release() {
         context.call(connection, u64::from(id), call);
     }
 }

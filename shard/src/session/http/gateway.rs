@@ -28,6 +28,7 @@ use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::errors::{OK, error_status, status_of};
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
+use crate::session::method::{Held, properties};
 use crate::session::{Context, grpc};
 
 const JSON: &str = "application/json";
@@ -147,11 +148,39 @@ fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailabl
     if !size.is_large_list() || size.bytes <= GATEWAY_LIST_BYTES_MAX.max(request_bytes) {
         return None;
     }
+    if is_key_read(outcome) {
+        Some(Unavailable::ResponseTooLarge)
+    } else if size.bytes <= context.memory.limit_bytes() / JSON_COPIES {
+        None
+    } else if let Outcome::Applied(response) = outcome {
+        Some(Unavailable::for_lost_response(response))
+    } else {
+        Some(Unavailable::ResponseTooLarge)
+    }
+}
+
+/// Whether this is the result of a read of keys, which the client can repeat or paginate.
+fn is_key_read(outcome: &Outcome) -> bool {
     match outcome {
-        Outcome::Range(_) | Outcome::ReadTxn(_) => Some(Unavailable::ResponseTooLarge),
-        _ if size.bytes <= context.memory.limit_bytes() / JSON_COPIES => None,
-        Outcome::Applied(response) => Some(Unavailable::for_lost_response(response)),
-        _ => Some(Unavailable::ResponseTooLarge),
+        Outcome::Range(_) | Outcome::ReadTxn(_) => true,
+        Outcome::Applied(_)
+        | Outcome::LeaseKeepAlive { .. }
+        | Outcome::LeaseTimeToLive(_)
+        | Outcome::LeaseLeases { .. }
+        | Outcome::Status(_)
+        | Outcome::Auth(_)
+        | Outcome::Refused(_)
+        | Outcome::Hash { .. }
+        | Outcome::HashKv(_)
+        | Outcome::Backup(_)
+        | Outcome::AlarmList { .. }
+        | Outcome::MemberList(_)
+        | Outcome::MembersChanged { .. }
+        | Outcome::Done
+        | Outcome::Upgraded(_)
+        | Outcome::NoDowngrade
+        | Outcome::Health(_)
+        | Outcome::Failed(_) => false,
     }
 }
 
@@ -329,8 +358,7 @@ impl GatewayCall {
         if let Some(why) = too_large_for_json(&response.outcome, context) {
             return self.fail(&status_of(why), http, context);
         }
-        let is_read = matches!(response.outcome, Outcome::Range(_) | Outcome::ReadTxn(_));
-        if is_read && http.is_full() {
+        if is_key_read(&response.outcome) && http.is_full() {
             return self.fail(&status::TOO_MANY_REQUESTS, http, context);
         }
         let mut message = Vec::new();
@@ -478,12 +506,10 @@ impl GatewayCall {
         if let Some(recipe) = &self.recipe {
             return recipe.end(is_given_up, context);
         }
-        match request::cancellation_of(self.method) {
-            Some(Call::Abandon) if !is_given_up => {}
-            cancellation => {
-                let call = |call| context.call(self.connection, self.number, call);
-                cancellation.into_iter().for_each(call);
-            }
+        let held = properties(self.method).held;
+        let is_finished_read = held == Held::Read && !is_given_up;
+        if !is_finished_read && let Some(call) = held.release() {
+            context.call(self.connection, self.number, call);
         }
     }
 }

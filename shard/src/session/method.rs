@@ -1,0 +1,100 @@
+//! The properties of each gRPC method that the session layer depends on.
+//!
+//! Invariants:
+//! - [`properties`] lists every method, so a new one does not compile until it is classified.
+
+use net::etcd::method::Method;
+
+use crate::call::Call;
+
+/// How the session layer treats the RPCs of one method.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MethodProperties {
+    /// What the replica holds for an RPC in progress.
+    pub held: Held,
+    /// A stream that the client resets counts against its limit on concurrent streams until the
+    /// response arrives, because the write cannot be stopped.
+    pub outlives_reset: bool,
+    /// The RPC waits for other clients by design, so it is never logged as slow.
+    pub may_block: bool,
+}
+
+/// State in the replica that must be released when an RPC ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Held {
+    /// Nothing, or only what a recipe releases itself.
+    Nothing,
+    /// A read that may be queued or running.
+    Read,
+    /// The stream's watches.
+    Watches,
+}
+
+impl Held {
+    /// The call that releases this state.
+    pub fn release(self) -> Option<Call> {
+        match self {
+            Held::Nothing => None,
+            Held::Read => Some(Call::Abandon),
+            Held::Watches => Some(Call::WatchStreamClosed),
+        }
+    }
+}
+
+pub(super) fn properties(method: Method) -> MethodProperties {
+    let plain = MethodProperties { held: Held::Nothing, outlives_reset: false, may_block: false };
+    match method {
+        Method::Range
+        | Method::RangeStream
+        | Method::Hash
+        | Method::HashKv
+        | Method::LeaseLeases
+        | Method::LeaseTimeToLive
+        | Method::Snapshot => MethodProperties { held: Held::Read, ..plain },
+        Method::Put | Method::DeleteRange | Method::Compact => {
+            MethodProperties { outlives_reset: true, ..plain }
+        }
+        // A transaction is a read or a write, depending on its operations.
+        Method::Txn => MethodProperties { held: Held::Read, outlives_reset: true, ..plain },
+        Method::Watch => MethodProperties { held: Held::Watches, ..plain },
+        Method::Lock | Method::Campaign => MethodProperties { may_block: true, ..plain },
+        Method::LeaseGrant
+        | Method::LeaseRevoke
+        | Method::LeaseKeepAlive
+        | Method::MemberAdd
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::MemberList
+        | Method::MemberPromote
+        | Method::Alarm
+        | Method::Status
+        | Method::Defragment
+        | Method::MoveLeader
+        | Method::Downgrade
+        | Method::AuthEnable
+        | Method::AuthDisable
+        | Method::AuthStatus
+        | Method::Authenticate
+        | Method::UserAdd
+        | Method::UserGet
+        | Method::UserList
+        | Method::UserDelete
+        | Method::UserChangePassword
+        | Method::UserGrantRole
+        | Method::UserRevokeRole
+        | Method::RoleAdd
+        | Method::RoleGet
+        | Method::RoleList
+        | Method::RoleDelete
+        | Method::RoleGrantPermission
+        | Method::RoleRevokePermission
+        | Method::Proclaim
+        | Method::Leader
+        | Method::Observe
+        | Method::Resign
+        | Method::Unlock
+        | Method::HealthCheck
+        | Method::HealthWatch
+        | Method::HealthList => plain,
+    }
+}
