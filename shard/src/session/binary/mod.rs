@@ -219,7 +219,7 @@ impl BinarySession {
             }
             Outcome::Failed(why) => outbox.error(id, &status_of(*why)),
             Outcome::MemberList(members) => {
-                outbox.respond(id, term, WireResponse::MemberList { members: &members });
+                outbox.respond(id, term, WireResponse::MemberList { members });
             }
             Outcome::MembersChanged { kind, members } => {
                 let members = &members[..];
