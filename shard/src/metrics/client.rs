@@ -27,8 +27,8 @@ pub(crate) fn count(counters: &Counters, start: usize, is_unary: bool, minor: Op
 /// Appends the metric to `text`, summed over the tables of all cores.
 pub(crate) fn render(text: &mut String, tables: &[&[u64]]) {
     let name = "etcd_server_client_requests_total";
-    let _ =
-        write!(text, "# HELP {name} Calls by their clients' versions.\n# TYPE {name} counter\n");
+    let help = "RPCs started, by the etcd API version that the client reports.";
+    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
     for at in 0..COUNTERS {
         let value = tables.iter().map(|counters| counters[at]).sum::<u64>();
         // Most versions never occur, so zero counts are omitted.

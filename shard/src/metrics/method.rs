@@ -152,8 +152,8 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     };
     let families = [
         ("grpc_server_started_total", "RPCs started."),
-        ("grpc_server_msg_received_total", "Messages received."),
-        ("grpc_server_msg_sent_total", "Messages sent."),
+        ("grpc_server_msg_received_total", "Request messages received."),
+        ("grpc_server_msg_sent_total", "Response messages sent."),
     ];
     for (offset, (name, help)) in families.iter().enumerate() {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
@@ -163,7 +163,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     }
     // Codes that never occurred are rendered as zero, because `rate()` needs a first sample.
     let name = "grpc_server_handled_total";
-    let _ = write!(text, "# HELP {name} RPCs ended.\n# TYPE {name} counter\n");
+    let _ = write!(text, "# HELP {name} RPCs completed, by status code.\n# TYPE {name} counter\n");
     for (slot, method) in methods.iter().enumerate() {
         let labels = method.text();
         for (code, code_name) in CODE_NAMES.iter().enumerate() {
@@ -172,13 +172,14 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
         }
     }
     let name = "grpc_server_handling_seconds";
-    let _ = write!(text, "# HELP {name} How long RPCs took.\n# TYPE {name} histogram\n");
+    let _ = write!(text, "# HELP {name} The duration of RPCs.\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
         let counter = |offset| counter(slot, HANDLING_AT + offset);
         render_observed(text, name, &method.text(), &HANDLING_US, counter);
     }
     let name = "etcd_server_request_duration_seconds";
-    let _ = write!(text, "# HELP {name} How long requests took.\n# TYPE {name} histogram\n");
+    let help = "The duration of key-value requests, lease grants and lease revocations.";
+    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
         let Some(request_type) = method.request_type() else { continue };
         for (at, is_success) in [(SUCCEEDED_AT, true), (FAILED_AT, false)] {

@@ -15,6 +15,7 @@ pub mod counters;
 pub(crate) mod histogram;
 pub mod method;
 pub mod peer;
+pub mod process;
 
 use std::fmt::Write;
 
@@ -46,34 +47,49 @@ macro_rules! scalars {
 
 const IO_STEPS: &str = "Steps, by what the core did next: wait for input, continue at once, \
     start a WAL write before applying, or stop reading from clients.";
-const THRIFTY_TIMEOUTS: &str =
-    "Times that a leader sent commit notices or entries because it had held them back long enough.";
-const PROMOTE_FAILURES: &str = "Promotions that were refused.";
+const THRIFTY_TIMEOUTS: &str = "Times that the leader sent commit notices or entries that thrifty \
+    replication had held back, because their delay ran out.";
+const PROMOTE_FAILURES: &str = "Learner promotions that failed, by reason.";
 
 scalars! {
-    HasLeader, OwnerGauge, "etcd_server_has_leader", "Whether a leader is known, 1 or 0.";
-    IsLeader, OwnerGauge, "etcd_server_is_leader", "Whether this member leads, 1 or 0.";
-    IsLearner, OwnerGauge, "etcd_server_is_learner", "Whether this member is a learner.";
-    ClusterVersion, OwnerGauge, "corestone_cluster_version", "The cluster version in effect.";
+    HasLeader, OwnerGauge, "etcd_server_has_leader",
+        "1 if this member knows of a leader, otherwise 0.";
+    IsLeader, OwnerGauge, "etcd_server_is_leader", "1 if this member is the leader, otherwise 0.";
+    IsLearner, OwnerGauge, "etcd_server_is_learner", "1 if this member is a learner, otherwise 0.";
+    ClusterVersion, OwnerGauge, "corestone_cluster_version",
+        "The corestone cluster version in effect.";
     ClusterVersionMax, OwnerGauge, "corestone_cluster_version_max",
-        "The highest cluster version that this member supports.";
+        "The highest corestone cluster version that this member supports.";
     RollbackRecovery, OwnerGauge, "corestone_rollback_recovery_in_progress",
-        "Whether this member is recovering from an old copy of its data directory, 1 or 0.";
-    LeaderChanges, Counter, "etcd_server_leader_changes_seen_total", "Leader changes seen.";
-    ProposalsCommitted, OwnerGauge, "etcd_server_proposals_committed_total", "Commit index.";
-    ProposalsApplied, OwnerGauge, "etcd_server_proposals_applied_total", "Applied index.";
-    ProposalsPending, OwnerGauge, "etcd_server_proposals_pending", "Proposals in flight.";
-    ProposalsFailed, Counter, "etcd_server_proposals_failed_total", "Proposals that failed.";
-    QuotaBytes, OwnerGauge, "etcd_server_quota_backend_bytes", "Quota of the page file.";
-    HealthSuccess, Counter, "etcd_server_health_success", "Good answers of /health.";
-    HealthFailures, Counter, "etcd_server_health_failures", "Bad answers of /health.";
-    SlowApply, Counter, "etcd_server_slow_apply_total", "Entries that needed more than a slice.";
-    SlowReadIndexes, Counter, "etcd_server_slow_read_indexes_total", "Slow read-index rounds.";
-    ReadIndexesFailed, Counter, "etcd_server_read_indexes_failed_total", "Failed rounds.";
-    HeartbeatFailures, Counter, "etcd_server_heartbeat_send_failures_total", "Late heartbeats.";
+        "1 while this member recovers from an old copy of its data directory, otherwise 0.";
+    LeaderChanges, Counter, "etcd_server_leader_changes_seen_total",
+        "Leader changes that this member has seen.";
+    ProposalsCommitted, OwnerGauge, "etcd_server_proposals_committed_total",
+        "The index of the last committed Raft entry.";
+    ProposalsApplied, OwnerGauge, "etcd_server_proposals_applied_total",
+        "The index of the last applied Raft entry.";
+    ProposalsPending, OwnerGauge, "etcd_server_proposals_pending",
+        "Proposals made through this member that are waiting to be applied.";
+    ProposalsFailed, Counter, "etcd_server_proposals_failed_total",
+        "Client proposals that failed without being applied here, such as by a timeout.";
+    QuotaBytes, OwnerGauge, "etcd_server_quota_backend_bytes",
+        "The storage quota in bytes, or -1 if it is disabled.";
+    HealthSuccess, Counter, "etcd_server_health_success",
+        "Requests to /health that reported a healthy member.";
+    HealthFailures, Counter, "etcd_server_health_failures",
+        "Requests to /health that reported an unhealthy member.";
+    SlowApply, Counter, "etcd_server_slow_apply_total",
+        "Log entries that were too expensive to apply in one slice of work.";
+    SlowReadIndexes, Counter, "etcd_server_slow_read_indexes_total",
+        "Times that reads timed out in the queue, usually waiting for the leader's read index.";
+    ReadIndexesFailed, Counter, "etcd_server_read_indexes_failed_total",
+        "Read-index requests that could not be started.";
+    HeartbeatFailures, Counter, "etcd_server_heartbeat_send_failures_total",
+        "Heartbeats that the leader sent more than two intervals after the previous one.";
     SnapshotApplying, OwnerGauge, "etcd_server_snapshot_apply_in_progress_total",
-        "Whether a received state takes the place of the own one.";
-    Promotions, Counter, "etcd_server_learner_promote_successes", "Learners that became voters.";
+        "1 while this member installs a snapshot, otherwise 0.";
+    Promotions, Counter, "etcd_server_learner_promote_successes",
+        "Learners promoted to voters at this member's request.";
     PromotionsNotReady, Counter, "etcd_server_learner_promote_failures{Reason=\"etcdserver: \
         can only promote a learner member which is in sync with leader\"}", PROMOTE_FAILURES;
     PromotionsNotLearner, Counter, "etcd_server_learner_promote_failures{Reason=\"membership: \
@@ -85,33 +101,51 @@ scalars! {
         PROMOTE_FAILURES;
     PromotionsTimedOut, Counter, "etcd_server_learner_promote_failures{Reason=\"etcdserver: \
         request timed out\"}", PROMOTE_FAILURES;
-    DbSize, OwnerGauge, "etcd_mvcc_db_total_size_in_bytes", "Allocated size of the page file.";
-    DbSizeInUse, OwnerGauge, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size in use.";
-    Puts, Counter, "etcd_mvcc_put_total", "Puts applied.";
-    Deletes, Counter, "etcd_mvcc_delete_total", "Deletions applied.";
-    Txns, Counter, "etcd_mvcc_txn_total", "Transactions applied or read.";
-    Ranges, Counter, "etcd_mvcc_range_total", "Ranges read.";
-    Keys, OwnerGauge, "etcd_debugging_mvcc_keys_total", "Live keys.";
-    Revision, OwnerGauge, "etcd_debugging_mvcc_current_revision", "Current revision.";
-    CompactRevision, OwnerGauge, "etcd_debugging_mvcc_compact_revision", "Compact revision.";
-    AuthRevision, OwnerGauge, "etcd_debugging_auth_revision", "Revision of users and roles.";
-    Events, Counter, "etcd_debugging_mvcc_events_total", "Events sent to watches.";
+    DbSize, OwnerGauge, "etcd_mvcc_db_total_size_in_bytes",
+        "The size of the page file in bytes, including free pages.";
+    DbSizeInUse, OwnerGauge, "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "The size in bytes of the pages in use.";
+    Puts, Counter, "etcd_mvcc_put_total",
+        "Put requests applied. Puts inside transactions are not counted.";
+    Deletes, Counter, "etcd_mvcc_delete_total",
+        "Delete requests applied. Deletes inside transactions are not counted.";
+    Txns, Counter, "etcd_mvcc_txn_total", "Transactions run, including read-only ones.";
+    Ranges, Counter, "etcd_mvcc_range_total",
+        "Range requests run. Ranges inside transactions are not counted.";
+    Keys, OwnerGauge, "etcd_debugging_mvcc_keys_total",
+        "The number of keys at the current revision.";
+    Revision, OwnerGauge, "etcd_debugging_mvcc_current_revision", "The store's current revision.";
+    CompactRevision, OwnerGauge, "etcd_debugging_mvcc_compact_revision",
+        "The revision of the last compaction, or 0 if there has been none.";
+    AuthRevision, OwnerGauge, "etcd_debugging_auth_revision",
+        "The revision of the users and roles.";
+    Events, Counter, "etcd_debugging_mvcc_events_total", "Events delivered to watches.";
     PendingEvents, Gauge, "etcd_debugging_mvcc_pending_events_total",
-        "Events kept for slow watches: none, they are read again.";
-    WatchStreams, Gauge, "etcd_debugging_mvcc_watch_stream_total", "Open watch streams.";
-    Watchers, OwnerGauge, "etcd_debugging_mvcc_watcher_total", "Watches.";
-    SlowWatchers, OwnerGauge, "etcd_debugging_mvcc_slow_watcher_total", "Unsynced watches.";
+        "Always 0, because a slow watch rereads its events from history instead of queueing \
+         them.";
+    WatchStreams, Gauge, "etcd_debugging_mvcc_watch_stream_total",
+        "Open watch streams. Each watch of the binary protocol counts as one.";
+    Watchers, OwnerGauge, "etcd_debugging_mvcc_watcher_total", "Active watches.";
+    SlowWatchers, OwnerGauge, "etcd_debugging_mvcc_slow_watcher_total",
+        "Watches that are catching up from history.";
     LeasesGranted, Counter, "etcd_debugging_lease_granted_total", "Leases granted.";
-    LeasesRevoked, Counter, "etcd_debugging_lease_revoked_total", "Leases revoked.";
-    LeasesRenewed, Counter, "etcd_debugging_lease_renewed_total", "Leases renewed.";
-    LeasesExpired, Counter, "etcd_debugging_server_lease_expired_total", "Leases expired.";
-    WalWriteBytes, OwnerGauge, "etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.";
-    GrpcReceivedBytes, Counter, "etcd_network_client_grpc_received_bytes_total", "From clients.";
-    GrpcSentBytes, Counter, "etcd_network_client_grpc_sent_bytes_total", "To clients.";
-    BinaryReceivedBytes, Counter, "corestone_binary_received_bytes_total", "Binary protocol, in.";
-    BinarySentBytes, Counter, "corestone_binary_sent_bytes_total", "Binary protocol, out.";
+    LeasesRevoked, Counter, "etcd_debugging_lease_revoked_total",
+        "Leases revoked, including those that expired.";
+    LeasesRenewed, Counter, "etcd_debugging_lease_renewed_total", "Lease renewals.";
+    LeasesExpired, Counter, "etcd_debugging_server_lease_expired_total",
+        "Leases revoked because their TTL ran out.";
+    WalWriteBytes, OwnerGauge, "etcd_disk_wal_write_bytes_total",
+        "Bytes written to the WAL since this member started.";
+    GrpcReceivedBytes, Counter, "etcd_network_client_grpc_received_bytes_total",
+        "Bytes received from gRPC and HTTP clients.";
+    GrpcSentBytes, Counter, "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes sent to gRPC and HTTP clients.";
+    BinaryReceivedBytes, Counter, "corestone_binary_received_bytes_total",
+        "Bytes received from clients of the binary protocol.";
+    BinarySentBytes, Counter, "corestone_binary_sent_bytes_total",
+        "Bytes sent to clients of the binary protocol.";
     Connections, Gauge, "corestone_connections", "Open client connections.";
-    Steps, Counter, "corestone_steps_total", "Steps of the shard loop.";
+    Steps, Counter, "corestone_steps_total", "Iterations of the cores' event loops.";
     IoWait, Counter, "corestone_io_steps_total{mode=\"wait\"}", IO_STEPS;
     IoContinue, Counter, "corestone_io_steps_total{mode=\"continue\"}", IO_STEPS;
     IoWriteFirst, Counter, "corestone_io_steps_total{mode=\"write_first\"}", IO_STEPS;
@@ -120,13 +154,19 @@ scalars! {
         THRIFTY_TIMEOUTS;
     ThriftyQuorumTimeouts, Counter, "corestone_thrifty_timeouts_total{held=\"entries\"}",
         THRIFTY_TIMEOUTS;
-    WalWrites, Counter, "corestone_wal_writes_total", "WAL writes, each with its sync.";
-    Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints made durable.";
-    ApplyWaits, Counter, "corestone_apply_waits_total", "Steps that waited for a checkpoint.";
-    PagesCorrupt, Counter, "corestone_pages_broken_total", "Broken pages found.";
-    PagesRepaired, Counter, "corestone_pages_repaired_total", "Pages repaired from other members.";
-    StoreCorrupt, Gauge, "corestone_store_corrupt", "Keyspaces whose store on this member is corrupt.";
-    Reseeds, Counter, "corestone_store_reseeds_total", "Times the store was given up and fetched again.";
+    WalWrites, Counter, "corestone_wal_writes_total",
+        "WAL writes. Each one is synced and may hold many entries.";
+    Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
+    ApplyWaits, Counter, "corestone_apply_waits_total",
+        "Steps in which committed entries could not be applied until a checkpoint finished.";
+    PagesCorrupt, Counter, "corestone_pages_broken_total",
+        "Corrupt pages detected in the page file.";
+    PagesRepaired, Counter, "corestone_pages_repaired_total",
+        "Corrupt pages repaired with a copy from another member.";
+    StoreCorrupt, Gauge, "corestone_store_corrupt",
+        "1 if this member's store for the keyspace is corrupt, otherwise 0.";
+    Reseeds, Counter, "corestone_store_reseeds_total",
+        "Times that this member discarded its store to fetch a snapshot from another member.";
 }
 
 /// The histograms. They are recorded in microseconds and rendered in seconds.
@@ -150,19 +190,19 @@ struct Buckets {
 const HISTOGRAMS: &[Buckets] = &[
     Buckets {
         name: "etcd_disk_wal_fsync_duration_seconds",
-        help: "Time of a WAL write with its sync.",
+        help: "The duration of a WAL write and its sync.",
         start_us: 1000,
         count: 14,
     },
     Buckets {
         name: "etcd_disk_backend_commit_duration_seconds",
-        help: "Time from a checkpoint's boundary until it is durable.",
+        help: "The time from the start of a checkpoint until it is durable.",
         start_us: 1000,
         count: 14,
     },
     Buckets {
         name: "corestone_step_duration_seconds",
-        help: "Time of a step of the shard loop.",
+        help: "The duration of one iteration of a core's event loop.",
         start_us: 16,
         count: 16,
     },
@@ -319,7 +359,7 @@ pub struct Identity<'a> {
     pub server_version: &'a str,
     /// The gRPC methods, in the order of their slots.
     pub methods: &'a [MethodLabels],
-    /// The metrics of the process, already rendered.
+    /// The metrics of the process, from [`process::ProcessUsage::render`].
     pub process: &'a str,
 }
 
@@ -356,18 +396,28 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     client::render(&mut text, &clients);
     let methods: Vec<_> = cores.iter().map(|counters| &counters[methods_start()..]).collect();
     method::render(&mut text, &methods, identity.methods);
-    let (id, version) = (identity.member_id, identity.server_version);
-    let (cluster_version, release) = (minor_version(version), crate::config::RELEASE);
-    let _ = write!(
-        text,
-        "# TYPE etcd_server_id gauge\netcd_server_id{{server_id=\"{id:x}\"}} 1\n\
-         # TYPE etcd_server_version gauge\netcd_server_version{{server_version=\"{version}\"}} 1\n\
-         # TYPE corestone_build_info gauge\ncorestone_build_info{{release=\"{release}\"}} 1\n\
-         # TYPE etcd_cluster_version gauge\n\
-         etcd_cluster_version{{cluster_version=\"{cluster_version}\"}} 1\n"
-    );
+    render_identity(&mut text, identity);
     text.push_str(identity.process);
     text
+}
+
+/// Renders the gauges that are always 1 and carry their information in a label.
+fn render_identity(text: &mut String, identity: &Identity<'_>) {
+    let (id, version) = (format!("{:x}", identity.member_id), identity.server_version);
+    for (name, label, value, meaning) in [
+        ("etcd_server_id", "server_id", id.as_str(), "this member's ID in hexadecimal"),
+        ("etcd_server_version", "server_version", version, "the etcd version whose API is served"),
+        ("corestone_build_info", "release", crate::config::RELEASE, "the corestone release"),
+        (
+            "etcd_cluster_version",
+            "cluster_version",
+            minor_version(version),
+            "the etcd version whose API is served, without its patch level",
+        ),
+    ] {
+        let _ = writeln!(text, "# HELP {name} Always 1. The label is {meaning}.");
+        let _ = writeln!(text, "# TYPE {name} gauge\n{name}{{{label}=\"{value}\"}} 1");
+    }
 }
 
 /// A metric's name without its labels.

@@ -73,21 +73,21 @@ const HISTOGRAMS: &[Buckets] = &[
     Buckets {
         label: Label::To,
         name: "peer_round_trip_time_seconds",
-        help: "Heartbeat and answer.",
+        help: "The time from sending a heartbeat to a peer until its response arrives.",
         start_us: 100,
         count: 16,
     },
     Buckets {
         label: Label::To,
         name: "snapshot_send_total_duration_seconds",
-        help: "From the first page asked for until the receiver has the state.",
+        help: "The time from a peer's first request for a snapshot until it has installed it.",
         start_us: 100_000,
         count: 10,
     },
     Buckets {
         label: Label::From,
         name: "snapshot_receive_total_duration_seconds",
-        help: "From the leader's word until the state is in place.",
+        help: "The time to fetch a snapshot from a peer and install it.",
         start_us: 100_000,
         count: 10,
     },
@@ -124,18 +124,58 @@ impl Label {
 
 /// In the order of `PeerScalar`: type, label, name, help.
 const FAMILIES: &[(&str, Label, &str, &str)] = &[
-    ("gauge", Label::LocalAndRemote, "active_peers", "Whether there is a connection."),
-    ("counter", Label::LocalAndRemote, "disconnected_peers_total", "Connections that ended."),
+    ("gauge", Label::LocalAndRemote, "active_peers", "1 if the peer is connected, otherwise 0."),
+    (
+        "counter",
+        Label::LocalAndRemote,
+        "disconnected_peers_total",
+        "Times that the connection to a peer was lost.",
+    ),
     ("counter", Label::To, "peer_sent_bytes_total", "Bytes sent to a peer."),
-    ("counter", Label::To, "peer_sent_failures_total", "Messages that could not be sent."),
+    (
+        "counter",
+        Label::To,
+        "peer_sent_failures_total",
+        "Messages not sent to a peer because it was disconnected or its queue was full.",
+    ),
     ("counter", Label::From, "peer_received_bytes_total", "Bytes received from a peer."),
-    ("counter", Label::From, "peer_received_failures_total", "Connections that made no sense."),
-    ("counter", Label::To, "snapshot_send_success", "States sent."),
-    ("counter", Label::To, "snapshot_send_failures", "States sent in vain."),
-    ("gauge", Label::To, "snapshot_send_inflights_total", "States being sent."),
-    ("counter", Label::From, "snapshot_receive_success", "States received and put in place."),
-    ("counter", Label::From, "snapshot_receive_failures", "States received in part."),
-    ("gauge", Label::From, "snapshot_receive_inflights_total", "States being received."),
+    (
+        "counter",
+        Label::From,
+        "peer_received_failures_total",
+        "Connections to a peer that were closed after a protocol error.",
+    ),
+    ("counter", Label::To, "snapshot_send_success", "Snapshots sent to a peer."),
+    (
+        "counter",
+        Label::To,
+        "snapshot_send_failures",
+        "Snapshots that a peer started to fetch and did not finish.",
+    ),
+    (
+        "gauge",
+        Label::To,
+        "snapshot_send_inflights_total",
+        "1 while a snapshot is being sent to a peer, otherwise 0.",
+    ),
+    (
+        "counter",
+        Label::From,
+        "snapshot_receive_success",
+        "Snapshots received from a peer and installed.",
+    ),
+    (
+        "counter",
+        Label::From,
+        "snapshot_receive_failures",
+        "Snapshots from a peer that were interrupted.",
+    ),
+    (
+        "gauge",
+        Label::From,
+        "snapshot_receive_inflights_total",
+        "1 while a snapshot is being received from a peer, otherwise 0.",
+    ),
 ];
 
 /// A view of the table within a core's counters.
@@ -214,7 +254,10 @@ pub(crate) fn render(text: &mut String, counters: &[u64], own_id: u64) {
     assert!(counters.len() == COUNTERS);
     let slots: Vec<_> = counters.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
     let name = "etcd_network_known_peers";
-    let _ = write!(text, "# HELP {name} Other members.\n# TYPE {name} gauge\n");
+    let _ = write!(
+        text,
+        "# HELP {name} 1 for each other member of the cluster.\n# TYPE {name} gauge\n"
+    );
     for slot in &slots {
         let _ = writeln!(text, "{name}{{Local=\"{own_id:x}\",Remote=\"{:x}\"}} 1", slot[0]);
     }

@@ -1,0 +1,62 @@
+//! Renders the operating system's statistics for the process, under the names that Prometheus client
+//! libraries use. The server reads the values, because this crate makes no system calls.
+
+use std::fmt::Write;
+
+/// The resources that the process uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProcessUsage {
+    /// User and system CPU time, in seconds.
+    pub cpu_s: f64,
+    /// The number of open file descriptors.
+    pub open_files: u64,
+    /// The limit on open file descriptors.
+    pub files_max: u64,
+    /// The size of the address space.
+    pub virtual_bytes: u64,
+    /// The resident set size.
+    pub resident_bytes: u64,
+    /// When the process started, in seconds since the Unix epoch.
+    pub start_time_s: f64,
+}
+
+impl ProcessUsage {
+    /// Renders the values in the Prometheus text format.
+    pub fn render(&self) -> String {
+        let (open_files, files_max) = (self.open_files as f64, self.files_max as f64);
+        let mut text = String::new();
+        for (name, kind, help, value) in [
+            ("process_cpu_seconds_total", "counter", "User and system CPU time used.", self.cpu_s),
+            ("process_open_fds", "gauge", "Open file descriptors.", open_files),
+            ("process_max_fds", "gauge", "The limit on open file descriptors.", files_max),
+            ("os_fd_used", "gauge", "Open file descriptors, under etcd's name.", open_files),
+            (
+                "os_fd_limit",
+                "gauge",
+                "The limit on open file descriptors, under etcd's name.",
+                files_max,
+            ),
+            (
+                "process_virtual_memory_bytes",
+                "gauge",
+                "The size of the address space.",
+                self.virtual_bytes as f64,
+            ),
+            (
+                "process_resident_memory_bytes",
+                "gauge",
+                "The resident set size.",
+                self.resident_bytes as f64,
+            ),
+            (
+                "process_start_time_seconds",
+                "gauge",
+                "When the process started, in seconds since the Unix epoch.",
+                self.start_time_s,
+            ),
+        ] {
+            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
+        }
+        text
+    }
+}

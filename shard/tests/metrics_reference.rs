@@ -1,0 +1,195 @@
+//! Generates docs/metrics.md from the text that `/metrics` serves, and checks that the page is
+//! current. With `UPDATE=1` the test rewrites the page.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use shard::method_labels;
+use shard::metrics::process::ProcessUsage;
+use shard::metrics::{Identity, Metrics, render};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+const UPDATE: &str = "UPDATE=1 cargo test -p corestone-shard --test metrics_reference";
+
+const INTRODUCTION: &str = "\
+A member serves its metrics in the Prometheus text format at `/metrics`, on its client URLs and on
+the URLs given in `--listen-metrics-urls`.
+
+```sh
+curl http://127.0.0.1:2379/metrics
+```
+
+- Values are per member and per keyspace, combined over the cores that serve the keyspace. A named
+  keyspace serves its own metrics on its own client URLs.
+- Counters start at zero when the member starts.
+- Metrics that etcd also has keep etcd's names, labels and buckets, so its dashboards and alerts
+  work. Some of them end in `_total` but are gauges. Metrics of etcd that are not listed here, such
+  as those of bbolt and the Go runtime, are absent.
+- Metrics whose names start with `corestone_` have no equivalent in etcd.
+";
+
+/// Each section's title, name prefixes and introduction. A metric goes to the first that matches.
+const SECTIONS: &[(&str, &[&str], &str)] = &[
+    (
+        "Clients and RPCs",
+        &[
+            "grpc_",
+            "etcd_server_request_",
+            "etcd_server_client_",
+            "etcd_network_client_",
+            "corestone_binary_",
+            "corestone_connections",
+        ],
+        "The `grpc_server_` metrics cover gRPC and the JSON gateway, but not the binary protocol. A\n\
+         histogram or a client version appears after its first RPC.",
+    ),
+    (
+        "Peers",
+        &["etcd_network_"],
+        "The labels are member IDs in hexadecimal. `Local` is this member. At most 16 peers are shown.",
+    ),
+    (
+        "Watches",
+        &[
+            "etcd_debugging_mvcc_watch",
+            "etcd_debugging_mvcc_slow_",
+            "etcd_debugging_mvcc_events",
+            "etcd_debugging_mvcc_pending_",
+        ],
+        "",
+    ),
+    ("Keys, leases and users", &["etcd_mvcc_", "etcd_debugging_", "etcd_server_quota_"], ""),
+    (
+        "WAL and checkpoints",
+        &["etcd_disk_", "corestone_wal_", "corestone_checkpoints", "corestone_apply_"],
+        "",
+    ),
+    (
+        "Corruption and recovery",
+        &["corestone_pages_", "corestone_store_", "corestone_rollback_"],
+        "",
+    ),
+    (
+        "Identity and versions",
+        &[
+            "etcd_server_id",
+            "etcd_server_version",
+            "etcd_cluster_",
+            "corestone_cluster_",
+            "corestone_build_",
+        ],
+        "",
+    ),
+    ("Raft and health", &["etcd_server_", "corestone_thrifty_"], ""),
+    ("Event loop", &["corestone_step", "corestone_io_"], ""),
+    ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
+];
+
+/// Labels with a fixed set of values, which the page lists.
+const ENUMERATED_LABELS: &[&str] = &["mode", "held", "type", "success"];
+
+/// One metric as the Prometheus text describes it.
+#[derive(Default)]
+struct Family<'a> {
+    name: &'a str,
+    kind: &'a str,
+    help: &'a str,
+    /// Every pair of label name and value in its samples, except bucket bounds.
+    labels: BTreeSet<(&'a str, &'a str)>,
+    /// The finite bucket bounds of its samples, in order.
+    bounds: Vec<&'a str>,
+}
+
+/// Renders the metrics of a member that has used everything once, so that no metric is omitted.
+fn served_text() -> String {
+    let methods = method_labels();
+    let mut metrics = Metrics::new(methods.len());
+    metrics.set_peers(&[2]);
+    for is_unary in [false, true] {
+        metrics.client_request(is_unary, None);
+    }
+    for slot in 0..methods.len() {
+        metrics.grpc_handled(slot, 0, 1);
+        metrics.grpc_handled(slot, 1, 1);
+    }
+    let process = ProcessUsage::default().render();
+    let identity =
+        Identity { member_id: 1, server_version: "3.7.0", methods: &methods, process: &process };
+    render(&[metrics.counters().snapshot()], &identity)
+}
+
+fn parse(text: &str) -> Vec<Family<'_>> {
+    let mut families: Vec<Family<'_>> = Vec::new();
+    for line in text.lines() {
+        if let Some(rest) = line.strip_prefix("# HELP ") {
+            let (name, help) = rest.split_once(' ').expect("a HELP line has a text");
+            families.push(Family { name, help, ..Family::default() });
+            continue;
+        }
+        let family = families.last_mut().expect("the text starts with a HELP line");
+        if let Some(rest) = line.strip_prefix("# TYPE ") {
+            let (name, kind) = rest.split_once(' ').expect("a TYPE line has a type");
+            assert_eq!(name, family.name, "a metric has no HELP line");
+            family.kind = kind;
+            continue;
+        }
+        assert!(line.starts_with(family.name), "a sample has no HELP line: {line}");
+        let Some((_, rest)) = line.split_once('{') else { continue };
+        let (labels, _) = rest.rsplit_once("\"}").expect("the labels are closed");
+        for label in labels.split("\",") {
+            match label.split_once("=\"").expect("a label has a value") {
+                ("le", "+Inf") => {}
+                ("le", bound) => family.bounds.push(bound),
+                label => drop(family.labels.insert(label)),
+            }
+        }
+    }
+    families
+}
+
+fn table_row(family: &Family<'_>) -> String {
+    let names: BTreeSet<_> = family.labels.iter().map(|(name, _)| *name).collect();
+    let describe = |name: &str| {
+        if !ENUMERATED_LABELS.contains(&name) {
+            return format!("`{name}`");
+        }
+        let labels = family.labels.iter().filter(|(label, _)| *label == name);
+        let values: Vec<_> = labels.map(|(_, value)| *value).collect();
+        format!("`{name}` ({})", values.join(", "))
+    };
+    let labels = names.into_iter().map(describe).collect::<Vec<_>>().join(", ");
+    let buckets = match (family.bounds.first(), family.bounds.last()) {
+        (Some(first), Some(last)) => format!(" Buckets range from {first} to {last} s."),
+        _ => String::new(),
+    };
+    format!("| `{}` | {} | {labels} | {}{buckets} |\n", family.name, family.kind, family.help)
+}
+
+fn page() -> String {
+    let text = served_text();
+    let mut families = parse(&text);
+    let mut page = format!("# Metrics\n\n<!-- Generated by `{UPDATE}`. -->\n\n{INTRODUCTION}");
+    for (title, prefixes, introduction) in SECTIONS {
+        let _ = write!(page, "\n## {title}\n\n");
+        if !introduction.is_empty() {
+            let _ = write!(page, "{introduction}\n\n");
+        }
+        page.push_str("| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n");
+        let is_here =
+            |family: &mut Family<'_>| prefixes.iter().any(|prefix| family.name.starts_with(prefix));
+        page.extend(families.extract_if(.., is_here).map(|family| table_row(&family)));
+    }
+    let unlisted: Vec<_> = families.iter().map(|family| family.name).collect();
+    assert!(unlisted.is_empty(), "add a prefix to SECTIONS for {unlisted:?}");
+    page
+}
+
+#[test]
+fn the_metrics_reference_is_current() {
+    let page = page();
+    if std::env::var_os("UPDATE").is_some_and(|value| value == "1") {
+        std::fs::write(PAGE, &page).unwrap();
+    }
+    let committed = std::fs::read_to_string(PAGE).unwrap_or_default();
+    assert!(committed == page, "docs/metrics.md is out of date; run `{UPDATE}`");
+}
