@@ -25,8 +25,8 @@ impl Peers {
     #[inline(never)]
     fn warn_of_lost_metadata(&mut self, fx: &mut Effects) {
         self.is_metadata_lost = false;
-        let message = "WAL corruption: the records of the peers' data directories may be out of \
-                       date; check that no peer's disk was recently wiped or restored";
+        let message = "the WAL is corrupt: the records of the peers' data directories may be out \
+                       of date; check that no peer's disk was recently wiped or restored";
         fx.warn(message, vec![("members-known", json!(self.peers.len()))]);
         for peer in self.peers.values_mut() {
             // Rewrite the record at the peer's next hello, even if nothing has changed.
