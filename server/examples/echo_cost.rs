@@ -1,9 +1,8 @@
-//! What the drivers cost: an echo of 64 bytes, by number of connections; latency seen by a client
-//! on another CPU, and CPU time of the server's thread alone for each answer.
+//! Measures the overhead of the drivers with a 64-byte echo server. Prints the throughput, the
+//! latency seen by a client on another CPU, and the server thread's CPU time per response.
 //!
-//! Usage: `echo_cost raw|portable|uring CONNECTIONS SECONDS`. `raw` is a bare epoll loop, the
-//! floor.
-//! The figures and what was decided by them stand in docs/decisions/sockets-of-the-uring-driver.md.
+//! Usage: `echo_cost raw|portable|uring CONNECTIONS SECONDS`. `raw` is a bare epoll loop, as a
+//! baseline.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -29,7 +28,7 @@ use shard::effect::{Effect, Effects};
 use shard::input::{CoreId, Input, ListenerKind};
 use shard::metrics::counters::Counters;
 
-/// Sends back what comes.
+/// A program that echoes its input.
 struct Echo {
     is_first: bool,
     counters: Counters,
@@ -103,7 +102,8 @@ fn main() {
     );
 }
 
-/// One request at a time on each connection; rounds over all that are ready.
+/// Keeps one request outstanding on each connection. Returns the response count and the latencies
+/// in microseconds.
 fn load(address: SocketAddr, connections: usize, time: Duration) -> (u64, Vec<u64>) {
     let mut streams: Vec<_> = (0..connections)
         .map(|_| {
@@ -138,7 +138,7 @@ fn load(address: SocketAddr, connections: usize, time: Duration) -> (u64, Vec<u6
     (count, latencies)
 }
 
-/// The floor: epoll, one recv and one send for each request.
+/// The baseline: epoll, and one recv and one send per request.
 fn raw(stop: &AtomicBool, started: impl FnOnce(SocketAddr)) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let watch = epoll::create(epoll::CreateFlags::CLOEXEC).expect("an epoll");

@@ -1,8 +1,11 @@
-//! The cores of a member: what each is started with, its files if it owns a keyspace, its driver.
+//! Starts one core of a member: opens the files of the keyspace that it owns, if any, creates its
+//! shard, and runs it on the chosen driver.
 //!
-//! Invariants: a keyspace is at the same core as long as the member lives, and has a WAL and a page file of
-//! its own; whatever is wrong with its files is found before its shard is made, and ends the process.
-//! Source: runtime.md, sections on cores; docs/decisions/2026-12-21-a-keyspace-a-core.md.
+//! Invariants:
+//! - A keyspace stays on one core for the life of the process, and has its own WAL and page file.
+//! - A problem with those files is found before the shard runs, and ends the process.
+//!
+//! Source: docs/design/runtime.md, docs/design/keyspaces.md.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,57 +38,57 @@ use crate::machine;
 use crate::member::{ETCD_VERSION, system};
 use crate::rendezvous::Rendezvous;
 
-/// Why a core ended before its time.
+/// Why a core ended without being stopped.
 pub enum CoreError {
-    /// It could not begin.
+    /// It could not start.
     Start(StartError),
-    /// Its disk, or something else that it cannot do without, failed.
+    /// Its disk or another essential resource failed.
     Fault(Fault),
 }
 
-/// What all cores are started with.
+/// The settings and shared resources that every core starts with.
 pub struct Plan {
-    /// Of core 0; the others' follow from it and from `keyspaces`.
+    /// The configuration of core 0. Those of the other cores derive from it and from `keyspaces`.
     pub config: Config,
-    /// In the order of their cores: the default one first.
+    /// The keyspaces in the order of their owning cores, starting with the default keyspace.
     pub keyspaces: Vec<KeyspacePlan>,
-    /// Where this start changes the identity.
+    /// Set if this start changes the member's identity file.
     pub rendezvous: Option<Arc<Rendezvous>>,
     /// The clock of the process.
     pub clock: Clock,
-    /// Between the cores.
+    /// The queues between the cores.
     pub mesh: Arc<Mesh>,
-    /// Held back on the disk of the data directory.
+    /// The space reserve on the data directory's file system.
     pub space_reserve: Arc<SpaceReserve>,
-    /// `Auto`: on io_uring, but for cores that the kernel refuses it to.
+    /// With `Auto`, each core uses io_uring unless the kernel refuses it.
     pub io_driver: IoDriver,
-    /// What a test wants to be wrong with the WALs' disk.
+    /// Faults to inject into WAL writes, for tests.
     pub wal_faults: Option<WalFaults>,
-    /// What peers with https URLs are dialed with.
+    /// The TLS configuration for dialing peers with https URLs.
     pub peer_tls: Option<Arc<ClientConfig>>,
-    /// Cost of a password's hash, as bcrypt counts.
+    /// The bcrypt cost factor for password hashes.
     pub password_cost: u32,
-    /// What tokens are signed with, if they are.
+    /// The JWT keys, if tokens are signed.
     pub token_keys: Option<Arc<TokenKeys>>,
     /// The log.
     pub logger: Logger,
 }
 
-/// A keyspace and the core that owns it.
+/// The files and URLs of one keyspace.
 pub struct KeyspacePlan {
-    /// Its name.
+    /// The keyspace's name.
     pub name: String,
-    /// Directory of its WAL.
+    /// The directory of its WAL.
     pub wal_path: PathBuf,
     /// Its page file.
     pub page_path: PathBuf,
-    /// Where its clients find it.
+    /// The URLs advertised for the etcd API.
     pub client_urls: Vec<String>,
-    /// The same for the binary protocol.
+    /// The URLs advertised for the binary protocol.
     pub binary_urls: Vec<String>,
 }
 
-/// The shard as the driver sees it.
+/// Adapts a shard to the driver, and measures the duration of its steps.
 struct ShardProgram {
     shard: Shard<PageFileMap>,
     clock: Clock,
@@ -102,10 +105,10 @@ impl Program for ShardProgram {
     }
 }
 
-/// Runs one core on this thread until it ends.
+/// Runs one core on the calling thread until it stops.
 ///
 /// # Errors
-/// It could not begin, or could not go on.
+/// The core could not start, or had a fatal fault.
 pub fn run_core(
     plan: &Plan,
     core: CoreId,
@@ -159,7 +162,7 @@ pub fn run_core(
     ended.map_err(CoreError::Fault)
 }
 
-/// What a core on io_uring needs, unless it goes without.
+/// Sets up io_uring for this core. Returns `None` if the core is to use the portable driver.
 fn maybe_make_rings(
     asked: IoDriver,
     cpu: Option<usize>,
@@ -172,7 +175,8 @@ fn maybe_make_rings(
         Ok(rings) => Ok(Some(rings)),
         Err(error) if asked == IoDriver::Uring => Err(StartError::Driver(error.to_string())),
         Err(error) => {
-            // The probe had room: memory that a user may lock is shared by all his processes.
+            // The probe succeeded, but the memlock limit is shared by all cores and all processes
+            // of the user.
             let remedy = "raise the memlock limit (ulimit -l), or use fewer cores";
             let fields = [("refused", json!(error.to_string())), ("remedy", json!(remedy))];
             logger.warn("io_uring is refused to a core: it runs on the portable driver", &fields);
@@ -221,7 +225,7 @@ fn open_owner(
         .map_err(|error| StartError::Shard(error.to_string()))
 }
 
-/// What this start changes for good, now that this core's files were found whole.
+/// Waits until every keyspace has opened its files and any identity change is durable.
 fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     let Some(rendezvous) = &plan.rendezvous else { return Ok(()) };
     rendezvous.wait_until_all_opened()?;
@@ -247,7 +251,7 @@ fn metrics_renderer(member_id: u64) -> Arc<RenderMetrics> {
     })
 }
 
-/// Who started the member waits for the default keyspace.
+/// Logs that a keyspace is ready. For the default keyspace, also notifies systemd.
 fn announce_ready(logger: &Logger, is_default: bool) {
     if !is_default {
         return logger.log(LogLevel::Info, "ready to serve clients of the keyspace", &[]);

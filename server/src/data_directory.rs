@@ -1,11 +1,17 @@
-//! The data directory: whose it is, who uses it, and the identity of the member in it.
+//! Opens and locks a member's data directory, and reads and writes the identity file in it.
 //!
-//! Layout: `corestone.json` (identity), `lock`, `wal-0/` and `default.pages` of the default keyspace,
-//! `wal-<name>/` and `<name>.pages` of each other one, `reserve`.
-//! Invariants: a directory that is not ours is refused before anything is written into it; the
-//! identity is written atomically (temporary file, sync, rename, sync of the directory), and every
-//! other file but certificates is made after it, so a start killed at any moment can be repeated; a start
-//! that is refused leaves no identity, and changes none; two processes never use one directory.
+//! The directory holds `corestone.json` (the identity), `lock`, `reserve`, `wal-0/` and
+//! `default.pages` for the default keyspace, and `wal-<name>/` and `<name>.pages` for each other
+//! keyspace.
+//!
+//! Invariants:
+//! - A directory that belongs to something else is refused before anything is written to it.
+//! - The identity is replaced atomically. Only the lock file and self-signed certificates are
+//!   created before it, so a first start that is killed at any point can be repeated.
+//! - A refused start neither creates nor changes an identity.
+//! - Two processes never use the same directory.
+//!
+//! Source: docs/format/directory.md.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -24,19 +30,19 @@ use crate::wal_base;
 pub struct DataDirectory {
     path: PathBuf,
     wal_base: PathBuf,
-    /// Held for as long as the process lives; closing it gives the lock back.
+    /// Held until the process exits. Closing the file releases the lock.
     _lock: File,
-    /// The same for a WAL that lies elsewhere.
+    /// The lock on the WAL directory, if that is outside the data directory.
     wal_lock: Option<File>,
-    /// Who this member is.
+    /// The member's identity.
     pub identity: Identity,
-    /// The directory was made, or first used, by this start.
+    /// The directory had no identity before this start.
     pub is_new: bool,
-    /// The identity is another than the one that was found.
+    /// `identity` differs from the one on disk.
     is_changed: bool,
 }
 
-/// What a start changes in the identity that it found, to be written when nothing refuses that start any more.
+/// A changed identity, to be written once nothing can refuse the start any more.
 #[derive(Debug)]
 pub struct IdentityChange {
     directory: PathBuf,
@@ -44,18 +50,18 @@ pub struct IdentityChange {
 }
 
 impl IdentityChange {
-    /// Makes it durable.
+    /// Writes the identity durably.
     ///
     /// # Errors
-    /// The identity cannot be written.
+    /// The identity file cannot be written.
     pub fn write(&self) -> Result<(), DirectoryError> {
         write_identity(&self.directory, &self.identity)
     }
 }
 
 impl DataDirectory {
-    /// Opens `path`, making it where there is none. `born` is called for a new member only, which leaves
-    /// nothing there that counts before [`DataDirectory::settle`].
+    /// Opens and locks `path`, creating it if necessary. If it has no identity, the closure is
+    /// called to create one, which is not stored until [`DataDirectory::commit_new_identity`].
     pub fn open<E: From<DirectoryError>>(
         path: &Path,
         wal_base: Option<&Path>,
@@ -76,7 +82,8 @@ impl DataDirectory {
                 (identity, wal_lock)
             }
             None => {
-                // Looked at again under the lock: only leftovers of a start that was cut short.
+                // Check again under the lock that it holds only the leftovers of an interrupted
+                // first start.
                 check_ours(path)?;
                 wal_base::check_unused(wal_base, path)?;
                 (born()?, None)
@@ -93,10 +100,11 @@ impl DataDirectory {
         })
     }
 
-    /// Writes a new member's identity, durably: now it is born, and its files can be made.
+    /// Durably writes the identity of a new member, after which its other files may be created.
+    /// Does nothing for an existing member.
     ///
     /// # Errors
-    /// The identity cannot be written, or the WAL's directory is another member's by now.
+    /// The identity cannot be written, or another member has taken the WAL directory meanwhile.
     pub fn commit_new_identity(&mut self) -> Result<(), DirectoryError> {
         if self.is_new {
             write_identity(&self.path, &self.identity)?;
@@ -105,13 +113,14 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Raises the epoch: this member no longer talks to those it leaves behind.
+    /// Raises the epoch for `--force-new-cluster`, so that this member no longer communicates with
+    /// its former peers.
     pub fn raise_epoch(&mut self) {
         self.identity.epoch += 1;
         self.is_changed = true;
     }
 
-    /// Takes further keyspaces in, where that is safe ([`Identity::may_get_keyspaces`]).
+    /// Adds keyspaces to the identity, if [`Identity::may_add_keyspaces`] allows it.
     pub fn add_keyspaces<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         let mut keyspaces = self.identity.keyspaces.clone();
         keyspaces.extend(names.map(str::to_owned));
@@ -123,7 +132,7 @@ impl DataDirectory {
         }
     }
 
-    /// What this start changes for good in a member that was born before.
+    /// The change that this start makes to an existing member's identity, if any.
     pub fn pending_change(&self) -> Option<IdentityChange> {
         let is_changed = self.is_changed && !self.is_new;
         is_changed.then(|| IdentityChange {
@@ -132,8 +141,8 @@ impl DataDirectory {
         })
     }
 
-    /// The directory of a keyspace's WAL, made and begun where there is none; before the keyspace's page file, which
-    /// tells later starts that there is a log.
+    /// Returns a keyspace's WAL directory, initialising it if necessary. Call this before creating
+    /// the keyspace's page file, whose existence makes later starts expect a WAL.
     pub fn wal_directory(&self, keyspace: &str) -> Result<PathBuf, DirectoryError> {
         let path = self.wal_base.join(wal_name(keyspace));
         wal_base::begin_log(&path)?;
@@ -145,7 +154,7 @@ impl DataDirectory {
         self.path.join(page_file_name(keyspace))
     }
 
-    /// The directory itself.
+    /// The path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -166,8 +175,7 @@ pub(crate) fn failed(path: &Path, what: &'static str) -> impl FnOnce(io::Error) 
     move |error| DirectoryError::Io { path: path.to_path_buf(), what, error }
 }
 
-/// Makes a directory that only its owner may enter, and its name durable, and those of all that were made
-/// for it.
+/// Creates a directory and any missing parents with mode 0700, and makes their names durable.
 pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
@@ -193,7 +201,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Refuses a directory that holds anything but our files; writes nothing.
+/// Refuses a directory that has no identity but contains unknown files. Writes nothing.
 fn check_ours(path: &Path) -> Result<(), DirectoryError> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(path).map_err(failed(path, "read the data directory"))? {
@@ -212,7 +220,8 @@ fn check_ours(path: &Path) -> Result<(), DirectoryError> {
     }
 }
 
-/// Locks a directory for this process; `what` it is for is told to the next one who tries.
+/// Locks a directory for this process. `what` names the directory in the error if it is already
+/// locked.
 pub(crate) fn take_lock(path: &Path, what: &'static str) -> Result<File, DirectoryError> {
     let lock_path = path.join(LOCK_NAME);
     let mut lock = OpenOptions::new()
@@ -232,8 +241,8 @@ pub(crate) fn take_lock(path: &Path, what: &'static str) -> Result<File, Directo
         }
         Err(error) => return Err(failed(&lock_path, "lock")(error.into())),
     }
-    // The pid is a kindness to the next one who tries; the lock itself is the kernel's, and a full disk
-    // is no reason to do without it.
+    // The pid only improves the next process's error message. The lock works without it, so a full
+    // disk is not an error here.
     let pid = format!("{}\n", std::process::id());
     let _ =
         lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| lock.write_all(pid.as_bytes()));
@@ -256,14 +265,14 @@ fn write_identity(directory: &Path, identity: &Identity) -> Result<(), Directory
         .map_err(failed(directory, "write the identity file into"))
 }
 
-/// Writes a file that only its owner reads, whole or not at all.
+/// Atomically and durably replaces a file, with mode 0600.
 ///
 /// # Errors
-/// The operating system's.
+/// A file operation fails.
 pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    // One that an earlier attempt left behind may be anybody's to read.
+    // A leftover temporary file may have wider permissions, so it is not reused.
     match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -275,21 +284,22 @@ pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     sync_directory(path.parent().expect("a file stands in a directory"))
 }
 
-/// Random bits from the system, for what must differ between births and starts.
+/// Returns 64 random bits from the operating system.
 pub fn random_u64() -> io::Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// The file that says whose a directory is.
+/// The name of the identity file.
 pub const IDENTITY_NAME: &str = "corestone.json";
-/// Where `replace_file` begins.
+/// The temporary name that `replace_file` uses for the identity file.
 const IDENTITY_TEMPORARY_NAME: &str = "corestone.json.tmp";
 pub(crate) const LOCK_NAME: &str = "lock";
-/// Where self-made certificates lie: a port is bound with them, before anybody is born.
+/// The directory for self-signed certificates. They are needed to bind the ports, before the
+/// identity is written.
 pub const CERTIFICATES_NAME: &str = "fixtures";
-/// What may lie in a directory whose identity was not yet written, or in a fresh mount point.
+/// The entries allowed in a directory without an identity, including a fresh mount point.
 const BEFORE_IDENTITY: &[&str] =
     &[LOCK_NAME, IDENTITY_TEMPORARY_NAME, CERTIFICATES_NAME, "lost+found"];
 
@@ -317,7 +327,7 @@ mod tests {
         }
     }
 
-    /// As a start that goes well.
+    /// Opens the directory as a successful start does.
     fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
         let mut directory = DataDirectory::open(path, None, new_identity)?;
         directory.commit_new_identity()?;
@@ -359,13 +369,13 @@ mod tests {
             assert_eq!(directory.identity.epoch, epoch);
             directory.pending_change().unwrap().write().unwrap();
         }
-        // This start is refused.
+        // Simulates a start that is refused before it writes the change.
         open(base.path()).unwrap().raise_epoch();
         let again = open(base.path()).unwrap();
         assert_eq!(again.identity, Identity { epoch: 2, ..identity() });
     }
 
-    /// Of several founders each would have to found them at the same moment.
+    /// Several initial members would all have to bootstrap a new keyspace at the same time.
     #[test]
     fn keyspaces_can_be_added_unless_there_were_several_initial_members() {
         let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
@@ -397,7 +407,7 @@ mod tests {
         let reason = || DirectoryError::Foreign { path: PathBuf::new(), entry: "x".to_owned() };
         let failed = DataDirectory::open(base.path(), None, || Err(reason()));
         assert!(matches!(failed, Err(DirectoryError::Foreign { .. })), "{failed:?}");
-        // Nor is one born whose start is refused later.
+        // A start that is refused after creating its identity does not store it either.
         drop(DataDirectory::open(base.path(), None, new_identity).unwrap());
         std::fs::create_dir(base.path().join(CERTIFICATES_NAME)).unwrap();
         assert!(open(base.path()).unwrap().is_new);
@@ -408,7 +418,8 @@ mod tests {
     fn the_lock_error_names_the_pid_of_the_holder() {
         let base = tempfile::tempdir().unwrap();
         let _held = open(base.path()).unwrap();
-        // flock belongs to the open file, so a second open in this process stands for another.
+        // A flock belongs to the open file, so opening again in this process acts like a second
+        // process.
         match open(base.path()) {
             Err(DirectoryError::Locked { pid, .. }) => assert_eq!(pid, Some(std::process::id())),
             other => panic!("{other:?}"),

@@ -1,10 +1,14 @@
-//! Who a member is: the content of `corestone.json` in its data directory.
+//! A member's persistent identity, stored as `corestone.json` in its data directory.
 //!
-//! Written at the member's birth, and again only to raise the epoch when a new cluster is forced, or when
-//! the member gets another keyspace.
-//! Invariants: ids and birth never change; a file of a newer format version is refused, and so is a
-//! field that is not known, because it may promise something.
-//! Source: replication.md, Membership 4 and 5.
+//! The file is written at bootstrap. It is rewritten only to raise the epoch for
+//! `--force-new-cluster`, or to add a keyspace.
+//!
+//! Invariants:
+//! - The IDs and the origin never change.
+//! - A file with another format version or an unknown field is refused, because it may record a
+//!   guarantee that this version would not keep.
+//!
+//! Source: docs/format/directory.md.
 
 use serde::{Deserialize, Serialize};
 use shard::config::{InitialMember, MemberOrigin};
@@ -16,63 +20,65 @@ pub const FORMAT_VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
-    /// Version of the layout.
+    /// The format version of the data directory.
     pub format_version: u32,
-    /// Random, drawn when the directory was made.
+    /// The data-directory ID, chosen at random when the directory was created.
     #[serde(with = "hex")]
     pub birth_id: u64,
-    /// Cluster id.
+    /// The cluster ID.
     #[serde(with = "hex")]
     pub cluster_id: u64,
-    /// Member id.
+    /// The member ID.
     #[serde(with = "hex")]
     pub member_id: u64,
-    /// Name at its birth.
+    /// The member's name at bootstrap.
     pub name: String,
-    /// Shards at its birth.
+    /// The number of cores at bootstrap.
     pub cores: u16,
-    /// Names of the keyspaces besides the default one, ascending.
+    /// The names of the keyspaces other than the default one, sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<String>,
-    /// How often a new cluster was forced on this directory.
+    /// How many times `--force-new-cluster` has been applied to this directory.
     #[serde(default)]
     pub epoch: u64,
-    /// How it was born; not there in directories that are older than clusters of several members.
+    /// How the member entered its cluster. Missing in directories that predate multi-member
+    /// clusters.
     #[serde(default)]
     pub birth: Option<StoredOrigin>,
-    /// The cluster has refused peers whose certificates do not match their addresses since it was founded.
-    /// Not written when false, so that the release that founded an older cluster can still read the file.
+    /// The cluster has, since its bootstrap, refused peers whose certificates do not match their
+    /// addresses. Omitted when false, so that the release that bootstrapped an older cluster can
+    /// still read the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_peer_addresses: bool,
 }
 
-/// How a member was born.
+/// How a member entered its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StoredOrigin {
-    /// With the cluster, as one of these.
+    /// It bootstrapped the cluster as one of these initial members.
     Founder(Vec<KnownMember>),
-    /// Later; these were there.
+    /// It joined an existing cluster that had these other members.
     Joiner(Vec<KnownMember>),
 }
 
-/// A member as another knows it at its birth.
+/// A member as it was known when this data directory was created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KnownMember {
-    /// Its id.
+    /// The member ID.
     #[serde(with = "hex")]
     pub id: u64,
-    /// Its name in --initial-cluster.
+    /// The member's name in `--initial-cluster`.
     pub name: String,
-    /// Its peer URLs there.
+    /// The member's peer URLs in `--initial-cluster`.
     pub peer_urls: Vec<String>,
 }
 
 impl Identity {
-    /// Reads the text of the file; the error says what is wrong with it.
+    /// Parses the identity file. The error describes what is wrong with it.
     pub fn parse(text: &str) -> Result<Identity, String> {
-        // The version is read first: a newer file may have fields that are not known here.
+        // Check the version first, because a newer file may have unknown fields.
         let loose: serde_json::Value =
             serde_json::from_str(text).map_err(|error| error.to_string())?;
         match loose.get("format_version").and_then(serde_json::Value::as_u64) {
@@ -88,7 +94,7 @@ impl Identity {
         serde_json::from_value(loose).map_err(|error| error.to_string())
     }
 
-    /// The text of the file.
+    /// Serialises the identity as the file's JSON text.
     pub fn render(&self) -> String {
         assert!(self.format_version == FORMAT_VERSION);
         let mut text = serde_json::to_string_pretty(self)
@@ -97,14 +103,16 @@ impl Identity {
         text
     }
 
-    /// Whether it can be given keyspaces after its birth. A group begins with all founders at once or with
-    /// one of them alone: of several, some may have begun it before.
+    /// Whether keyspaces may be added after bootstrap.
+    ///
+    /// A keyspace's Raft group must start either on all initial members at once or on a single one.
+    /// With several initial members, some might already have started it.
     pub fn may_add_keyspaces(&self) -> bool {
         !matches!(&self.birth, Some(StoredOrigin::Founder(members)) if 1 < members.len())
     }
 
-    /// How it was born, in the shard's words. A directory that does not say it holds the only
-    /// founder of its cluster, at these URLs.
+    /// Converts the stored origin for the shard. If none is stored, this member is the only initial
+    /// member of its cluster, with `peer_urls`.
     pub fn origin(&self, peer_urls: &[String]) -> MemberOrigin {
         match &self.birth {
             Some(StoredOrigin::Founder(members)) => {
@@ -139,7 +147,7 @@ impl From<InitialMember> for KnownMember {
     }
 }
 
-/// Ids are written as etcd prints them: hexadecimal without a prefix.
+/// Serialises IDs as etcd prints them: hexadecimal without a prefix.
 mod hex {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

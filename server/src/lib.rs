@@ -1,11 +1,17 @@
-//! The binary `corestone`, and the only crate that touches the OS: flags, files, sockets, clock,
-//! threads. It takes no decision about terms, revisions or keys: those are made in `shard`.
+//! The `corestone` binary: the only server crate that calls the operating system, for flags, files,
+//! sockets, time and threads. Decisions about Raft terms, revisions and keys are made in the
+//! `shard` crate.
 //!
-//! `config` says what to start, `bootstrap` makes the identity of a new member, `data_directory`
-//! and `wal_base` say whose files there are, `segment_files` which of them are the log's, `cores` and `driver` run the shards,
-//! which meet in `rendezvous`; `ctl` is the command line client,
-//! `inspect` looks at the files of a member, `backup` makes one out of a backup.
-//! Invariant: `unsafe` appears only in `driver` (the page file and the ring) and in `tls/peer_address.rs`.
+//! - `config` parses the flags, and `member` runs one member from startup to exit.
+//! - `bootstrap`, `identity`, `data_directory` and `wal_base` create and guard a member's files.
+//! - `cores` starts a shard on each core, and `driver` is the event loop that performs its I/O.
+//! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
+//!   member from a backup.
+//!
+//! Invariants:
+//! - `unsafe` appears only in `driver/pages/checked_read.rs`, `driver/pages/fault_signal.rs`,
+//!   `driver/pages/page_file.rs`, `driver/pages/write_back.rs`, `driver/uring/ring.rs` and
+//!   `tls/peer_address.rs`.
 
 pub mod backup;
 pub mod bootstrap;

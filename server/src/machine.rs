@@ -1,6 +1,7 @@
-//! What of the machine this process may use: CPUs, files, and the service manager it reports to.
+//! Queries the host for the CPUs, memory and file descriptors available to this process, renders
+//! the process metrics, and notifies systemd.
 //!
-//! Source: sched_getaffinity(2), cgroups(7) versions 1 and 2, sd_notify(3).
+//! Source: sched_getaffinity(2), cgroups(7), sd_notify(3).
 
 mod memory_limit;
 
@@ -14,17 +15,17 @@ pub use memory_limit::memory_limit_bytes;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// The CPUs this process may run on, and how much of them.
+/// The CPUs that this process may run on, and its CPU quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cpus {
-    /// Numbers of the CPUs of the affinity mask.
+    /// The CPU numbers in the affinity mask.
     pub mask: Vec<usize>,
-    /// CPUs of the tightest quota of the control groups, rounded up.
+    /// The tightest cgroup quota, rounded up to whole CPUs.
     pub quota: Option<usize>,
 }
 
 impl Cpus {
-    /// Asks the system.
+    /// Reads the affinity mask and the cgroup quota.
     pub fn of_this_process() -> io::Result<Cpus> {
         let set = sched_getaffinity(None)?;
         let mask: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect();
@@ -33,7 +34,8 @@ impl Cpus {
         Ok(Cpus { mask, quota: cgroup_quota(Path::new("/sys/fs/cgroup"), &groups) })
     }
 
-    /// How many cores to use when `asked` is 0: as many as are allowed, at most four.
+    /// The number of cores to run: `requested` or, if that is 0, the number of available CPUs up to
+    /// four.
     pub fn cores(&self, asked: u16) -> u16 {
         if 0 < asked {
             return asked;
@@ -44,7 +46,7 @@ impl Cpus {
     }
 }
 
-/// Pins the calling thread.
+/// Pins the calling thread to one CPU.
 pub fn pin_thread(cpu: usize) -> io::Result<()> {
     let mut set = CpuSet::new();
     set.set(cpu);
@@ -103,7 +105,7 @@ fn rounded_up(quota_us: i64, period_us: i64) -> Option<usize> {
     usize::try_from((quota_us - 1) / period_us + 1).ok()
 }
 
-/// Raises the limit of open files to what is allowed; says what it is now.
+/// Raises the soft open-file limit to the hard limit, and returns the limit now in effect.
 pub fn raise_file_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let Some(maximum) = limit.maximum else { return limit.current.unwrap_or(u64::MAX) };
@@ -114,12 +116,12 @@ pub fn raise_file_limit() -> u64 {
     }
 }
 
-/// How many files the process may have open.
+/// The current open-file limit.
 pub fn file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Figures of the process in Prometheus' text, under the names of its client libraries.
+/// Renders the process metrics in the Prometheus text format, under their standard names.
 pub fn process_metrics(start_time_s: f64) -> String {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
@@ -137,7 +139,7 @@ pub fn process_metrics(start_time_s: f64) -> String {
         ("process_cpu_seconds_total", "counter", "CPU time of the process.", cpu_s),
         ("process_open_fds", "gauge", "Open file descriptors.", open as f64),
         ("process_max_fds", "gauge", "Limit of file descriptors.", files_max as f64),
-        // etcd has the two under names of its own as well.
+        // etcd also exports these two under its own names.
         ("os_fd_used", "gauge", "Open file descriptors.", open as f64),
         ("os_fd_limit", "gauge", "Limit of file descriptors.", files_max as f64),
         ("process_virtual_memory_bytes", "gauge", "Address space.", virtual_bytes as f64),
@@ -149,7 +151,7 @@ pub fn process_metrics(start_time_s: f64) -> String {
     text
 }
 
-/// Tells systemd that the service is up, where it asked to be told.
+/// Notifies systemd that the service is ready, if `NOTIFY_SOCKET` is set.
 pub fn notify_ready() -> io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     notify(&PathBuf::from(path), b"READY=1\n")

@@ -1,10 +1,16 @@
-//! One member's life: directory, listeners, cores, signals, end.
+//! Runs one member from startup to exit: opens the data directory, binds the listeners, starts the
+//! cores, and waits for a signal or a fault.
 //!
-//! Invariants: nothing listens, and nothing but an empty and locked data directory is made, before
-//! every check has passed; nobody is born before all ports are bound, and what a start changes in an identity
-//! waits until the files were found whole; the process ends with the first fault of any core; after a signal it ends
-//! within five seconds, with the signal's own exit status, or 0 as process 1 of a container.
-//! Source: runtime.md, sections on cores and on standing in for etcd.
+//! Invariants:
+//! - Until the startup checks have passed, nothing listens and only an empty, locked data directory
+//!   is created.
+//! - A new identity is written only after all ports are bound. An existing identity changes only
+//!   after every keyspace has opened its files.
+//! - The first fault on any core ends the process.
+//! - After a signal, the process ends within five seconds. Its exit status is that of the signal,
+//!   or 0 when it is process 1 of a container.
+//!
+//! Source: docs/design/runtime.md.
 
 use std::io;
 use std::sync::Arc;
@@ -40,23 +46,23 @@ use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::tls::TlsFiles;
 
-/// Version of etcd whose API is served.
+/// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
 
 /// How a member ended.
 #[derive(Debug)]
 pub enum Ended {
-    /// By this signal, cleanly or because its time was up.
+    /// It received this signal, and either stopped cleanly or ran out of time.
     Signal(i32),
     /// It was removed from its cluster.
     Removed,
-    /// By a fault of a core.
+    /// A core had a fatal fault.
     Fault(Fault),
     /// It could not start.
     Start(StartError),
 }
 
-/// What happens to the process as a whole.
+/// An event for the main thread.
 enum ProcessEvent {
     CoreEnded(Result<(), CoreError>),
     Signal(i32),
@@ -67,7 +73,7 @@ pub fn run(settings: &Settings, logger: &Logger) -> Ended {
     match Member::start(settings, logger) {
         Ok(member) => {
             let ended = member.wait();
-            // Cores may still write: the directory is this process's until there is none.
+            // Cores may still be writing, so keep the directory locked until the process exits.
             std::mem::forget(member);
             ended
         }
@@ -94,11 +100,12 @@ impl Member {
         let files = machine::raise_file_limit();
         let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
         let cores_for = |others: usize| cpus.cores(settings.cores).max(1 + others as u16);
-        // Nobody is born who could not be reached.
+        // Check the TLS files first, so that a member is never bootstrapped with unusable ones.
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.check()?;
         }
-        // Clients are not dialed: what that takes, the system's authorities maybe, need not be there.
+        // Only peers are dialed, so only their settings need CAs for dialing, possibly the
+        // system's.
         if let Some(files) = settings.peer_tls.as_ref().filter(|files| files.self_signed.is_none())
         {
             files.load_for_dialing()?;
@@ -121,7 +128,7 @@ impl Member {
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
         directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
-        // Before anything else is written: the disk may be full.
+        // Open the reserve before writing anything else, because the disk may be full.
         let space_reserve = open_reserve(settings, &directory, logger)?;
         let wal_path = &keyspaces[0].wal_path;
         let io_driver = choose_driver(settings.io_driver, wal_path, &space_reserve, logger)?;
@@ -216,7 +223,7 @@ fn start_core(
     let plan = Arc::clone(plan);
     let run = move || {
         let ended = run_core(&plan, core, cpu, listeners);
-        // When main is gone the process is ending anyway.
+        // If the main thread is gone, the process is exiting anyway.
         let _ = tell.send(ProcessEvent::CoreEnded(ended));
     };
     let thread = std::thread::Builder::new().name(format!("core-{}", core.0)).spawn(run);
@@ -227,8 +234,8 @@ pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> StartError
     move |error| StartError::System { what, error }
 }
 
-/// Opens the data directory, with the birth of the member where it is new. What that and the flags change
-/// is written later.
+/// Opens the data directory, bootstrapping an identity if it has none. New and changed identities
+/// are written later.
 fn open_directory(
     settings: &Settings,
     cores: u16,
@@ -259,7 +266,8 @@ fn listen_options(
     Ok(ListenOptions { reuse_port: settings.reuse_port, tls: files.map(load).transpose()? })
 }
 
-/// Binds every listener. A port that nobody asked for by name may be another member's.
+/// Binds the default keyspace's listeners. An optional listener on a default port is skipped with a
+/// warning if binding fails, since another member on this host may have the port.
 fn bind_all(
     settings: &Settings,
     [client_options, peer_options]: [&ListenOptions; 2],
@@ -295,8 +303,8 @@ fn bind_all(
     Ok(listeners)
 }
 
-/// Nobody has a keyspace that was founded by nobody: where several members founded the cluster, which there are
-/// was settled then.
+/// Refuses a keyspace in the flags that could not be added to the identity. A cluster with several
+/// initial members has only the keyspaces that it was bootstrapped with.
 fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), StartError> {
     let known = &identity.keyspaces;
     let Some(new) = settings.keyspaces.iter().find(|named| !known.contains(&named.name)) else {
@@ -311,7 +319,7 @@ fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), Start
     .into())
 }
 
-/// Where each keyspace lies and is found, the default one first.
+/// The files and URLs of each keyspace, starting with the default one.
 fn keyspace_plans(
     settings: &Settings,
     directory: &DataDirectory,
@@ -339,7 +347,7 @@ fn keyspace_plans(
     Ok(plans)
 }
 
-/// The listeners of each keyspace besides the default one, in the order of their cores.
+/// Binds the listeners of each keyspace other than the default one, in the order of their cores.
 fn bind_keyspaces(
     settings: &Settings,
     identity: &Identity,
@@ -360,7 +368,7 @@ fn bind_keyspaces(
     identity.keyspaces.iter().map(bind_one).collect()
 }
 
-/// Space held back in the data directory.
+/// Opens the space reserve in the data directory.
 fn open_reserve(
     settings: &Settings,
     directory: &DataDirectory,
@@ -378,8 +386,8 @@ fn open_reserve(
     Ok(Arc::new(reserve))
 }
 
-/// The settings without what is not served after all: a port that was taken is another member's,
-/// and telling it would send clients there.
+/// Returns the settings without the binary URLs if no binary listener was bound. Advertising them
+/// would send clients to the process that has the port.
 fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
     let mut settings = settings.clone();
     if !listeners.iter().any(|listener| listener.kind() == ListenerKind::Binary) {
@@ -395,7 +403,7 @@ fn port_taken_warning(door: ListenerKind) -> &'static str {
     }
 }
 
-/// Whether to run on io_uring: tried first, exactly as it will be used.
+/// Chooses the I/O driver, probing io_uring unless the portable driver was requested.
 fn choose_driver(
     asked: IoDriver,
     wal_path: &std::path::Path,
@@ -431,7 +439,7 @@ fn log_start(
 ) {
     let identity = &directory.identity;
     let of_configuration = member_id(&settings.peer_urls, &settings.cluster_token);
-    // One that joined was given its id.
+    // A member that joined got its ID from the cluster, not from the flags.
     let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
     if !is_joiner && identity.member_id != of_configuration {
         logger.warn(
@@ -471,7 +479,7 @@ fn log_start(
     logger.info("starting corestone", &fields);
 }
 
-/// The members of an origin, as --initial-cluster names them.
+/// Formats the members of `origin` in the syntax of `--initial-cluster`.
 fn initial_cluster_of(origin: &MemberOrigin) -> String {
     let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) = origin;
     let pairs = members.iter().flat_map(|member| {
@@ -503,7 +511,7 @@ fn watch_signals(
     Ok(())
 }
 
-/// What the shards of a member are told.
+/// Builds the shard configuration of core 0.
 pub(crate) fn shard_config(
     settings: &Settings,
     directory: &DataDirectory,
@@ -541,7 +549,7 @@ pub(crate) fn shard_config(
             election_timeout_us: settings.election_timeout_ms * 1000,
             is_strict_reconfig: settings.is_strict_reconfig,
             is_pre_vote: settings.is_pre_vote,
-            // There is nothing to be left behind by a member that was born just now.
+            // A new member has no former peers to leave.
             is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,
         },
         clients: ClientOptions {
@@ -570,12 +578,14 @@ pub(crate) fn shard_config(
 }
 
 const STOP_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Range answers under way may take this share of the memory: one eighth.
+/// Range responses in flight may use one eighth of the memory.
 const RESPONSE_BUDGET_SHARE: usize = 8;
-/// Bytes of log after which a checkpoint interval ends.
+/// A checkpoint interval ends after this many bytes of log.
 const INTERVAL_BYTES_MAX: u64 = 64 << 20;
-/// Deletions of fewer keys write a tombstone for each, which takes some milliseconds at most.
+/// A deletion of at least this many keys writes a range tombstone. Smaller ones write a tombstone
+/// per key, which takes a few milliseconds at most.
 const RANGE_TOMBSTONE_KEYS_MIN: u32 = 4_096;
-/// Dirty pages after which one ends. A page that is changed in every interval is written in every
-/// interval, so longer intervals cost less; sealing this many takes some 20 ms, once in that many.
+/// A checkpoint interval ends after this many dirty pages. A frequently changed page is written
+/// once per interval, so longer intervals cost less. Checksumming this many pages takes about 20
+/// ms.
 const INTERVAL_PAGES_MAX: u32 = 24 * 1024;

@@ -1,16 +1,20 @@
-//! Where the cores that own keyspaces wait for each other, at a start that changes the member's identity.
+//! A startup barrier for the cores that own keyspaces, used when the start changes the member's
+//! identity file.
 //!
-//! Invariants: the change is durable before any of them does anything, and is not made where one of them cannot
-//! begin; a member that leaves all others behind serves nobody before it is alone in every keyspace, because who
-//! was told that it serves starts it without the flag the next time, and what was not done by then is never
-//! done. Nobody waits for ever: when a core fails, the process ends.
+//! Invariants:
+//! - The change is written only if every keyspace opened its files, and it is durable before any of
+//!   these cores takes a step.
+//! - With `--force-new-cluster`, the member reports that it is ready only when every keyspace has
+//!   removed the other members. An operator who sees that report restarts without the flag, so a
+//!   keyspace that had not finished never would.
+//! - No core waits forever, because a failing core ends the process.
 
 use std::sync::Barrier;
 
 use crate::data_directory::IdentityChange;
 use crate::error::DirectoryError;
 
-/// See the file's head.
+/// The barrier and the identity change that it guards.
 #[derive(Debug)]
 pub struct Rendezvous {
     change: IdentityChange,
@@ -18,16 +22,17 @@ pub struct Rendezvous {
 }
 
 impl Rendezvous {
-    /// For so many cores that own a keyspace.
+    /// Creates a barrier for `owners` cores.
     pub fn new(change: IdentityChange, owners: usize) -> Rendezvous {
         assert!(0 < owners);
         Rendezvous { change, owners: Barrier::new(owners) }
     }
 
-    /// This core found its files whole; returns when all did and the change is made.
+    /// Called when this core has opened its files. Returns when all cores have and the change is
+    /// durable.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The identity file cannot be written.
     pub fn wait_until_all_opened(&self) -> Result<(), DirectoryError> {
         if self.owners.wait().is_leader() {
             self.change.write()?;
@@ -36,7 +41,7 @@ impl Rendezvous {
         Ok(())
     }
 
-    /// This core's keyspace could be served; returns when all can.
+    /// Called when this core's keyspace is ready to serve. Returns when all keyspaces are.
     pub fn wait_until_all_ready(&self) {
         self.owners.wait();
     }

@@ -1,9 +1,11 @@
-//! The files of one WAL, by their names: found and read, by the member that writes them and by
-//! `inspect`.
+//! Lists and reads the segment files in a WAL directory, for both the running member and `corestone
+//! inspect`.
 //!
-//! Invariant: a segment's file has one name, sixteen lower-case hexadecimal digits and a suffix;
-//! what is named in any other way is no segment, and is left alone.
-//! Source: `docs/format/directory.md`.
+//! Invariants:
+//! - A segment has exactly one valid file name: sixteen lower-case hexadecimal digits followed by
+//!   `.wal`. Files with any other name are ignored.
+//!
+//! Source: docs/format/directory.md.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,24 +16,24 @@ use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
 
-/// See the file's head.
+/// Read access to the segment files in one directory.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentFiles {
     directory: PathBuf,
 }
 
 impl SegmentFiles {
-    /// The segments that lie in `directory`.
+    /// Uses the segments in `directory`.
     pub(crate) fn new(directory: &Path) -> SegmentFiles {
         SegmentFiles { directory: directory.to_path_buf() }
     }
 
-    /// Where they lie.
+    /// The WAL directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Where a segment's file is, or would be.
+    /// The path of a segment's file, which need not exist.
     pub(crate) fn path_of(&self, segment: SegmentId) -> PathBuf {
         self.directory.join(name_of(segment))
     }
@@ -69,8 +71,8 @@ pub(crate) fn is_segment(name: &OsStr) -> bool {
     name.to_str().and_then(segment_of).is_some()
 }
 
-/// The segment of a file's name; `None` unless it is the very name that [`name_of`] gives. The last
-/// number is nobody's: no segment could follow it.
+/// Parses a file name. Returns `None` unless it is exactly what [`name_of`] produces. `u64::MAX` is
+/// not a valid ID, because no segment could follow it.
 fn segment_of(name: &str) -> Option<SegmentId> {
     let number = u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()?;
     let segment = SegmentId(number);

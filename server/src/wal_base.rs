@@ -1,8 +1,14 @@
-//! A directory for the WAL outside of the data directory: whose it is, and who uses it.
+//! Guards the directory that holds a member's WALs, which `--wal-dir` can place outside the data
+//! directory.
 //!
-//! Invariants: two processes never use one directory; the first member that uses one leaves its name
-//! there, and no other one writes into it; a log that was begun is never begun again because its directory
-//! is not there. Source: `docs/format/directory.md`.
+//! Invariants:
+//! - Two processes never use the same directory.
+//! - The first member to use a separate directory writes its data-directory ID there, and every
+//!   other member is refused.
+//! - A missing WAL, such as one on an unmounted disk, is an error. It is never silently replaced by
+//!   an empty one.
+//!
+//! Source: docs/format/directory.md.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +20,7 @@ use crate::data_directory::{
 use crate::error::DirectoryError;
 use crate::segment_files::is_segment;
 
-/// Refuses a directory where another member's log lies, for a member that has none yet; writes nothing.
+/// For a new member, refuses a directory that holds another member's WAL. Writes nothing.
 pub(crate) fn check_unused(base: &Path, data: &Path) -> Result<(), DirectoryError> {
     if is_same(base, data) {
         return Ok(());
@@ -33,8 +39,9 @@ pub(crate) fn check_unused(base: &Path, data: &Path) -> Result<(), DirectoryErro
     Ok(())
 }
 
-/// Refuses a directory without a log that this member has: its disk is not mounted, or the log lies elsewhere.
-/// A keyspace's page file is made after its log was begun, so who has the one had the other. Writes nothing.
+/// Refuses to start if a keyspace has a page file but no WAL, as when the WAL's disk is not mounted
+/// or `--wal-dir` is wrong. The WAL is always initialised before the page file is created. Writes
+/// nothing.
 pub(crate) fn check_logs<'a>(
     base: &Path,
     data: &Path,
@@ -49,8 +56,8 @@ pub(crate) fn check_logs<'a>(
     })
 }
 
-/// Makes the directory of a log where there is none, and leaves word there that one was begun: its first
-/// segment comes later, and a disk that is not mounted leaves an empty directory behind.
+/// Creates a keyspace's WAL directory if necessary, with a marker file. Until the first segment
+/// exists, only the marker distinguishes a new WAL from an empty mount point.
 pub(crate) fn begin_log(log: &Path) -> Result<(), DirectoryError> {
     make_directory(log)?;
     if is_begun(log)? {
@@ -60,7 +67,7 @@ pub(crate) fn begin_log(log: &Path) -> Result<(), DirectoryError> {
     replace_file(&begun, "").map_err(failed(&begun, "write"))
 }
 
-/// Whether there is a segment, or word of one to come.
+/// Whether the directory holds a segment or the marker file.
 fn is_begun(log: &Path) -> Result<bool, DirectoryError> {
     let entries = match std::fs::read_dir(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -75,8 +82,8 @@ fn is_begun(log: &Path) -> Result<bool, DirectoryError> {
     Ok(false)
 }
 
-/// Makes the directory where there is none, and takes it for the member that was born as `birth_id`; none
-/// is the lock where the data directory's is enough.
+/// Creates the directory if necessary, locks it, and claims it for the member with data-directory
+/// ID `birth_id`. Returns no lock if it is the data directory itself.
 pub(crate) fn take(
     base: &Path,
     data: &Path,
@@ -103,7 +110,7 @@ pub(crate) fn take(
     }
 }
 
-/// Whether the directory was taken for the member that was born as `birth_id`.
+/// Whether the directory belongs to the member with data-directory ID `birth_id`.
 pub(crate) fn is_owned_by(base: &Path, birth_id: u64) -> bool {
     let owner = std::fs::read_to_string(base.join(OWNER_NAME));
     owner.is_ok_and(|owner| owner == owner_text(birth_id))
@@ -118,9 +125,9 @@ fn is_same(base: &Path, data: &Path) -> bool {
     base.is_ok_and(|base| data.is_ok_and(|data| base == data))
 }
 
-/// The file that says whose the directory is.
+/// The file that holds the owner's data-directory ID.
 pub(crate) const OWNER_NAME: &str = "owner";
-/// The file that says that a log was begun.
+/// The marker file of an initialised WAL.
 const BEGUN_NAME: &str = "begun";
 const READ: &str = "read the WAL directory";
 
@@ -161,19 +168,20 @@ mod tests {
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         std::fs::create_dir_all(&data).unwrap();
         let check = |base: &Path| check_logs(base, &data, ["default", "events"].into_iter());
-        // A first start that was cut short, and a keyspace that is new.
+        // Without a page file no WAL is expected, as after an interrupted first start or for a new
+        // keyspace.
         check(&wal).unwrap();
         std::fs::write(data.join("default.pages"), "").unwrap();
         assert!(
             matches!(check(&wal), Err(DirectoryError::WalMissing(path)) if path == wal.join("wal-0"))
         );
         assert!(!wal.exists(), "looking makes nothing");
-        // A disk that is mounted at the log itself.
+        // An empty file system mounted at the WAL's own directory.
         std::fs::create_dir_all(wal.join("wal-0/lost+found")).unwrap();
         assert!(matches!(check(&wal), Err(DirectoryError::WalMissing(_))));
         begin_log(&wal.join("wal-0")).unwrap();
         check(&wal).unwrap();
-        // As earlier versions left it.
+        // Earlier versions wrote no marker file.
         std::fs::remove_file(wal.join("wal-0/begun")).unwrap();
         std::fs::write(wal.join("wal-0/0000000000000001.wal"), "").unwrap();
         begin_log(&wal.join("wal-0")).unwrap();
@@ -189,7 +197,7 @@ mod tests {
         );
     }
 
-    /// As a member leaves them that knew of no owners.
+    /// Earlier versions wrote no owner file.
     #[test]
     fn a_wal_without_an_owner_file_is_refused_to_a_new_member() {
         let base = tempfile::tempdir().unwrap();

@@ -1,7 +1,10 @@
-//! Which CPUs the threads of a member run on.
+//! Chooses the CPUs that a member's threads run on.
 //!
-//! Invariants: only core threads are pinned; a worker thread runs on every CPU of the process, although
-//! it inherits the mask of the core that starts it; members on one host begin on different CPUs.
+//! Invariants:
+//! - Only core threads are pinned. A worker thread may run on every CPU of the process, although it
+//!   inherits the affinity mask of the core that starts it.
+//! - Members on the same host put their first core on different CPUs.
+//!
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 
 use std::io;
@@ -71,15 +74,16 @@ impl CpuPlacement {
     }
 }
 
-/// Holds a name; the socket accepts no data.
+/// Binds an abstract socket name. The socket accepts no data.
 fn bind(name: &str) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     socket.shutdown(std::net::Shutdown::Both)?;
     Ok(socket)
 }
 
-/// Consecutive for the members of a cluster. Single members often share their ids, which follow from
-/// default flags, so they use the random id of their directory.
+/// The CPU index at which a member starts its search. It is consecutive for the members of a
+/// cluster. One-member clusters often have identical IDs, derived from the default flags, so they
+/// use the random ID of their data directory instead.
 fn preference(identity: &Identity) -> usize {
     let (base, rank) = match &identity.birth {
         Some(StoredOrigin::Founder(members)) if 1 < members.len() => {
@@ -92,7 +96,7 @@ fn preference(identity: &Identity) -> usize {
     usize::from(base as u16) + rank
 }
 
-/// With this many members on every CPU, further ones go by their preference alone.
+/// Once every CPU has this many claims, further members use their preferred CPU without a claim.
 const CLAIMS_PER_CPU_MAX: usize = 16;
 
 #[cfg(test)]

@@ -1,8 +1,12 @@
-//! Between the cores of a member: bounded queues, one for each pair, and what a core must be told
-//! besides messages: connections placed on it or handed on to it, and the wish to stop.
+//! Communication between the cores of a member.
 //!
-//! Invariants: a queue may be full. A message then waits with its sender, which reads nothing more
-//! from its connections until there is room, and a connection stays where it was accepted.
+//! Each ordered pair of cores has a bounded message queue. The mesh also carries connections
+//! assigned or handed over to another core, each core's metrics, and the shutdown request.
+//!
+//! Invariants:
+//! - When a message queue is full, the message stays with the sending core, which applies
+//!   backpressure to its connections until the queue has capacity.
+//! - When a core's arrival queue is full, a new connection stays on the core that accepted it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,22 +22,22 @@ use super::net::slots::{ClientSlot, ClientSlots};
 use super::net::tls::TlsMode;
 use super::waker::Waker;
 
-/// A connection on its way to the core that will serve it.
+/// A newly accepted connection on its way to the core that will serve it.
 #[derive(Debug)]
 pub struct Arrival {
-    /// The socket, not blocking.
+    /// The non-blocking socket.
     pub socket: Socket,
-    /// The door it came in by.
+    /// The listener that accepted it.
     pub listener: ListenerKind,
-    /// It was counted where connections are spread over the cores, and is to be counted out.
+    /// `shard::placement` counts this connection, so its departure must be recorded.
     pub is_placed: bool,
-    /// What it is to be sealed with.
+    /// The TLS settings, if the listener uses TLS.
     pub tls: Option<TlsMode>,
-    /// A client's.
+    /// The connection slot. Peers have none.
     pub client_slot: Option<ClientSlot>,
 }
 
-/// All cores of a member, as each of them sees the others.
+/// The state that all cores of a member share.
 #[derive(Debug)]
 pub struct Mesh {
     cores: Vec<Mailbox>,
@@ -44,26 +48,26 @@ pub struct Mesh {
 #[derive(Debug)]
 struct Mailbox {
     waker: Waker,
-    /// By sender.
+    /// One queue per sending core.
     messages: Vec<ArrayQueue<Box<Message>>>,
     arrivals: ArrayQueue<Arrival>,
-    /// Connections that another core accepted and found to be this one's.
+    /// Connections that another core accepted and then handed over to this one.
     moved: ArrayQueue<MovedConnection>,
-    /// Connections that ended here since the accepting core last asked.
+    /// Connections that closed on this core since the accepting core last read the count.
     departures: AtomicU64,
-    /// The figures of its shard.
+    /// The metrics of this core's shard.
     counters: OnceLock<Counters>,
 }
 
 impl Mesh {
-    /// The mesh of as many cores as there are wakers, with room for as many clients as the process may
-    /// have.
+    /// Creates a mesh with one core per waker, and as many client slots as the open-file limit
+    /// allows.
     pub fn new(wakers: Vec<Waker>) -> Arc<Mesh> {
         let seats = ClientSlots::of_process(wakers.len());
         Mesh::with_client_slots(wakers, seats)
     }
 
-    /// The same with room for so many clients.
+    /// Creates a mesh with one core per waker and the given client slots.
     pub fn with_client_slots(wakers: Vec<Waker>, seats: Arc<ClientSlots>) -> Arc<Mesh> {
         let count = wakers.len();
         assert!(1 <= count);
@@ -81,12 +85,12 @@ impl Mesh {
         Arc::new(Mesh { cores, client_slots: seats, shutdown: AtomicBool::new(false) })
     }
 
-    /// How many cores there are.
+    /// The number of cores.
     pub fn core_count(&self) -> u16 {
         u16::try_from(self.cores.len()).expect("made from a u16 of cores")
     }
 
-    /// Room for clients, at all cores together.
+    /// The client connection slots that all cores share.
     pub fn client_slots(&self) -> &Arc<ClientSlots> {
         &self.client_slots
     }
@@ -100,7 +104,7 @@ impl Mesh {
         &self.cores[usize::from(core.0)]
     }
 
-    /// Hands a message over; it comes back when the queue is full.
+    /// Sends a message to another core. Returns the message if the queue is full.
     pub fn forward(
         &self,
         from: CoreId,
@@ -113,7 +117,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Hands a connection over; it comes back when the queue is full.
+    /// Sends a new connection to another core. Returns the connection if the queue is full.
     pub fn place(&self, to: CoreId, arrival: Arrival) -> Result<(), Arrival> {
         let mailbox = self.mailbox(to);
         mailbox.arrivals.push(arrival)?;
@@ -121,7 +125,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Takes the messages that lie there for a core, as inputs.
+    /// Appends the messages queued for `core` to `inputs`, up to a limit per sender.
     pub fn receive(&self, core: CoreId, inputs: &mut Vec<Input>) {
         let mailbox = self.mailbox(core);
         for (from, queue) in mailbox.messages.iter().enumerate() {
@@ -136,13 +140,13 @@ impl Mesh {
         }
     }
 
-    /// Takes one connection placed on a core.
+    /// Takes the next new connection assigned to `core`.
     pub fn take_arrival(&self, core: CoreId) -> Option<Arrival> {
         self.mailbox(core).arrivals.pop()
     }
 
-    /// Hands on a connection that was accepted already. Where nobody takes it in it is closed, and its other
-    /// end tries again.
+    /// Hands an established connection over to another core. If the queue is full, the connection
+    /// is closed and its remote end reconnects.
     pub fn move_to(&self, to: CoreId, moved: MovedConnection) {
         let mailbox = self.mailbox(to);
         if mailbox.moved.push(moved).is_ok() {
@@ -150,33 +154,33 @@ impl Mesh {
         }
     }
 
-    /// Takes one connection handed on to a core.
+    /// Takes the next connection handed over to `core`.
     pub fn take_moved(&self, core: CoreId) -> Option<MovedConnection> {
         self.mailbox(core).moved.pop()
     }
 
-    /// Counts a connection that ended on a core.
+    /// Records that a connection counted by `shard::placement` has closed on `core`.
     pub fn record_departure(&self, core: CoreId) {
         self.mailbox(core).departures.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many ended on a core since the last call.
+    /// Returns how many such connections have closed on `core` since the last call.
     pub fn take_departures(&self, core: CoreId) -> u64 {
         self.mailbox(core).departures.swap(0, Ordering::Relaxed)
     }
 
-    /// Shows a core's figures to all.
+    /// Makes a core's metrics readable by all cores.
     pub fn publish_counters(&self, core: CoreId, cells: Counters) {
         assert!(self.mailbox(core).counters.set(cells).is_ok(), "a core begins once");
     }
 
-    /// Copies of the figures of these cores, as far as they have begun.
+    /// Copies the metrics of those of `cores` that have started.
     pub fn copy_counters(&self, cores: &[CoreId]) -> Vec<Vec<u64>> {
         let shown = cores.iter().filter_map(|core| self.mailbox(*core).counters.get());
         shown.map(Counters::snapshot).collect()
     }
 
-    /// Asks all cores to stop cleanly.
+    /// Requests a clean shutdown of all cores.
     pub fn request_shutdown(&self) {
         self.shutdown.store(true, Ordering::SeqCst);
         for mailbox in &self.cores {
@@ -184,15 +188,15 @@ impl Mesh {
         }
     }
 
-    /// Whether that was asked for.
+    /// Whether a shutdown has been requested.
     pub fn is_shutdown_requested(&self) -> bool {
         self.shutdown.load(Ordering::SeqCst)
     }
 }
 
-/// Messages from one core to another that wait.
+/// The capacity of the message queue from one core to another.
 pub const MESSAGES_MAX: usize = 16 * 1024;
 const MESSAGES_PER_STEP_MAX: usize = 1024;
 const ARRIVALS_MAX: usize = 1024;
-/// Connections of peers that wait for their core.
+/// The capacity of a core's queue of handed-over peer connections.
 const MOVED_MAX: usize = 64;

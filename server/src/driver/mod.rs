@@ -1,11 +1,16 @@
-//! The loop of a core, the same on both drivers: take all that happened, step once, do all that was
-//! asked, repeat. No decision is made here.
+//! The event loop of a core, which performs all I/O for the pure shard.
 //!
-//! `portable` and `uring` differ in how the loop waits and in who writes the WAL; everything else
-//! is shared. Invariants: a program is stepped with everything that is there; the effects of a
-//! step are done in order, but its sends, one gathered send a connection, and its write of the WAL
-//! come last; after a fault nothing more is done.
-//! Source: runtime.md.
+//! Each turn waits for events, converts them to inputs, steps the program once, and carries out the
+//! resulting effects. The `portable` and `uring` drivers share this loop and differ only in how
+//! they write the WAL. The driver makes no decisions about replication or data, only about I/O: how
+//! much to read per turn, and whether to send or write first.
+//!
+//! Invariants:
+//! - Effects are carried out in order, except that sends are batched per connection and the step's
+//!   last WAL write is started next to them, at the end of the turn.
+//! - After a fault, the core starts no further I/O.
+//!
+//! Source: docs/design/runtime.md.
 
 pub mod affinity;
 pub mod clock;
@@ -58,61 +63,62 @@ use crate::log::Logger;
 
 /// What a core runs: the shard, or a script in a test.
 pub trait Program {
-    /// Takes what happened, asks for effects.
+    /// Consumes the inputs and appends the effects to carry out.
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects);
-    /// Its figures, the same as long as it lives.
+    /// The program's metrics. It must return the same counters for its whole life.
     fn counters(&self) -> &Counters;
 }
 
-/// Text of the metrics from copies of all cores' figures.
+/// Renders the text of `/metrics` from a copy of each core's counters.
 pub type RenderMetrics = dyn Fn(&[Vec<u64>]) -> Vec<u8> + Send + Sync;
 
-/// What a core needs besides its program.
+/// Everything that a core needs besides its program.
 pub struct CoreParts {
-    /// Its number.
+    /// The core's ID.
     pub core: CoreId,
-    /// The cores that serve the same as this one, itself too: their figures are shown together.
+    /// The cores that serve the same keyspace, including this one. Their metrics are reported
+    /// together.
     pub keyspace_cores: Vec<CoreId>,
     /// The clock of the process.
     pub clock: Clock,
-    /// The other cores.
+    /// The queues to and from the other cores.
     pub mesh: Arc<Mesh>,
-    /// Accepts for all, on one core.
+    /// The keyspace's listening sockets, if this core owns a keyspace.
     pub acceptor: Option<Acceptor>,
-    /// Makes and deletes segments, where there is a WAL.
+    /// The worker for WAL segment files, if this core has a WAL.
     pub segments: Option<SegmentWorker>,
-    /// Writes pages, where there is a page file.
+    /// The worker for the page file, if this core has one.
     pub pages: Option<PageWorker>,
-    /// What peers with https URLs are dialed with.
+    /// The TLS configuration for dialing peers with https URLs.
     pub peer_tls: Option<Arc<ClientConfig>>,
-    /// Space held back on the disk of the page file, where there is one.
+    /// The space reserve on the page file's file system, if this core has a page file.
     pub space_reserve: Option<Arc<SpaceReserve>>,
-    /// What a test wants to be wrong with the WAL's disk.
+    /// Faults to inject into WAL writes, for tests.
     pub wal_faults: Option<WalFaults>,
-    /// Cost of a password's hash, as bcrypt counts.
+    /// The bcrypt cost factor for password hashes.
     pub password_cost: u32,
-    /// What tokens are signed with, if they are.
+    /// The JWT keys, if tokens are signed.
     pub token_keys: Option<Arc<TokenKeys>>,
-    /// Renders metrics.
+    /// Renders the text of `/metrics`.
     pub render_metrics: Arc<RenderMetrics>,
-    /// Called when the program serves.
+    /// Called on `Effect::Serve`, once clients can connect.
     pub on_serve: Box<dyn FnMut() + Send>,
     /// The log.
     pub logger: Logger,
 }
 
-/// When to turn the loop again.
+/// When the next turn of the loop is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// At once.
+    /// Immediately.
     Again,
-    /// When something happens, or at this time at the latest.
+    /// At the next event, or at this time at the latest.
     Wait(Option<u64>),
-    /// Never: the stop is complete.
+    /// Never, because the program has stopped and all I/O is complete.
     Stopped,
 }
 
-/// Turns a core's loop until its program has stopped.
+/// Runs a core's event loop until its program stops.
 fn run_until_stopped<P: Program, W: WalWriter>(
     program: P,
     wal: W,
@@ -132,8 +138,9 @@ fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) ->
         match core.turn(next) {
             Ok(turned) => next = turned,
             Err(fault) => {
-                // The process ends now: its threads would do first what they were told, be it a copy of
-                // gigabytes, while others wait for its connections to close.
+                // The process is about to exit. Dropping the core would wait for its worker
+                // threads, which may have gigabytes to copy, while peers wait for its connections
+                // to close.
                 std::mem::forget(core);
                 return Err(fault);
             }
@@ -142,11 +149,11 @@ fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) ->
     Ok(())
 }
 
-/// One core's loop.
+/// The state of one core's event loop.
 pub struct Core<P, W> {
     program: P,
     wal: W,
-    /// Its own, which the others know by the mesh.
+    /// This core's waker. The other cores reach it through the mesh.
     waker: Waker,
     epoll: OwnedFd,
     events: Vec<Event>,
@@ -164,13 +171,13 @@ pub struct Core<P, W> {
     space: ReserveMonitor,
     inputs: Vec<Input>,
     effects: Effects,
-    /// The step's write of the WAL, until it is begun.
+    /// The step's last WAL write, until it is started.
     wal_write: Option<WalWrite>,
-    /// Messages for other cores that had no room yet, in order.
+    /// Messages for other cores that did not fit their queue yet, in order.
     unforwarded: VecDeque<(CoreId, Box<Message>)>,
     /// Pages written in this step.
     page_batch: Vec<(u64, PageBytes)>,
-    /// Text of metrics rendered for the next step.
+    /// Rendered metrics, to be delivered in the next step.
     metrics_responses: Vec<Input>,
     is_shutdown_reported: bool,
     is_stopped: bool,
@@ -191,7 +198,7 @@ struct Parts {
 }
 
 impl<P: Program, W: WalWriter> Core<P, W> {
-    /// Makes the loop and its threads.
+    /// Sets up epoll, starts listening for peers and starts the worker threads.
     pub fn new(program: P, wal: W, mut parts: CoreParts) -> io::Result<Core<P, W>> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let waker = parts.mesh.waker(parts.core).clone();
@@ -248,7 +255,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         })
     }
 
-    /// One turn. First waits for what happens, for as long as `next` of the last turn allows.
+    /// Runs one turn, after waiting as long as the previous turn's result `next` allows.
     pub fn turn(&mut self, next: Next) -> Result<Next, Fault> {
         let is_ready = self.wait(next)?;
         let now_us = self.gather(is_ready)?;
@@ -259,7 +266,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.next()
     }
 
-    /// Hands messages to other cores, as far as there is room.
+    /// Sends queued messages to other cores until a queue is full.
     fn forward(&mut self) {
         while let Some((to, message)) = self.unforwarded.pop_front() {
             if let Err(message) = self.parts.mesh.forward(self.parts.core, to, message) {
@@ -268,7 +275,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
     }
 
-    /// Everything that happened becomes inputs; answers when that was.
+    /// Collects all pending inputs for the next step. Returns the current time.
     fn gather(&mut self, is_ready: bool) -> Result<u64, Fault> {
         self.forward();
         if is_ready && self.events.iter().any(|event| event.data.u64() == KEY_WAL) {
@@ -305,7 +312,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         Ok(now_us)
     }
 
-    /// What the threads for files and the other cores left for this one.
+    /// Collects the inputs from worker threads and other cores.
     #[inline(never)]
     fn gather_from_threads(&mut self) -> Result<(), Fault> {
         let core = self.parts.core;
@@ -382,29 +389,31 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
     }
 
-    /// The socket is closed: its other end will try again.
+    /// Logs a connection that was closed because it could not be added to this core.
     fn log_dropped_connection(&self, error: &io::Error) {
         let fields = [("error", json!(error.to_string()))];
         self.parts.logger.warn("a connection was not taken", &fields);
     }
 
     fn gather_ready(&mut self) {
-        // Who cannot hand on what was asked asks for nothing more. The peers' core goes on hearing
-        // them: it hands on answers, and there are no more of these than questions.
+        // Backpressure: stop reading sockets while a queue to another core is full. The core with
+        // the peer connections keeps reading, because it forwards responses, whose number is
+        // bounded by the requests that other cores sent it.
         let is_heard = self.unforwarded.is_empty() || self.parts.core == net::listener::PEERS_CORE;
         let mut budget = if is_heard { RECEIVE_PER_STEP_BYTES_MAX } else { 0 };
         let events = std::mem::take(&mut self.events);
         for event in self.fair_polling.begin_turn(&events) {
             match event.data.u64() {
                 KEY_WAKER => self.waker.drain(),
-                // Told to the writer before.
+                // `gather` has already passed this event to the WAL writer.
                 KEY_WAL => {}
                 key if net::listener::KEY_FIRST <= key => self.accept(key),
                 key if net::dialer::KEY_FIRST <= key => self.connect(key),
                 id => {
-                    // What is left over is reported again: readiness is level-triggered.
+                    // epoll is level-triggered, so input that is not read now is reported again.
                     let id = ConnectionId(id);
-                    // Members are heard whatever clients send: commits and leadership wait for them.
+                    // Peers are read even when clients have used up the budget, because commits and
+                    // leadership depend on them.
                     let has_room = 0 < budget || is_heard && !self.connections.is_client(id);
                     let flags = if has_room {
                         self.flags_for_now(id, event.flags)
@@ -421,8 +430,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.events = events;
     }
 
-    /// What of a connection's readiness this turn has room for: not for what a client says while others wait
-    /// in the program, and for few handshakes.
+    /// Masks the events that this turn will not handle: client input while the program applies
+    /// backpressure, and handshakes beyond the limit per turn.
     fn flags_for_now(&mut self, id: ConnectionId, flags: EventFlags) -> EventFlags {
         if self.effects.hint == IoHint::Backpressure && self.connections.is_client(id) {
             return flags & EventFlags::OUT;
@@ -440,7 +449,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         for arrival in arrivals {
             self.admit(arrival);
         }
-        // Their first bytes may be there already; the next turn finds them.
+        // Any bytes that have already arrived are read in the next turn.
     }
 
     fn connect(&mut self, key: u64) {
@@ -450,7 +459,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
     }
 
-    /// Everything that was asked is begun.
+    /// Carries out the effects of a step.
     fn submit(&mut self, now_us: u64) -> Result<(), Fault> {
         let mut list = std::mem::take(&mut self.effects.list);
         for effect in list.drain(..) {
@@ -465,8 +474,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         for buffer in self.effects.spent_inputs.drain(..) {
             self.connections.recycle_receive_buffer(buffer);
         }
-        // Few messages leave before it, since another member may begin its own write with one; many clients'
-        // answers would hold it up.
+        // With few sends, send first, because a follower may be waiting for one to start its own
+        // write. Many client responses would delay the WAL write, so then it goes first.
         if SENDS_FIRST_MAX < self.connections.dirty_count()
             || self.effects.hint == IoHint::WriteFirst
         {
@@ -501,7 +510,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         Ok(())
     }
 
-    /// What few steps ask for.
+    /// Handles the infrequent effects, outside the hot path.
     #[inline(never)]
     fn submit_rare(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
         match effect {
@@ -619,7 +628,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         pages.submit(order);
     }
 
-    /// When the next turn is due. A stop is complete when no I/O is under way any more.
+    /// Decides when the next turn is due. A stopped core keeps running until its file I/O is
+    /// complete.
     fn next(&mut self) -> Result<Next, Fault> {
         if self.is_stopped {
             if let Some(acceptor) = &mut self.parts.acceptor {
@@ -650,7 +660,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
 const KEY_WAKER: u64 = u64::MAX;
 const KEY_WAL: u64 = u64::MAX - 1;
 const EVENTS_PER_WAIT_MAX: usize = 1024;
-/// Connections that are sent to before a step's write of the WAL is begun.
+/// If at most this many connections have data, they are flushed before the WAL write starts.
 const SENDS_FIRST_MAX: usize = 2;
-/// Read from all connections before one step.
+/// The most that is read from all connections before one step.
 const RECEIVE_PER_STEP_BYTES_MAX: usize = 4 << 20;

@@ -1,13 +1,11 @@
-//! The portable driver: a thread a core, epoll, and the WAL written by a thread of its own. It runs
-//! wherever Linux does, without io_uring.
+//! The portable driver: runs a core's event loop on epoll and writes the WAL on a worker thread. It
+//! works on any Linux kernel and does not need io_uring.
 
 use super::wal::writer::ThreadWalWriter;
 use super::{CoreParts, Program, run_until_stopped};
 use crate::error::Fault;
 
-/// Runs one core on the calling thread until its program has stopped.
-///
-/// With a `cpu` the thread is pinned to it.
+/// Runs one core on the calling thread until its program stops. Pins the thread to `cpu`, if given.
 pub fn run<P: Program>(program: P, parts: CoreParts, cpu: Option<usize>) -> Result<(), Fault> {
     if let Some(cpu) = cpu {
         crate::machine::pin_thread(cpu).map_err(Fault::EventLoop)?;

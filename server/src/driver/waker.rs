@@ -1,9 +1,14 @@
-//! How another thread wakes a core that waits: an eventfd, written only when the core sleeps.
+//! Lets other threads wake a sleeping core, through an eventfd that is written only when the core
+//! is asleep.
 //!
-//! Invariant: a producer first puts its item into a queue, then calls `wake`, which leaves word; a core
-//! first takes the word, then looks into its queues. Before it sleeps it calls `prepare_sleep`, then
-//! looks for word once more. With sequentially consistent accesses on both sides one of the two sees the
-//! other, so no item is left behind in the queue of a sleeping core, and without word none is looked for.
+//! A producer pushes its item to a queue and then calls `wake`, which sets a work flag. The core
+//! clears the flag and then drains its queues. Before sleeping, it calls `prepare_sleep` and then
+//! checks the flag again.
+//!
+//! Invariants:
+//! - No item stays in the queue of a sleeping core. Both sides use sequentially consistent
+//!   accesses, so either the producer sees that the core is asleep or the core sees the work flag.
+//! - The core need not check its queues while the work flag is clear.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -12,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// Wakes one core. Clones wake the same one.
+/// Wakes one core. All clones wake the same core.
 #[derive(Clone, Debug)]
 pub struct Waker {
     shared: Arc<Shared>,
@@ -22,12 +27,12 @@ pub struct Waker {
 struct Shared {
     event: OwnedFd,
     is_asleep: AtomicBool,
-    /// Something was put into a queue since the core looked.
+    /// An item was queued since the core last cleared this flag.
     has_work: AtomicBool,
 }
 
 impl Waker {
-    /// A new one, awake.
+    /// Creates a waker for a core that is awake.
     pub fn new() -> io::Result<Waker> {
         let event = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let shared =
@@ -35,47 +40,48 @@ impl Waker {
         Ok(Waker { shared: Arc::new(shared) })
     }
 
-    /// Wakes the core if it sleeps or is about to. To be called after the item is in its queue.
+    /// Sets the work flag and wakes the core if it is asleep or about to sleep. Call this after
+    /// queueing the item.
     pub fn wake(&self) {
         self.mark_work();
         if self.shared.is_asleep.swap(false, Ordering::SeqCst) {
             #[expect(clippy::host_endian_bytes, reason = "an eventfd counts in the host's order")]
             let one = 1_u64.to_ne_bytes();
-            // Only a full counter could refuse, and then the core is woken anyway.
+            // The write fails only if the counter is full, and then the core wakes anyway.
             let _ = rustix::io::write(&self.shared.event, &one);
         }
     }
 
-    /// Says that there is something in a queue, for a core that runs.
+    /// Sets the work flag without waking the core. Use this when the core is known to be running.
     pub fn mark_work(&self) {
         self.shared.has_work.store(true, Ordering::SeqCst);
     }
 
-    /// Whether a queue has to be looked into. To be called before that.
+    /// Clears the work flag and returns its previous value. Call this before draining the queues.
     pub fn take_work(&self) -> bool {
         self.has_work() && self.shared.has_work.swap(false, Ordering::SeqCst)
     }
 
-    /// Whether `take_word` would say so.
+    /// Whether the work flag is set.
     pub fn has_work(&self) -> bool {
         self.shared.has_work.load(Ordering::SeqCst)
     }
 
-    /// Says that the core is about to sleep; its queues are to be looked into after this.
+    /// Announces that the core is about to sleep. Check the work flag after this call.
     pub fn prepare_sleep(&self) {
         self.shared.is_asleep.store(true, Ordering::SeqCst);
     }
 
-    /// Says that the core runs. Who does not know yet wakes it for nothing, and that is all: nothing has to
-    /// be seen in order with this.
+    /// Announces that the core is running. Relaxed ordering is enough: a producer that sees the old
+    /// value only causes a spurious wake-up.
     pub fn mark_awake(&self) {
         self.shared.is_asleep.store(false, Ordering::Relaxed);
     }
 
-    /// Takes the wake-ups so far, so that the eventfd is not ready any more.
+    /// Resets the eventfd, so that it is no longer readable.
     pub fn drain(&self) {
         let mut count = [0; 8];
-        // Empty is as good.
+        // An error means that the counter was already zero.
         let _ = rustix::io::read(&self.shared.event, &mut count);
     }
 }
@@ -93,8 +99,8 @@ mod tests {
 
     use super::*;
 
-    /// A million hand-overs, each of which may meet the receiver on its way to sleep. A lost
-    /// wake-up would leave the receiver asleep with an item in its queue, for ever.
+    /// Passes a million items, each of which may race with the receiver going to sleep. A lost
+    /// wake-up would leave the receiver asleep with an item in its queue.
     #[test]
     fn no_wake_up_is_lost_in_a_million() {
         const COUNT: u64 = 1_000_000;

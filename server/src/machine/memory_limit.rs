@@ -1,7 +1,7 @@
-//! How much memory this process may use.
+//! Finds out how much memory this process may use, from the machine's RAM and the cgroup limits.
 //!
-//! Source: cgroups(7), proc_pid_mountinfo(5), and the kernel's pages on the memory controller of cgroup
-//! versions 1 and 2.
+//! Source: cgroups(7), proc_pid_mountinfo(5), and the kernel's documentation of the memory
+//! controller in cgroup versions 1 and 2.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};

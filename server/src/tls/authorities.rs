@@ -1,9 +1,13 @@
-//! The trusted certificates, and the verification of a chain against them.
+//! Loads the trusted certificates and verifies certificate chains against them.
 //!
 //! webpki checks every certificate of a chain except its root. Go's `crypto/x509`, which etcd uses,
-//! checks the root too: validity dates, path length and extended key usage. This file adds those.
-//! Invariants: the file is read at the start, and its dates are checked at every handshake; a
-//! certificate in it that is no CA vouches only for itself.
+//! also checks the root's validity dates, path length and extended key usage. This module adds
+//! those checks.
+//!
+//! Invariants:
+//! - The CA file is read once at startup, and its validity dates are checked at every handshake.
+//! - A trusted certificate that is not a CA is accepted only as an end certificate.
+//!
 //! Source: RFC 5280, sections 4.2.1 and 6.
 
 use std::path::Path;
@@ -22,22 +26,22 @@ use super::certificate::{certificates_of, parsed};
 use super::unusable;
 use crate::config::ConfigError;
 
-/// Which end of a connection a certificate is presented by.
+/// The role of the end that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Server,
     Client,
 }
 
-/// Certificates that are trusted.
+/// The trusted certificates.
 #[derive(Debug)]
 pub(super) struct Authorities {
     /// Accepted as end certificates, byte for byte: `openssl req -x509` makes one file that is both
     /// certificate and CA, which webpki would refuse.
     certificates: Vec<CertificateDer<'static>>,
-    /// Those that may sign others.
+    /// The trusted certificates that may sign others.
     roots: RootCertStore,
-    /// For each of `roots`, in the same order.
+    /// The limits of each entry in `roots`, in the same order.
     limits: Vec<Limits>,
 }
 
@@ -53,10 +57,10 @@ struct Limits {
 }
 
 impl Authorities {
-    /// Reads a file of PEM.
+    /// Loads a PEM file of trusted certificates.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// The file is unusable, or contains no CA certificate that is currently valid.
     pub fn load(path: &Path) -> Result<Authorities, ConfigError> {
         let certificates = certificates_of(path)?;
         let authorities = Authorities::of_roots(&certificates);
@@ -66,10 +70,10 @@ impl Authorities {
         Ok(Authorities { certificates, ..authorities })
     }
 
-    /// For dialing: those of the file or, without one, those that the operating system trusts.
+    /// Loads the file at `path` or, without one, the operating system's trusted certificates.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// The file is unusable, or the system has no trusted certificates.
     pub fn load_or_system(path: Option<&Path>) -> Result<Authorities, ConfigError> {
         if let Some(path) = path {
             return Authorities::load(path);
@@ -93,7 +97,7 @@ impl Authorities {
         Authorities { certificates: Vec::new(), roots, limits }
     }
 
-    /// The names that clients are asked to have a certificate from.
+    /// The CA names that a certificate request lists.
     pub fn subjects(&self) -> Vec<DistinguishedName> {
         self.roots.subjects()
     }

@@ -1,6 +1,9 @@
-//! Certificates in files and in handshakes, and the one that this member shows, as its files say now.
+//! Loads and parses X.509 certificates, and supplies this member's current certificate to each
+//! handshake.
 //!
-//! Invariant: a certificate is shown with its own key.
+//! Invariants:
+//! - A certificate is presented only together with its matching key. While the files disagree, as
+//!   during a renewal, the previous pair is used.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,15 +23,15 @@ use super::watched::Watched;
 use super::{KeyFiles, unusable, unusable_pem};
 use crate::config::ConfigError;
 
-/// A certificate and its key, in files.
+/// A certificate and its key, reloaded when their files change.
 #[derive(Debug)]
 pub(super) struct Certificate(Watched<CertifiedKey>);
 
 impl Certificate {
-    /// Reads the files.
+    /// Loads the certificate and its key.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn load(files: &KeyFiles) -> Result<Certificate, ConfigError> {
         Watched::load(&[&files.certificates, &files.key], read).map(Certificate)
     }
@@ -59,10 +62,10 @@ impl ResolvesClientCert for Certificate {
     }
 }
 
-/// All certificates of a file of PEM.
+/// Reads all certificates in a PEM file.
 ///
 /// # Errors
-/// With the file and what is wrong with it.
+/// The file is unreadable, malformed or contains no certificate.
 pub(super) fn certificates_of(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<_, _>>);
     let found: Vec<_> = found.map_err(|error| unusable_pem(path, &error))?;
@@ -72,15 +75,16 @@ pub(super) fn certificates_of(path: &Path) -> Result<Vec<CertificateDer<'static>
     Ok(found)
 }
 
-/// What stands in a certificate.
+/// Parses a DER certificate.
 ///
 /// # Errors
-/// It is none.
+/// The encoding is invalid.
 pub(super) fn parsed(der: &CertificateDer<'_>) -> Result<x509_cert::Certificate, Error> {
     x509_cert::Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
 }
 
-/// Whom a certificate names, if it names somebody: of several common names the last one, as in Go.
+/// The certificate's common name, if it has a non-empty one. Of several, the last is used, as in
+/// Go.
 pub fn common_name_of(der: &CertificateDer<'_>) -> Option<String> {
     let certificate = parsed(der).ok()?;
     let names = certificate.tbs_certificate().subject().iter();
@@ -109,7 +113,7 @@ mod tests {
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             common_name_of(certificate.der())
         };
-        // Another spelling of the same attribute: a map of names would keep one of two.
+        // The common name's OID in another form, because rcgen keeps only one value per `DnType`.
         let again = DnType::CustomDnType(vec![2, 5, 4, 3]);
         let both = [(DnType::CommonName, "root"), (DnType::OrganizationName, "o"), (again, "bob")];
         assert_eq!(named(&both).as_deref(), Some("bob"));

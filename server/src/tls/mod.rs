@@ -1,8 +1,13 @@
-//! Certificates: which are shown, and whose are taken.
+//! Builds rustls configurations from the TLS flags: which certificate a member or client presents,
+//! and which certificates it trusts.
 //!
-//! Invariants: who asks for TLS gets it, or the member does not start; a connection is judged anew each time:
-//! none is resumed, since its certificate may have been revoked meanwhile.
-//! Source: fact sheet of etcd's command line, section 1.
+//! Invariants:
+//! - If TLS is configured but cannot be set up, the member does not start. It never falls back to
+//!   plaintext.
+//! - Sessions are never resumed. Every connection verifies the certificate again, because it may
+//!   have been revoked.
+//!
+//! Source: docs/design/security.md.
 
 mod authorities;
 mod certificate;
@@ -36,64 +41,65 @@ use verifier::Verifier;
 use crate::config::ConfigError;
 use crate::config::secrets::shown_path;
 
-/// What connections of one side, clients or peers, are sealed with: files of PEM, and what the flags say
-/// besides.
+/// The TLS flags for either client or peer connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Shown to the other end.
+    /// The certificate that this member presents.
     pub own: KeyFiles,
-    /// Shown where this end dials, if it is another one.
+    /// A different certificate to present on outgoing connections, if any.
     pub own_for_dialing: Option<KeyFiles>,
-    /// `shown` is made at the first start.
+    /// If set, `own` is a self-signed certificate that is generated at the first start.
     pub self_signed: Option<SelfSigned>,
-    /// The other end has to bring a certificate that one of these signed.
+    /// The trusted CA file. If set, the remote end must present a certificate signed by one of
+    /// these CAs.
     pub authorities: Option<PathBuf>,
-    /// What is asked of that certificate besides.
+    /// Further requirements on the remote certificate.
     pub requirements: RequirementFlags,
-    /// Versions and ciphers.
+    /// The allowed TLS versions and cipher suites.
     pub protocols: Protocols,
-    /// Who brings a certificate is the user that it names.
+    /// Whether a client certificate authenticates the user in its common name.
     pub authenticates_users: bool,
-    /// Whether a peer's certificate must match the address it connects from; `None` leaves that to
-    /// the member's identity.
+    /// Whether a peer's certificate must match the address it connects from. With `None`, the
+    /// member's identity file decides.
     pub address_policy: Option<AddressPolicy>,
 }
 
-/// A certificate and its key.
+/// The PEM files of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFiles {
-    /// Its own first, those between it and its authority behind it.
+    /// The end certificate, followed by any intermediate certificates.
     pub certificates: PathBuf,
-    /// The key of the first.
+    /// The end certificate's private key.
     pub key: PathBuf,
 }
 
 impl TlsFiles {
-    /// Whether the other end has to bring a certificate.
+    /// Whether the remote end must present a certificate.
     pub fn needs_certificates(&self) -> bool {
         self.authorities.is_some()
     }
 
-    /// Reads what is there before anything is written.
+    /// Validates the files, without writing anything. A self-signed certificate is not checked.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn check(&self) -> Result<(), ConfigError> {
         if self.self_signed.is_some() { Ok(()) } else { self.load().map(drop) }
     }
 
-    /// Makes what is to be made, once there is a data directory.
+    /// Generates the self-signed certificate, if one is configured and missing. The data directory
+    /// must exist.
     ///
     /// # Errors
-    /// With the file that cannot be written.
+    /// A file cannot be written.
     pub fn generate_if_missing(&self) -> Result<(), ConfigError> {
         self.self_signed.as_ref().map_or(Ok(()), |made| made.generate_if_missing(&self.own))
     }
 
-    /// Reads the files, for connections that are accepted.
+    /// Builds the configuration for accepting connections.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn load(&self) -> Result<Arc<ServerConfig>, ConfigError> {
         let certificate = Certificate::load(&self.own)?;
         let provider = self.protocols.provider();
@@ -115,10 +121,10 @@ impl TlsFiles {
         Ok(Arc::new(config))
     }
 
-    /// Reads the files, for connections that are dialed.
+    /// Builds the configuration for dialing peers.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn load_for_dialing(&self) -> Result<Arc<ClientConfig>, ConfigError> {
         let provider = self.protocols.provider();
         let verifier: Arc<dyn ServerCertVerifier> = match &self.authorities {
@@ -131,16 +137,18 @@ impl TlsFiles {
             }
         };
         let shown = self.own_for_dialing.as_ref().unwrap_or(&self.own);
-        // Who joins asks its peers before it has a data directory, and they ask it for nothing.
+        // A joining member contacts its peers before it has generated its certificate. Peers with
+        // self-signed certificates do not require one.
         let has_none = self.self_signed.is_some() && !shown.key.exists();
         build_client_config((&self.protocols, provider), verifier, (!has_none).then_some(shown))
     }
 }
 
-/// For a client: whom it trusts, where nobody is named those that the system trusts, and what it shows.
+/// Builds the configuration for the command-line client. Without a CA file it trusts the system's
+/// CAs.
 ///
 /// # Errors
-/// With the file and what is wrong with it.
+/// A file is unusable. The error names the file and the problem.
 pub fn client_config(
     authorities: Option<&Path>,
     shown: Option<&KeyFiles>,

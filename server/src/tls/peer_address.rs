@@ -1,8 +1,8 @@
-//! Whether a peer's certificate matches the address that the peer connects from.
+//! Decides whether a peer's certificate matches the address that the peer connects from.
 //!
-//! The rule is etcd's. A certificate without IP addresses and DNS names matches every address. Any other
-//! must list the address, a name that resolves to it, or a name or wildcard that covers one of the
-//! address's reverse DNS names.
+//! The rule is etcd's. A certificate with no IP addresses and no DNS names matches every address.
+//! Any other certificate must list the address, a name that resolves to it, or a name or wildcard
+//! that covers its reverse DNS name.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -17,11 +17,11 @@ use super::certificate::parsed;
 /// What happens to a connection whose certificate does not match its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressPolicy {
-    /// Nothing is compared.
+    /// The address is not checked.
     Skip,
-    /// It is accepted with a warning.
+    /// The connection is accepted with a warning.
     Warn,
-    /// It is refused.
+    /// The connection is refused.
     Enforce,
 }
 
@@ -101,7 +101,7 @@ fn forward_lookup(name: &str) -> Vec<IpAddr> {
 fn reverse_lookup(address: IpAddr) -> Option<String> {
     let address = SockAddr::from(SocketAddr::new(address, 0));
     let mut name = [0_u8; libc::NI_MAXHOST as usize];
-    // SAFETY: `address` is a socket address of the length passed, `name` has room for NI_MAXHOST bytes,
+    // SAFETY: `address` is a socket address of the length passed, `name` holds NI_MAXHOST bytes,
     // and both outlive the call. No service name is requested.
     let result = unsafe {
         libc::getnameinfo(

@@ -1,7 +1,9 @@
-//! Which versions of TLS are spoken, and with which ciphers.
+//! Validates the flags that select TLS versions and cipher suites, and applies them to rustls.
 //!
-//! Invariant: what was left out is never offered. Source: fact sheet of etcd's command line, section 1;
-//! names are those of Go, which are IANA's.
+//! Cipher suites have their IANA names, as in Go.
+//!
+//! Invariants:
+//! - A version or TLS 1.2 cipher suite that the flags exclude is never offered.
 
 use std::sync::Arc;
 
@@ -11,20 +13,20 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::config::ConfigError;
 
-/// As the flags say it, for clients and peers alike.
+/// The allowed TLS versions and cipher suites, for both clients and peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocols {
     has_tls12: bool,
     has_tls13: bool,
-    /// Of TLS 1.2, by name; all if there are none.
+    /// The names of the allowed TLS 1.2 suites. Empty means all.
     suites: Vec<String>,
 }
 
 impl Protocols {
-    /// Of the flags' texts: the lowest and the highest version, empty if they are not set, and ciphers.
+    /// Validates the minimum and maximum version, each empty if unset, and the cipher suites.
     ///
     /// # Errors
-    /// With etcd's own text.
+    /// A value is unknown or the values conflict. The text is etcd's where etcd has the same error.
     pub fn check(
         [lowest, highest]: [&str; 2],
         suites: Vec<String>,
@@ -76,7 +78,7 @@ impl Protocols {
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = aws_lc_rs::default_provider();
         if !self.suites.is_empty() {
-            // Those of TLS 1.3 are not to be chosen, as in Go.
+            // TLS 1.3 suites are not configurable, as in Go.
             let is_tls13 = |suite: &SupportedCipherSuite| suite.version() == &TLS13;
             provider
                 .cipher_suites
@@ -90,7 +92,7 @@ fn name_of(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }
 
-/// Go has short names for two of them as well.
+/// Expands the short names that Go accepts for the two ChaCha20 suites.
 fn canonical_name(name: &str) -> String {
     match name.ends_with("_CHACHA20_POLY1305") {
         true => format!("{name}_SHA256"),
@@ -98,7 +100,7 @@ fn canonical_name(name: &str) -> String {
     }
 }
 
-/// Those of Go that are left out here, as too weak.
+/// Suites that Go supports but corestone does not, because they are too weak.
 const UNSUPPORTED_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -122,7 +124,7 @@ const UNSUPPORTED_SUITES: [&str; 16] = [
 mod tests {
     use super::*;
 
-    /// How many versions and ciphers are left, and how many warnings there were; or what is wrong.
+    /// Returns the numbers of versions, cipher suites and warnings, or the error text.
     fn choice(versions: [&str; 2], suites: &[&str]) -> Result<[usize; 3], String> {
         let (suites, mut warnings) = (suites.iter().map(ToString::to_string), Vec::new());
         let choice = Protocols::check(versions, suites.collect(), &mut warnings);

@@ -1,9 +1,11 @@
-//! What the other end's certificate has to fulfil beyond being signed by somebody trusted: not revoked,
-//! and of a name that is allowed.
+//! Checks a remote certificate against the revocation list (CRL) and the allowed common names and
+//! host names.
 //!
-//! Invariant: these are asked after the signatures, never in their place; while the CRL cannot be read,
-//! every certificate is refused.
-//! Source: fact sheet of etcd's command line, section 1; RFC 5280, section 5.
+//! Invariants:
+//! - These checks run after chain verification and never replace it.
+//! - While the CRL is unreadable, every certificate is refused.
+//!
+//! Source: RFC 5280, section 5.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,18 +24,18 @@ use super::unusable;
 use super::watched::Watched;
 use crate::config::ConfigError;
 
-/// As the flags say it.
+/// The certificate requirements as the flags state them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequirementFlags {
-    /// Serial numbers that are good no more, in DER.
+    /// The path of a CRL in DER format.
     pub revocations: Option<PathBuf>,
-    /// One of these, if there are any.
+    /// The allowed common names. Empty allows all.
     pub common_names: Vec<String>,
-    /// Good for one of these, if there are any.
+    /// The certificate must be valid for one of these host names. Empty allows all.
     pub hostnames: Vec<ServerName<'static>>,
 }
 
-/// The same, read.
+/// The certificate requirements, with the CRL loaded.
 #[derive(Debug, Default)]
 pub(super) struct Requirements {
     revocations: Option<Watched<BTreeSet<Vec<u8>>>>,
@@ -42,10 +44,10 @@ pub(super) struct Requirements {
 }
 
 impl RequirementFlags {
-    /// Reads the file of revocations.
+    /// Loads the CRL.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// The file is unreadable or is not a DER CRL.
     pub(super) fn load(&self) -> Result<Requirements, ConfigError> {
         let load = |path: &PathBuf| Watched::load(&[path], read_revocations);
         Ok(Requirements {
@@ -69,10 +71,10 @@ fn read_revocations(paths: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, ConfigError>
 }
 
 impl Requirements {
-    /// Looks at a certificate whose signatures were verified, and at those between it and its authority.
+    /// Checks a certificate whose chain has been verified, and its intermediates.
     ///
     /// # Errors
-    /// It, or one of them, does not fulfil what is demanded.
+    /// A certificate is revoked, the CRL is unreadable, or the name is not allowed.
     pub fn check(
         &self,
         end: &CertificateDer<'_>,
@@ -99,7 +101,7 @@ impl Requirements {
         if is_named && is_hosted {
             return Ok(());
         }
-        // Answered as a bad certificate, as by etcd.
+        // This error produces a "bad certificate" alert, as in etcd.
         Err(CertificateError::NotValidForName.into())
     }
 }

@@ -1,6 +1,8 @@
-//! Certificates that a member makes for itself: what is sent is sealed, but nobody proves who he is.
+//! Generates the self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They encrypt
+//! traffic but do not authenticate either end.
 //!
-//! Invariant: one that is there is used as it is. Source: fact sheet of etcd's command line, section 1.
+//! Invariants:
+//! - An existing certificate is reused unchanged.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,20 +22,20 @@ use super::{KeyFiles, unusable};
 use crate::config::ConfigError;
 use crate::data_directory::replace_file;
 
-/// For whom, and for how long.
+/// The parameters of a self-signed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SelfSigned {
-    /// Where it listens.
+    /// The listen addresses, which become the subject alternative names.
     pub addresses: Vec<IpAddr>,
-    /// 1 to 1,000.
+    /// The validity period, from 1 to 1,000 years.
     pub validity_years: u32,
 }
 
 impl SelfSigned {
-    /// Writes a certificate and its key, unless they are there.
+    /// Writes a certificate and its key, unless both exist.
     ///
     /// # Errors
-    /// With the file that cannot be written.
+    /// A file cannot be written.
     pub(super) fn generate_if_missing(&self, files: &KeyFiles) -> Result<(), ConfigError> {
         if files.certificates.exists() && files.key.exists() {
             return Ok(());
@@ -73,7 +75,7 @@ fn write(path: &Path, text: &str) -> Result<(), ConfigError> {
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Takes whoever answers for who was dialed, as long as the certificate is the other end's own.
+/// Accepts any server certificate. It still verifies that the server holds the certificate's key.
 #[derive(Debug)]
 pub(super) struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
 

@@ -1,5 +1,5 @@
-//! Verifies the other end's certificate in a handshake: its chain, its name where it was dialed, and
-//! what the flags demand besides.
+//! Verifies the remote certificate in a TLS handshake: its chain, its host name if this end dialed,
+//! and the requirements set by flags.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -14,7 +14,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use super::authorities::{Authorities, Purpose};
 use super::requirements::Requirements;
 
-/// What the other end's certificate has to pass.
+/// The certificate verifier for both clients and servers.
 #[derive(Debug)]
 pub(super) struct Verifier {
     authorities: Authorities,
@@ -24,7 +24,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Accepts certificates from these authorities that meet these demands.
+    /// Accepts certificates that `authorities` signed and that meet `requirements`.
     pub fn new(
         authorities: Authorities,
         demands: Requirements,

@@ -1,7 +1,10 @@
-//! What files say now: who renews them restarts nothing.
+//! Caches a value parsed from files and reloads it when they change, so that certificates and
+//! revocation lists can be renewed without a restart.
 //!
-//! Invariant: files that cannot be read are tried again at the next handshake.
-//! Source: fact sheet of etcd's command line, section 1: etcd reads them at each handshake.
+//! The files are checked at every handshake, as in etcd.
+//!
+//! Invariants:
+//! - If a reload fails, it is tried again at the next handshake.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::config::ConfigError;
 
-/// Something that is read from files, again when they change.
+/// A value parsed from files, which is reloaded when they change.
 #[derive(Debug)]
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
@@ -19,35 +22,35 @@ pub(super) struct Watched<T> {
 
 #[derive(Debug)]
 struct Cached<T> {
-    /// Of the files when they were read last.
+    /// The files' stamps at the last successful load.
     stamps: Vec<Stamp>,
     value: Arc<T>,
 }
 
-/// Inode, size and change time, which differ after a write, a rename or a chmod; `None` while the file
-/// is not there.
+/// A file's inode, size and change time, which differ after a write, rename or chmod. `None` if the
+/// file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 impl<T> Watched<T> {
-    /// Reads the files.
+    /// Loads the value for the first time.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn load(
         paths: &[&Path],
         read: fn(&[PathBuf]) -> Result<T, ConfigError>,
     ) -> Result<Watched<T>, ConfigError> {
         let paths: Vec<_> = paths.iter().map(|path| path.to_path_buf()).collect();
-        // Looked at first: what is written meanwhile is read again.
+        // Take the stamps first, so that a write during the load triggers another load.
         let stamps = stamps_of(&paths);
         let known = Mutex::new(Cached { stamps, value: Arc::new(read(&paths)?) });
         Ok(Watched { paths, read, cached: known })
     }
 
-    /// What the files hold now.
+    /// Returns the value, reloading it if the files have changed.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn current(&self) -> Result<Arc<T>, ConfigError> {
         let mut known = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps_of(&self.paths);
@@ -57,7 +60,7 @@ impl<T> Watched<T> {
         Ok(Arc::clone(&known.value))
     }
 
-    /// What the files hold now or, while they cannot be read, what they held last.
+    /// Returns the current value, or the last good one while the files are unusable.
     pub fn current_or_last(&self) -> Arc<T> {
         self.current().unwrap_or_else(|_| {
             Arc::clone(&self.cached.lock().unwrap_or_else(PoisonError::into_inner).value)

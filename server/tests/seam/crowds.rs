@@ -1,4 +1,5 @@
-//! More clients than there is room for, at the door and in the program.
+//! Tests of overload: the client connection limit, backpressure from the program, and the limit on
+//! TLS handshakes per turn.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -34,7 +35,7 @@ where
     Running::start_with(Arc::new(directory), driver, asked, |_| make())
 }
 
-/// Whether somebody is there who answers.
+/// Whether the server echoes a byte, rather than closing the connection.
 fn is_echoed(stream: &mut TcpStream) -> bool {
     let mut bytes = [0];
     let read = stream.write_all(b"x").and_then(|()| stream.read(&mut bytes));
@@ -69,7 +70,8 @@ fn who_finds_no_seat_is_turned_away_and_no_peer_is(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// A crowded program hears of no client, and of a peer at once; it is stepped without being asked to.
+/// Under backpressure the program receives peer input but no client input, and is stepped
+/// continuously.
 fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     let (seen, heard) = channel();
     let running = start_with(driver, StartOptions::default(), move || {
@@ -83,7 +85,8 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
                         peers.push(connection)
                     }
                     Input::Received { connection, bytes } => {
-                        // The first word of a client crowds the program, that of a peer ends it.
+                        // The client's first message turns backpressure on, and the peer's turns it
+                        // off.
                         is_crowded = !peers.contains(&connection) && bytes == b"one";
                         seen.send(String::from_utf8(bytes).unwrap()).unwrap();
                     }
@@ -107,7 +110,7 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// How clients are accepted, and what they come with.
+/// Returns matching server and client TLS configurations.
 fn tls_configs() -> (ServerTls, Arc<ClientConfig>) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();
@@ -136,7 +139,8 @@ fn tls_configs() -> (ServerTls, Arc<ClientConfig>) {
     )
 }
 
-/// The last words of a client's handshake, and its first byte behind them, ready to be sent.
+/// Runs a client handshake up to its last flight. Returns that flight, unsent, followed by one byte
+/// of data.
 fn final_handshake_bytes(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> Vec<u8> {
     let name = "localhost".try_into().unwrap();
     let mut client = ClientConnection::new(Arc::clone(config), name).unwrap();
@@ -155,7 +159,7 @@ fn final_handshake_bytes(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> 
     words
 }
 
-/// Clients whose last words have all come while the program was busy are let in by and by.
+/// Handshakes whose last flights all arrive while the program is busy complete over several turns.
 fn few_handshakes_are_made_in_a_turn(driver: Driver) {
     const CLIENTS: usize = 3 * HANDSHAKES_PER_TURN_MAX + 1;
     let (acceptance, config) = tls_configs();

@@ -1,4 +1,4 @@
-//! Connections that the program dials.
+//! Tests of outgoing connections on both drivers: successful, refused and timed-out dials.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -11,10 +11,10 @@ use shard::limits::DIAL_TIMEOUT_US;
 
 use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
-/// How a dial ended, and when.
+/// A dial's ID, outcome and duration.
 type Dialed = (DialId, Result<ConnectionId, DialFailure>, Duration);
 
-/// Dials the URLs at once and says hello on each connection that comes about.
+/// Dials all URLs at once, and sends "hello" on each connection that succeeds.
 fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
     let (ended, outcomes) = channel();
     let running = Running::start(driver, move |_| {
@@ -42,7 +42,7 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
                     }
                     _ => continue,
                 };
-                // The test may have seen enough.
+                // The test may already have dropped the receiver.
                 let _ = ended.send((dial, outcome, asked.elapsed()));
             }
         }
@@ -50,8 +50,8 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
     (running, outcomes)
 }
 
-/// A dialed connection is one like any other, by address, by either address of localhost, and by
-/// the path of a socket.
+/// A dialed connection carries data, whether its URL has an IP address, `localhost` or a socket
+/// path.
 fn dialed_connections_carry_bytes(driver: Driver) {
     fn check(mut stream: impl Read + Write) {
         let mut bytes = [0; 5];
@@ -71,7 +71,7 @@ fn dialed_connections_carry_bytes(driver: Driver) {
         format!("http://localhost:{}", by_name.local_addr().unwrap().port()),
         format!("unix://{}", path.display()),
     ];
-    // Nobody listens on the first address of this name; the second is tried after it.
+    // Nothing listens on the IPv4 address of this port, so the dial falls back to IPv6.
     let six = TcpListener::bind("[::1]:0").ok();
     urls.extend(
         six.iter()
@@ -92,8 +92,8 @@ fn dialed_connections_carry_bytes(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// A port on which nobody listens refuses; a name that is none, and a URL that leads nowhere, are
-/// unreachable. None of them takes until the time-out.
+/// An address without a listener gives `Refused`, and an https URL without TLS settings gives
+/// `Unreachable`. Neither waits for the timeout.
 fn dials_to_nobody_are_told_apart(driver: Driver) {
     let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let urls = vec![
@@ -116,9 +116,9 @@ fn dials_to_nobody_are_told_apart(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// Where nothing answers, the dial is given up in time; a name is not waited for longer either.
+/// A dial to an unresponsive address or an unresolvable name fails by the timeout.
 fn a_dial_without_an_answer_is_given_up(driver: Driver) {
-    // A listener whose queue is full takes no more: the kernel drops what asks.
+    // The kernel drops connection requests to a listener whose backlog is full.
     let silent = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
     silent.bind(&any.into()).unwrap();
@@ -129,7 +129,7 @@ fn a_dial_without_an_answer_is_given_up(driver: Driver) {
             let socket =
                 socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
             socket.set_nonblocking(true).unwrap();
-            // Under way is enough.
+            // Starting the connection is enough to fill the backlog.
             let _ = socket.connect(&address);
             socket
         })

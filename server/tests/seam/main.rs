@@ -1,12 +1,12 @@
-//! The seam between a program and its driver, the same suite on both drivers: what a shard is
-//! promised about its inputs and effects holds whoever turns the loop.
+//! Tests the contract between a program and its driver: how effects are carried out and which
+//! inputs result.
 //!
-//! Each case is a script of effects run by a `Program`; the world outside is real sockets and
-//! files.
+//! Every test runs on both the portable and the io_uring driver, with a scripted `Program`, real
+//! sockets and real files.
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
-/// Each case as a test of its own on either driver.
+/// Declares one test per driver for each listed function.
 macro_rules! on_both_drivers {
     ($($case:ident)*) => {
         mod on_portable {

@@ -1,4 +1,4 @@
-//! What one core says to another.
+//! Tests that messages between cores survive a full queue.
 
 use std::sync::mpsc::channel;
 
@@ -12,7 +12,7 @@ on_both_drivers! {
     more_messages_than_a_queue_takes_arrive_in_order
 }
 
-/// A client can make a core say more in one step than the other one's queue holds.
+/// One step can send more messages than the receiving core's queue holds.
 fn more_messages_than_a_queue_takes_arrive_in_order(driver: Driver) {
     let (done, all_came) = channel();
     let running = Running::start(driver, move |_| {
@@ -41,5 +41,5 @@ fn more_messages_than_a_queue_takes_arrive_in_order(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// Three times what a queue takes.
+/// Three times the queue's capacity.
 const MESSAGES: i64 = 3 * server::driver::mesh::MESSAGES_MAX as i64;

@@ -1,4 +1,4 @@
-//! The page file and the side file of a transfer.
+//! Tests of page writes and of installing a staging file, on both drivers.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -13,7 +13,8 @@ use shard::input::Input;
 
 use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
 
-/// Pages, their sync and the meta page are told in order, and are read back through the map.
+/// The page sync and the meta page write complete in order, and the pages can be read through the
+/// map.
 fn pages_are_written_and_read_back(driver: Driver) {
     let (done, finished) = channel();
     let running = Running::start(driver, move |map| {
@@ -48,7 +49,8 @@ fn pages_are_written_and_read_back(driver: Driver) {
     assert_eq!(meta[1], Some(vec![0xab; PAGE_SIZE_BYTES]));
 }
 
-/// Puts the effects of one step to a core in a directory, and waits for the answer it names.
+/// Starts a core in `directory`, emits `effects`, waits for the expected input, calls `then` and
+/// stops the core.
 fn run_until(
     driver: Driver,
     directory: &Arc<tempfile::TempDir>,
@@ -73,8 +75,8 @@ fn run_until(
     running.stop().unwrap();
 }
 
-/// A transfer whose process ends after each of its steps: old pages are there until the install,
-/// the install may be done again from the start, and afterwards the side file goes.
+/// Restarts the core after each stage of an install. The old pages remain until the install, the
+/// install can be repeated, and the staging file is deleted afterwards.
 fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
     let pages =
         |fill: u8, count: usize| -> PageBytes { vec![fill; count * PAGE_SIZE_BYTES].into() };
@@ -106,18 +108,18 @@ fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
             }
             let run = &new[..2 * PAGE_SIZE_BYTES];
             assert_eq!(map.pages(PageNumber(30), 2, checksum(run)).unwrap(), run);
-            // Written beside the run that was named, and so not copied.
+            // This page was staged but is outside the installed runs, so it was not copied.
             assert!(map.pages(PageNumber(32), 1, checksum(&new[..PAGE_SIZE_BYTES])).is_err());
         });
     }
-    // Done in order with other orders of pages: the sync behind it is told when it is gone.
+    // Page jobs run in order, so the file is gone when the following sync completes.
     let discard = vec![Effect::StagingDiscard, Effect::PageSync { interval: 2 }];
     let gone = side.clone();
     let is_synced = |input: &Input| matches!(input, Input::PagesSynced { interval: 2 });
     run_until(driver, &directory, discard, is_synced, move |_| assert!(!gone.exists()));
 }
 
-/// Asked to install what no transfer left, a core ends instead of making it up.
+/// Installing from a missing staging file is a fault.
 fn an_install_without_its_side_file_is_a_fault(driver: Driver) {
     let running = Running::start(driver, |_| {
         let mut asked = Some(Effect::PagesInstall { runs: vec![(2, 1)], checkpoint_pages: None });

@@ -1,4 +1,4 @@
-//! One core that runs a script, and what the cases share.
+//! The harness for the driver tests: runs one core on a thread, with a closure as its program.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -26,14 +26,14 @@ use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 use shard::metrics::counters::Counters;
 
-/// Which driver turns the loop.
+/// The driver under test.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Driver {
     Portable,
     Uring,
 }
 
-/// Whether io_uring cannot be used here: in most containers. A line says so.
+/// Returns true, and prints the reason, if io_uring is unavailable, as in most containers.
 pub(super) fn is_uring_refused() -> bool {
     let directory = tempfile::TempDir::new().unwrap();
     let refusal = probe(directory.path(), None).err();
@@ -43,14 +43,14 @@ pub(super) fn is_uring_refused() -> bool {
     refusal.is_some()
 }
 
-/// A program made of a closure.
+/// A program whose step is a closure.
 pub(super) struct Script<F> {
     step: F,
     counters: Counters,
 }
 
 impl<F> Script<F> {
-    /// With one figure, which is 7.
+    /// Creates a program with one counter, set to 7.
     pub(super) fn new(step: F) -> Script<F> {
         let cells = Counters::new(1);
         cells.set(0, 7);
@@ -67,18 +67,18 @@ impl<F: FnMut(u64, &mut Vec<Input>, &mut Effects)> Program for Script<F> {
     }
 }
 
-/// What a core is started with besides its program.
+/// Optional settings for a core under test.
 #[derive(Default)]
 pub(super) struct StartOptions {
-    /// Of the disk.
+    /// Faults to inject into WAL writes.
     pub(super) wal_faults: Option<WalFaults>,
-    /// Clients are accepted with it; peers are not.
+    /// TLS for the client listener. The peer listener is always plaintext.
     pub(super) tls: Option<ServerTls>,
-    /// Room for so many clients.
+    /// The number of client connection slots.
     pub(super) client_slots: Option<u64>,
 }
 
-/// One core, running.
+/// A running core.
 pub(super) struct Running {
     pub(super) address: SocketAddr,
     pub(super) peer_address: SocketAddr,
@@ -100,7 +100,7 @@ impl Running {
         Running::start_in(Arc::new(directory), driver, None, make)
     }
 
-    /// In a directory that another run may have left, on a disk with these faults.
+    /// Starts a core in an existing directory, optionally with WAL faults.
     pub(super) fn start_in<F>(
         directory: Arc<tempfile::TempDir>,
         driver: Driver,
@@ -114,7 +114,7 @@ impl Running {
         Running::start_with(directory, driver, asked, make)
     }
 
-    /// With all that can be asked for.
+    /// Starts a core with the given options.
     pub(super) fn start_with<F>(
         directory: Arc<tempfile::TempDir>,
         driver: Driver,
@@ -197,7 +197,7 @@ where
 pub(super) const FILES_WANTED: u64 = 50_000;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Serves at the first step and stops when asked to.
+/// Emits `Serve` in the first step, and `Stop` when a shutdown is requested.
 pub(super) fn serve_and_stop(is_first: &mut bool, inputs: &[Input], effects: &mut Effects) {
     if std::mem::take(is_first) {
         effects.push(Effect::Serve);
@@ -207,7 +207,7 @@ pub(super) fn serve_and_stop(is_first: &mut bool, inputs: &[Input], effects: &mu
     }
 }
 
-/// Sends back what it gets, and counts what is told about it.
+/// A program that echoes its input and counts the bytes received and transmitted per connection.
 pub(super) fn echo(
     told: Arc<Mutex<BTreeMap<ConnectionId, (usize, usize)>>>,
 ) -> impl FnMut(u64, &mut Vec<Input>, &mut Effects) {

@@ -1,4 +1,5 @@
-//! Connections, timers, and what is told of them.
+//! Tests of accepted connections and timers on both drivers: sending, pausing, closing and
+//! placement on cores.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
@@ -44,7 +45,8 @@ fn many_connections_echo(driver: Driver) {
     assert!(told.values().all(|(received, _)| *received == 2000));
 }
 
-/// The kernel takes a big answer in pieces; every byte arrives in order and is told.
+/// The kernel accepts a large response in pieces. Every byte arrives in order and is reported as
+/// transmitted.
 fn partial_writes_arrive_whole(driver: Driver) {
     const PIECES: usize = 400;
     const PIECE: usize = 50_000;
@@ -80,12 +82,13 @@ fn partial_writes_arrive_whole(driver: Driver) {
         stream.read_exact(&mut bytes).unwrap();
         assert!(bytes.iter().all(|byte| *byte == piece as u8), "piece {piece}");
     }
-    // Told without any other input.
+    // The report arrives without any other input to trigger a step.
     assert_eq!(total.recv_timeout(TIMEOUT), Ok(PIECES * PIECE));
     running.stop().unwrap();
 }
 
-/// A paused connection delivers nothing, a resumed one everything; a closed one gets its rest.
+/// A paused connection delivers nothing until it is resumed. A closed one still sends its remaining
+/// data.
 fn pause_resume_and_close(driver: Driver) {
     let (seen, sizes) = channel();
     let running = Running::start(driver, move |_| {
@@ -138,7 +141,7 @@ fn pause_resume_and_close(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// One who reads nothing and never goes is closed after the wait.
+/// A client that neither reads nor disconnects is dropped at the close deadline.
 fn a_close_does_not_wait_for_ever(driver: Driver) {
     let (closed, took) = channel();
     let running = Running::start(driver, move |_| {
@@ -149,7 +152,8 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
             for input in inputs.drain(..) {
                 match input {
                     Input::Accepted { connection, .. } => {
-                        // Before the bytes are made: the driver counts from the step's time.
+                        // Start timing before allocating the bytes, because the driver counts from
+                        // the start of the step.
                         began = Some(Instant::now());
                         let bytes = vec![1; 64 << 20];
                         effects.push(Effect::Transmit { connection, bytes });
@@ -169,7 +173,7 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// One who has said all it has to say hears the answer that takes longer.
+/// A client that shuts down its sending side still receives a delayed response.
 fn an_awaited_client_may_close_its_half(driver: Driver) {
     let (closed, end) = channel();
     let running = Running::start(driver, move |_| {
@@ -209,7 +213,7 @@ fn an_awaited_client_may_close_its_half(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// One who is not listened to, and goes with bytes of its own on the way, is missed.
+/// The disconnect of a paused client is detected even though its last bytes are never read.
 fn a_paused_client_that_leaves_is_missed(driver: Driver) {
     let (closed, end) = channel();
     let (paused, is_paused) = channel();
@@ -239,7 +243,7 @@ fn a_paused_client_that_leaves_is_missed(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// `wake_at` is kept, neither early nor never; `step_again` steps at once.
+/// `wake_at` fires and is never early, and `step_again` steps immediately.
 fn timers_fire(driver: Driver) {
     let (fired, times) = channel();
     let running = Running::start(driver, move |_| {
@@ -272,14 +276,15 @@ fn timers_fire(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// Ten thousand idle connections cost a live one nothing but a scan of none.
+/// An active connection keeps working next to ten thousand idle ones.
 fn idle_connections_do_not_matter(driver: Driver) {
     use rustix::process::{Resource, Rlimit, setrlimit};
     let wanted = Some(FILES_WANTED);
-    // Only root may go above the hard limit; without it there are fewer connections.
+    // Only root may raise the hard limit. Otherwise the test uses fewer connections.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum: wanted });
     let limit = server::machine::raise_file_limit();
-    // Both ends are in this process, and so is the other driver's case.
+    // Both ends of each connection are in this process, and so is the other driver's run of this
+    // test.
     let count = usize::try_from(limit.saturating_sub(2_000) / 4).unwrap().min(10_000);
     let told = Arc::new(Mutex::new(BTreeMap::new()));
     let script_told = Arc::clone(&told);
@@ -293,7 +298,7 @@ fn idle_connections_do_not_matter(driver: Driver) {
         live.read_exact(&mut bytes).unwrap();
         assert_eq!(bytes, n.to_be_bytes());
     }
-    // The oldest of them is as good as new.
+    // The oldest idle connection still works.
     let mut oldest = idle.pop_front().unwrap();
     oldest.write_all(b"here").unwrap();
     oldest.read_exact(&mut bytes).unwrap();
@@ -303,7 +308,7 @@ fn idle_connections_do_not_matter(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// Metrics of all cores come without asking them.
+/// Metrics are rendered from the shared counters, without messages to the cores.
 fn metrics_are_rendered_from_what_was_published(driver: Driver) {
     let (read, texts) = channel();
     let running = Running::start(driver, move |_| {
@@ -328,7 +333,7 @@ fn metrics_are_rendered_from_what_was_published(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// Two cores: connections beyond the owner's share are placed on the other one.
+/// With two cores, connections beyond the owner's share are placed on the other core.
 fn connections_are_spread(driver: Driver) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let any = ListenAddress::Tcp((Ipv4Addr::LOCALHOST, 0).into());
@@ -392,7 +397,7 @@ fn connections_are_spread(driver: Driver) {
     assert_eq!(sizes, [20, 20]);
 }
 
-/// Peers connect from the start, clients only when the program serves.
+/// Peers can connect from the start, and clients only after `Effect::Serve`.
 fn the_peer_door_is_open_before_the_others(driver: Driver) {
     let (came_in, doors) = channel();
     let running = Running::start(driver, move |_| {
@@ -401,7 +406,7 @@ fn the_peer_door_is_open_before_the_others(driver: Driver) {
             for input in inputs.iter() {
                 match input {
                     Input::Accepted { listener: door, .. } => came_in.send(*door).unwrap(),
-                    // Told to by a peer.
+                    // The peer's message is the signal to serve.
                     Input::Received { .. } => serve_and_stop(&mut is_first, &[], effects),
                     Input::ShutdownRequested => effects.push(Effect::Stop),
                     _ => {}
@@ -414,7 +419,7 @@ fn the_peer_door_is_open_before_the_others(driver: Driver) {
     let mut peer = loop {
         match TcpStream::connect(running.peer_address) {
             Ok(stream) => break stream,
-            // Bound, and the core is about to start.
+            // The socket is bound, but the core has not started listening yet.
             Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
         }
     };

@@ -1,4 +1,5 @@
-//! The WAL: order, faults, and a stop with writes in flight.
+//! Tests of WAL writes on both drivers: completion order, I/O errors, injected disk faults, and
+//! stopping with writes in flight.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -36,7 +37,8 @@ fn wal_write(segment: u64, slot: u64, fill: u8) -> WalWrite {
     WalWrite { segment, offset_bytes, buffer: block(fill, 2), end }
 }
 
-/// Writes are told in order with their buffers, are on disk, and a segment is recycled and deleted.
+/// Writes complete in order, return their buffers and reach the disk. Segments are recycled and
+/// deleted.
 fn wal_writes_complete_in_order(driver: Driver) {
     let (done, finished) = channel();
     let running = Running::start(driver, move |_| {
@@ -55,7 +57,7 @@ fn wal_writes_complete_in_order(driver: Driver) {
             for input in inputs.drain(..) {
                 match input {
                     Input::WalSegmentReady { segment: SegmentId(1) } => {
-                        // Several at once: a driver may overlap them, the order stays.
+                        // A driver may overlap these writes, but must report them in order.
                         for slot in 0..8 {
                             effects.push(Effect::WalWrite(wal_write(1, slot, slot as u8 + 1)));
                         }
@@ -188,7 +190,7 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
 
 fn failed_writes_and_syncs_are_faults(driver: Driver) {
     let open = |path: &str| File::options().read(true).write(true).open(path).unwrap();
-    // Every write to /dev/full fails for want of space; /dev/null takes all and syncs nothing.
+    // Writes to /dev/full fail with ENOSPC. /dev/null accepts writes but cannot be synced.
     let full = faulty_write(driver, open("/dev/full"));
     assert!(matches!(full, Fault::WalWrite { segment: 1, .. }), "{full:?}");
     assert!(full.to_string().contains("No space left"), "{full}");
@@ -198,7 +200,7 @@ fn failed_writes_and_syncs_are_faults(driver: Driver) {
     assert!(matches!(read_only, Fault::WalWrite { .. }), "{read_only:?}");
 }
 
-/// A file that may not grow takes the first half of a write only.
+/// A file that may not grow accepts only the first half of the write.
 fn a_short_write_is_a_fault(driver: Driver) {
     use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
     let memory = memfd_create("short", MemfdFlags::ALLOW_SEALING).unwrap();
@@ -209,7 +211,7 @@ fn a_short_write_is_a_fault(driver: Driver) {
     assert!(matches!(fault, Fault::WalWrite { size_bytes: 8192, .. }), "{fault:?}");
 }
 
-/// Asked to stop with writes under way, a core finishes them first.
+/// A core that is stopped with writes in flight finishes them first.
 fn a_stop_waits_for_io_in_flight(driver: Driver) {
     let running = Running::start(driver, move |_| {
         let mut started = false;
@@ -248,7 +250,8 @@ fn a_stop_waits_for_io_in_flight(driver: Driver) {
     assert_eq!(page, [6]);
 }
 
-/// Writes at once whatever it is told to by a byte: `w` two blocks. Tells when each is synced.
+/// A program that writes two blocks for each `w` it receives, and reports when each write is
+/// synced.
 fn writer(
     synced: Sender<(WalPosition, Instant)>,
     ready: Sender<()>,
@@ -272,7 +275,7 @@ fn writer(
                         effects.push(Effect::WalWrite(wal_write(1, slot, 1)));
                         slot += 1;
                     }
-                    // The core is not held up by what the disk does.
+                    // The echo shows that the disk does not block the core.
                     effects.push(Effect::Transmit { connection, bytes });
                 }
                 Input::WalSynced { end, .. } => synced.send((end, Instant::now())).unwrap(),
@@ -282,7 +285,7 @@ fn writer(
     }
 }
 
-/// With the flags of tests completions come late or not at all, in order, while the core goes on.
+/// Injected faults delay or withhold completions, in order, while the core keeps running.
 fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     let (synced, completions) = channel();
     let (ready, segment) = channel();
@@ -309,7 +312,7 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     File::create(&hang_file).unwrap();
     say(b"w");
     let until = Instant::now() + 5 * delay;
-    // The core answers all the while, and nothing is durable.
+    // The core keeps responding, and no write completes.
     while Instant::now() < until {
         say(b".");
     }
@@ -317,7 +320,7 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     std::fs::remove_file(&hang_file).unwrap();
     let (third, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(second < third);
-    // A stop waits for what is held back.
+    // A stop waits for the withheld completion.
     say(b"w");
     running.stop().unwrap();
 }

@@ -1,7 +1,10 @@
-//! Checks peers' certificates against their source addresses without blocking the core on DNS.
+//! Checks that a peer's certificate matches its source address, without blocking the core on DNS.
 //!
-//! Invariants: every check ends in exactly one verdict; lookups run on their own threads; lookups,
-//! waiting connections and cached matches are bounded, and a check beyond a bound fails at once.
+//! Invariants:
+//! - Every check produces exactly one verdict.
+//! - Each DNS lookup runs on its own thread.
+//! - The numbers of lookups, waiting connections and cached matches are bounded. A check that would
+//!   exceed a bound fails at once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,12 +16,12 @@ use crate::driver::affinity::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::tls::{AddressClaim, AddressPolicy};
 
-/// A peer's connection whose handshake is complete.
+/// An address check for a peer connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Check {
-    /// The connection.
+    /// The connection being checked.
     pub connection: ConnectionId,
-    /// Where it comes from.
+    /// The connection's remote address.
     pub source: SocketAddr,
     /// With `Enforce`, the connection waits for the verdict.
     pub policy: AddressPolicy,
@@ -32,8 +35,8 @@ pub type Verdict = (Check, Result<(), String>);
 pub struct AddressChecks {
     /// Lookups under way, with the checks that wait for each.
     waiting: BTreeMap<AddressClaim, Vec<Check>>,
-    /// Matches, and until when each counts. A lookup may take longer than a peer waits for its hello;
-    /// the peer's next connection then finds the result here.
+    /// Cached matches and their expiry times. A lookup may take longer than a peer waits for the
+    /// response to its hello, in which case the peer's next connection finds the result here.
     matched: BTreeMap<AddressClaim, u64>,
     results: Receiver<(AddressClaim, bool)>,
     result_sender: Sender<(AddressClaim, bool)>,
@@ -42,7 +45,7 @@ pub struct AddressChecks {
 }
 
 impl AddressChecks {
-    /// The waker is that of the core.
+    /// `waker` wakes the core when a lookup finishes.
     pub fn new(waker: Waker) -> AddressChecks {
         let (result, results) = bounded(LOOKUPS_MAX);
         let (waiting, matched) = (BTreeMap::new(), BTreeMap::new());
@@ -83,7 +86,8 @@ impl AddressChecks {
             (self.result_sender.clone(), self.waker.clone(), self.resolve);
         let look_up = move || {
             let is_match = resolve(&claim);
-            // There is room for every lookup under way; this fails only when the core has ended.
+            // The channel has capacity for every running lookup, so this fails only if the core has
+            // ended.
             if result.try_send((claim, is_match)).is_ok() {
                 waker.wake();
             }

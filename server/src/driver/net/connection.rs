@@ -1,10 +1,14 @@
-//! The connections of one core: reading into pooled buffers, one gathered send a connection and
-//! step, closing.
+//! The table of a core's connections: assigns connection IDs, turns socket events into inputs for
+//! the shard, batches sends, and closes connections gracefully.
 //!
-//! Invariants: a connection's number is never used again in a process; its inputs are in the order
-//! of its bytes; `Closed` is its last input; what is not yet sent is kept in order, and told by
-//! `Transmitted` when the kernel took it, sealed bytes as the plain ones they were. How much may be unsent is decided in shard, which counts.
-//! Readiness is level-triggered: what is not read now is reported again.
+//! The shard decides how much data may be unsent, using the `Transmitted` inputs. epoll is
+//! level-triggered, so input that a turn does not read is reported again.
+//!
+//! Invariants:
+//! - A core never reuses a connection ID.
+//! - A connection's inputs are in the order of its bytes, and `Closed` is its last input.
+//! - Data is sent in order. `Transmitted` reports it once the kernel has accepted it, counting
+//!   plaintext bytes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -25,39 +29,40 @@ use super::tls::{ServerTls, TlsMode, TlsSession, is_tls_handshake};
 use crate::driver::mesh::Arrival;
 use crate::tls::{AddressClaim, AddressPolicy};
 
-/// All connections of a core.
+/// All connections of one core.
 #[derive(Debug)]
 pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
     count: usize,
-    /// Empty buffers to read into.
+    /// Empty buffers to receive into.
     receive_pool: Vec<Vec<u8>>,
-    /// Buffers whose bytes were sent, empty.
+    /// Buffers that have been sent and cleared, for the shard to reuse.
     sent_buffers: Vec<Vec<u8>>,
-    /// Slots with something new to send or to end.
+    /// The slots that the next `flush` must visit, to send or to shut down.
     dirty: Vec<u32>,
-    /// Slots of which the shard is not yet told what was sent.
+    /// The slots with sent bytes that have not been reported to the shard yet.
     unreported: Vec<u32>,
-    /// Closing connections in the order of their deadlines.
+    /// Closing connections, ordered by deadline.
     deadlines: VecDeque<(u64, ConnectionId)>,
-    /// Those of them at the peers' door, the oldest first; some may be gone.
+    /// Closing connections of the peer listener, oldest first. Some may already be closed.
     closing_peers: VecDeque<ConnectionId>,
-    /// Inputs that the next step must see soon.
+    /// Inputs for the next step, which must run without waiting.
     pending: Vec<Input>,
-    /// The next step is not to wait: something in `untold` may hold the shard up.
+    /// The shard may be waiting for a report in `unreported`, so the next step must run without
+    /// waiting.
     is_urgent: bool,
-    /// Placed connections that ended since last asked.
+    /// Connections counted by `shard::placement` that closed since the count was last taken.
     closed_placed_count: u64,
-    /// Those that their TLS ended, until they are asked for.
+    /// TLS failures that have not been logged yet.
     tls_failures: Vec<TlsFailure>,
-    /// Address checks that are to be begun.
+    /// Certificate address checks that have not been started yet.
     address_checks: Vec<(Check, Option<AddressClaim>)>,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Counts the connections that had this slot.
+    /// Counts the connections that have used this slot, which makes their IDs unique.
     generation: u64,
     connection: Option<Connection>,
 }
@@ -65,57 +70,57 @@ struct Slot {
 #[derive(Debug)]
 struct Connection {
     socket: Socket,
-    /// None if it was dialed.
+    /// The listener that accepted the connection, or `None` if this member dialed.
     listener: Option<ListenerKind>,
     tls: Option<Box<TlsSession>>,
-    /// Whether it is sealed is told by its first byte.
+    /// Set until the first byte shows whether the connection uses TLS.
     optional_tls: Option<ServerTls>,
-    /// While its address check runs: the plain bytes that the shard must not see yet. No more are read.
+    /// Plaintext withheld from the shard while the address check runs. Reading stops meanwhile.
     held: Option<Vec<Vec<u8>>>,
-    /// As the kernel gets them.
+    /// Buffers waiting for the socket, already encrypted if the connection uses TLS.
     unsent: VecDeque<Vec<u8>>,
-    /// Bytes of the first buffer of `unsent` that are gone.
+    /// Bytes of the first buffer in `unsent` that have been sent.
     head_sent_bytes: usize,
-    /// Taken by the kernel and not yet told.
+    /// Plaintext bytes sent but not yet reported to the shard.
     transmitted_bytes: usize,
     interest: EventFlags,
     state: State,
-    /// The other end said something since the last look at a closing connection, and how many looks there
-    /// were.
+    /// The remote end has sent something since the last close deadline.
     has_new_input: bool,
     linger_rounds: u32,
-    /// Its TLS can seal nothing more. The shard hears of it when the connection has ended.
+    /// The TLS keys have reached their usage limit. The shard only sees the resulting `Closed`.
     is_tls_exhausted: bool,
     is_paused: bool,
-    /// It is paused until its client was answered, who may have said all it has to say.
+    /// While paused, the client may shut down its sending side and still get its response.
     allows_half_close: bool,
     is_dirty: bool,
     is_unreported: bool,
-    /// It was counted where connections are spread over the cores.
+    /// `shard::placement` counts this connection.
     is_placed: bool,
-    /// Free again once the socket is closed.
+    /// Freed when the connection is dropped.
     _client_slot: Option<ClientSlot>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// The shard asked for the end; what is unsent still goes.
+    /// The shard has closed the connection. Unsent data is still being sent.
     Closing,
-    /// All is sent and said so; the other end has until the deadline to read it.
+    /// Everything is sent and the sending side is shut down. The remote end has until the deadline
+    /// to read it.
     Lingering,
 }
 
-/// A connection on its way from the core that accepted it to another one of the process.
+/// An accepted connection that is being handed to another core.
 #[derive(Debug)]
 pub struct MovedConnection {
     connection: Connection,
     listener: ListenerKind,
-    /// What came by it so far.
+    /// The bytes received so far.
     bytes: Vec<u8>,
 }
 
-/// What a read of one connection did.
+/// The result of one read from a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadOutcome {
     Bytes(usize),
@@ -124,7 +129,7 @@ enum ReadOutcome {
 }
 
 impl Connections {
-    /// None yet.
+    /// Creates an empty table.
     pub fn new() -> Connections {
         Connections {
             slots: Vec::new(),
@@ -144,33 +149,33 @@ impl Connections {
         }
     }
 
-    /// How many there are.
+    /// The number of open connections.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// How many may have something to send.
+    /// The number of connections that may have something to send.
     pub fn dirty_count(&self) -> usize {
         self.dirty.len()
     }
 
-    /// How many of those that were placed here ended since the last call.
+    /// Returns how many connections counted by `shard::placement` have closed since the last call.
     pub fn take_closed_placed_count(&mut self) -> u64 {
         std::mem::take(&mut self.closed_placed_count)
     }
 
-    /// The connections that their TLS ended since the last call.
+    /// Returns the TLS failures since the last call.
     pub fn take_tls_failures(&mut self) -> Vec<TlsFailure> {
         std::mem::take(&mut self.tls_failures)
     }
 
-    /// The address checks that became due since the last call.
+    /// Returns the address checks that have become due since the last call.
     pub fn take_address_checks(&mut self) -> Vec<(Check, Option<AddressClaim>)> {
         std::mem::take(&mut self.address_checks)
     }
 
-    /// Delivers what a connection sent during its address check, or ends it. A connection that does
-    /// not wait for its check is left alone.
+    /// Applies the result of an address check: delivers the withheld bytes on a match, and closes
+    /// the connection otherwise. Does nothing if the connection is not waiting for its check.
     pub fn on_address_checked(
         &mut self,
         epoll: &OwnedFd,
@@ -189,17 +194,20 @@ impl Connections {
         }
     }
 
-    /// Whether there are inputs which the shard should see without waiting for others.
+    /// Whether inputs are pending that the shard should get without waiting for an event.
     pub fn has_urgent_inputs(&self) -> bool {
         !self.pending.is_empty() || self.is_urgent
     }
 
-    /// When the next closing connection is to be ended, in microseconds.
+    /// The earliest deadline of a closing connection.
     pub fn deadline_us(&self) -> Option<u64> {
         self.deadlines.front().map(|(at_us, _)| *at_us)
     }
 
-    /// Takes a new connection over. Fails where the kernel's limit of watched files is reached.
+    /// Adds an accepted connection.
+    ///
+    /// # Errors
+    /// The kernel's limit on epoll watches is reached, or the TLS configuration is invalid.
     pub fn accept(&mut self, epoll: &OwnedFd, arrival: Arrival) -> io::Result<()> {
         let Arrival { socket, listener: door, is_placed, tls, client_slot: seat } = arrival;
         let (tls, undecided) = match tls {
@@ -213,13 +221,13 @@ impl Connections {
         Ok(())
     }
 
-    /// Takes a dialed connection over. Where it cannot be watched the dial has failed.
+    /// Adds a dialed connection. If it cannot be added to epoll, the dial is reported as failed.
     pub fn adopt_dialed(&mut self, epoll: &OwnedFd, connected: Connected) {
         let Connected { dial, socket, tls } = connected;
         let tls = tls.map(TlsSession::new).transpose().map_err(io::Error::other);
         let told = match tls.and_then(|tls| self.add(epoll, socket, None, false, tls, None)) {
             Ok(connection) => {
-                // Its first words, where it is sealed.
+                // Sends the ClientHello, if the connection uses TLS.
                 self.mark_dirty(connection);
                 Input::Dialed { dial, connection }
             }
@@ -228,7 +236,8 @@ impl Connections {
         self.pending.push(told);
     }
 
-    /// Lets go of an accepted connection, to be served by another core; none if it is gone.
+    /// Removes an accepted connection so that another core can serve it. Returns `None` if it has
+    /// closed.
     pub fn release(
         &mut self,
         epoll: &OwnedFd,
@@ -241,15 +250,15 @@ impl Connections {
         let door = connection.listener.expect("only accepted ones are handed over");
         assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
         (connection.is_dirty, connection.is_unreported) = (false, false);
-        // One that cannot be let go of is of no use to anybody else: it is closed.
+        // If it cannot be removed from this epoll set, no other core can use it, so it is closed.
         epoll::delete(epoll, &connection.socket).ok()?;
         Some(MovedConnection { connection, listener: door, bytes })
     }
 
-    /// Takes a connection over from another core: the shard hears of it as of a new one.
+    /// Adds a connection handed over by another core. The shard sees it as newly accepted.
     ///
     /// # Errors
-    /// The kernel's limit of watched files is reached: the connection is closed.
+    /// The kernel's limit on epoll watches is reached. The connection is closed.
     pub fn adopt_moved(&mut self, epoll: &OwnedFd, moved: MovedConnection) -> io::Result<()> {
         let MovedConnection { connection, listener: door, bytes } = moved;
         let id = self.register(epoll, connection)?;
@@ -314,7 +323,7 @@ impl Connections {
         Ok(id)
     }
 
-    /// Adds what is to be told at the beginning of a step.
+    /// Appends the pending inputs and send reports. Called before each step.
     pub fn take_inputs(&mut self, inputs: &mut Vec<Input>) {
         self.is_urgent = false;
         inputs.append(&mut self.pending);
@@ -330,7 +339,7 @@ impl Connections {
         }
     }
 
-    /// Does what readiness allows; returns how many bytes were read.
+    /// Handles an epoll event for a connection. Returns the number of bytes read.
     pub fn on_ready(
         &mut self,
         epoll: &OwnedFd,
@@ -338,7 +347,7 @@ impl Connections {
         ready: EventFlags,
         inputs: &mut Vec<Input>,
     ) -> usize {
-        // It may have ended since the kernel reported it.
+        // The connection may have closed since epoll reported it.
         if self.find(id).is_none() {
             return 0;
         }
@@ -368,7 +377,7 @@ impl Connections {
                 break;
             }
             let is_open = connection.state == State::Open;
-            // A paused connection gets here only when the other end is gone.
+            // A paused connection gets here only after a hang-up or an error.
             let read = read_into(&connection.socket, &mut buffer);
             match read {
                 ReadOutcome::Bytes(size) if is_open => {
@@ -382,12 +391,12 @@ impl Connections {
                     } else {
                         inputs.push(Input::Received { connection: id, bytes: buffer });
                     }
-                    // A short read has emptied the socket.
+                    // A short read means that the socket is drained.
                     if size < RECEIVE_BUFFER_BYTES {
                         break;
                     }
                 }
-                // What comes after the shard asked for the end is dropped.
+                // Input that arrives after the shard closed the connection is discarded.
                 ReadOutcome::Bytes(size) => {
                     total += size;
                     connection.has_new_input = true;
@@ -407,7 +416,8 @@ impl Connections {
         total
     }
 
-    /// Opens what came sealed; false if it ends the connection.
+    /// Decrypts received bytes and delivers the plaintext. Returns false if the connection must be
+    /// closed.
     #[inline(never)]
     fn decrypt_received(
         &mut self,
@@ -442,7 +452,7 @@ impl Connections {
             }
         }
         if let Err(error) = result {
-            // The alert, if there is room for it.
+            // Send the TLS alert if the socket accepts it without blocking.
             let _ = connection.send(&mut self.sent_buffers);
             let address = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
             self.tls_failures.push(TlsFailure { listener: connection.listener, address, error });
@@ -456,7 +466,7 @@ impl Connections {
         is_open
     }
 
-    /// Takes an empty buffer back.
+    /// Returns a receive buffer to the pool.
     pub fn recycle_receive_buffer(&mut self, mut buffer: Vec<u8>) {
         if RECEIVE_BUFFER_BYTES <= buffer.capacity() && self.receive_pool.len() < POOL_BUFFERS_MAX {
             buffer.clear();
@@ -464,18 +474,19 @@ impl Connections {
         }
     }
 
-    /// Hands over small buffers whose bytes were sent, to be filled again.
+    /// Moves small, already sent buffers into `emptied`, for the shard to reuse.
     pub fn take_sent_buffers(&mut self, emptied: &mut Vec<Vec<u8>>) {
         let room = SENT_BUFFERS_MAX.saturating_sub(emptied.len());
         emptied.extend(self.sent_buffers.drain(..).take(room));
     }
 
-    /// Whether a client has it, not another member.
+    /// Whether the connection is open and belongs to a client rather than a peer.
     pub fn is_client(&mut self, id: ConnectionId) -> bool {
         self.find(id).is_some_and(|connection| connection.is_client())
     }
 
-    /// Whether it was accepted and still shakes hands, or may be about to begin.
+    /// Whether this is an accepted connection that is in its TLS handshake or may be about to start
+    /// one.
     pub fn is_handshaking(&mut self, id: ConnectionId) -> bool {
         self.find(id).is_some_and(|connection| {
             let is_sealed = connection.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
@@ -483,8 +494,8 @@ impl Connections {
         })
     }
 
-    /// Queues bytes; they leave with `flush`. A connection whose TLS can seal no more ends as if it had
-    /// been asked to.
+    /// Queues bytes for the next `flush`. If the TLS keys have reached their usage limit, closes
+    /// the connection instead.
     pub fn transmit(&mut self, epoll: &OwnedFd, id: ConnectionId, bytes: Vec<u8>, now_us: u64) {
         assert!(!bytes.is_empty());
         let Some(connection) = self.find(id) else { return };
@@ -504,12 +515,13 @@ impl Connections {
         self.mark_dirty(id);
     }
 
-    /// Stops reading. The end of what the client sends is not looked for while it `is_awaited`.
+    /// Stops reading from a connection. If the client may half-close, its end of input is ignored
+    /// meanwhile.
     pub fn pause(&mut self, epoll: &OwnedFd, id: ConnectionId, is_awaited: bool) {
         self.set_paused(epoll, id, true, is_awaited);
     }
 
-    /// Reads again.
+    /// Resumes reading from a connection.
     pub fn resume(&mut self, epoll: &OwnedFd, id: ConnectionId) {
         self.set_paused(epoll, id, false, false);
     }
@@ -521,7 +533,8 @@ impl Connections {
         }
     }
 
-    /// Begins the end: what is unsent still goes, for a second, and for longer while the other end talks.
+    /// Starts a graceful close. Unsent data gets one second, or longer while the remote end keeps
+    /// sending.
     pub fn close(&mut self, epoll: &OwnedFd, id: ConnectionId, now_us: u64) {
         let Some(connection) = self.find(id) else { return };
         if connection.state != State::Open {
@@ -540,7 +553,8 @@ impl Connections {
         }
     }
 
-    /// Connections at the peers' door have no seats, so only so many of them may take their time to go.
+    /// Connections to the peer listener take no client slot, so the number that may linger is
+    /// limited here.
     #[cold]
     #[inline(never)]
     fn limit_closing_peers(&mut self, epoll: &OwnedFd, id: ConnectionId) {
@@ -554,7 +568,7 @@ impl Connections {
         }
     }
 
-    /// Sends what the step queued, one call a connection.
+    /// Sends what the step queued, normally with one system call per connection.
     pub fn flush(&mut self, epoll: &OwnedFd) {
         let mut touched = std::mem::take(&mut self.dirty);
         for slot in touched.drain(..) {
@@ -581,20 +595,23 @@ impl Connections {
             connection.is_unreported = true;
             self.unreported.push(slot);
         }
-        // A shard that waits for room must hear of it; otherwise the next step is soon enough.
+        // A shard under backpressure is waiting for this report. Otherwise it can wait for the next
+        // step.
         if (was_blocked && 0 < sent) || UNREPORTED_BYTES_MAX <= connection.transmitted_bytes {
             self.is_urgent = true;
         }
         if connection.state == State::Closing && connection.unsent.is_empty() {
             connection.state = State::Lingering;
-            // Already gone is as good.
+            // An error means that the connection is already gone.
             let _ = connection.socket.shutdown(Shutdown::Write);
         }
         Ok(())
     }
 
-    /// Ends the closing connections whose time has come. Who still says something still reads: if its
-    /// socket were closed, the kernel would drop what is on its way and answer with a reset.
+    /// Drops the closing connections whose deadline has passed.
+    ///
+    /// A remote end that is still sending is probably still reading, and gets more time. Closing
+    /// its socket would make the kernel discard the data in flight and send a reset.
     pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64, inputs: &mut Vec<Input>) {
         while let Some((at_us, id)) = self.deadlines.front().copied() {
             if now_us < at_us {
@@ -614,13 +631,13 @@ impl Connections {
             return;
         }
         let connection = self.vacate(slot_of(id));
-        // Closing the socket would do it too, unless something else still held it.
+        // Closing the socket removes it from epoll only if no duplicate of the descriptor exists.
         let _ = epoll::delete(epoll, &connection.socket);
         self.closed_placed_count += u64::from(connection.is_placed);
         inputs.push(Input::Closed { connection: id });
     }
 
-    /// Takes the connection out of its slot, which is free then.
+    /// Removes the connection from its slot and frees the slot.
     fn vacate(&mut self, slot: u32) -> Connection {
         let connection = self.slots[slot as usize].connection.take().expect("the caller found it");
         self.free.push(slot);
@@ -656,27 +673,28 @@ impl Connection {
         self.listener.is_some_and(|door| door != ListenerKind::Peer)
     }
 
-    /// Its first words may say that it is sealed.
+    /// On a listener with optional TLS, starts a TLS session if the first byte begins a handshake.
     fn detect_tls(&mut self, first: &[u8]) {
         let Some(acceptance) = self.optional_tls.take() else { return };
         if is_tls_handshake(first[0]) {
-            // Who cannot be answered in TLS is answered as who speaks nonsense.
+            // If the session cannot be created, the handshake bytes are treated as malformed
+            // plaintext.
             self.tls = TlsSession::new(TlsMode::Server(acceptance)).ok().map(Box::new);
         }
     }
 
-    /// Whether a closing connection gets another second.
+    /// Returns whether a closing connection gets another second.
     fn extend_linger(&mut self) -> bool {
         self.linger_rounds += 1;
         std::mem::take(&mut self.has_new_input) && self.linger_rounds < LINGER_ROUNDS_MAX
     }
 
-    /// Sends until the kernel takes no more; returns how much of the shard's bytes is gone. The
-    /// buffers go to `emptied`.
+    /// Sends until the socket is full or nothing is left. Returns the number of plaintext bytes
+    /// sent. Finished buffers are moved to `emptied`.
     fn send(&mut self, emptied: &mut Vec<Vec<u8>>) -> Result<usize, Errno> {
         let mut total = 0;
         while let Some(head) = self.unsent.front() {
-            // One is the rule, and the kernel's way for it is shorter.
+            // A single buffer is the common case, and `send` is cheaper than `sendmsg`.
             let offer = match self.unsent.len() {
                 1 => self.send_one(&head[self.head_sent_bytes..]),
                 _ => self.send_vectored(),
@@ -696,12 +714,12 @@ impl Connection {
         Ok(total)
     }
 
-    /// Offers the kernel a buffer; answers how much of it went, and how much it was.
+    /// Sends one buffer. Returns the bytes sent and the bytes offered.
     fn send_one(&self, bytes: &[u8]) -> Result<(usize, usize), Errno> {
         Ok((send(&self.socket, bytes, SEND_FLAGS)?, bytes.len()))
     }
 
-    /// The same for all that is unsent, as far as one call takes it.
+    /// Sends up to `SLICES_MAX` buffers in one call. Returns the bytes sent and the bytes offered.
     #[inline(never)]
     fn send_vectored(&self) -> Result<(usize, usize), Errno> {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
@@ -717,7 +735,8 @@ impl Connection {
         Ok((sendmsg(&self.socket, &slices[..count], &mut control, SEND_FLAGS)?, offered))
     }
 
-    /// Lets go of what was sent; answers how many plain bytes that were, where it was sealed.
+    /// Removes `sent` bytes from the queue. With TLS, returns how many plaintext bytes they
+    /// contained.
     fn drop_sent(&mut self, mut sent: usize, emptied: &mut Vec<Vec<u8>>) -> Option<usize> {
         let mut plain = 0;
         while 0 < sent {
@@ -742,7 +761,7 @@ impl Connection {
     fn update_interest(&mut self, epoll: &OwnedFd, id: ConnectionId) {
         let mut interest = EventFlags::empty();
         interest.set(EventFlags::IN, !self.is_paused && self.held.is_none());
-        // Who is not listened to is still to be missed.
+        // Detect a hang-up even while reading is paused.
         interest.set(EventFlags::RDHUP, self.is_paused && !self.allows_half_close);
         interest.set(EventFlags::OUT, !self.unsent.is_empty());
         if interest != self.interest {
@@ -778,23 +797,24 @@ fn slot_of(id: ConnectionId) -> u32 {
 
 const SLOT_BITS: u32 = 24;
 const SLOTS_MAX: u32 = 1 << SLOT_BITS;
-/// Read from one connection before the step.
+/// The most that is read from one connection before a step.
 const RECEIVE_PER_STEP_BYTES_MAX: usize = 256 << 10;
 const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
 const POOL_BUFFERS_MAX: usize = 256;
-/// Buffers that wait to be filled again, and the largest of them.
+/// Limits on the number and size of sent buffers kept for reuse.
 const SENT_BUFFERS_MAX: usize = 64;
 const SENT_BUFFER_BYTES_MAX: usize = 4 << 10;
-/// Nobody waits, and a closed socket is an error like others.
+/// Sends never block, and a closed socket returns an error instead of raising SIGPIPE.
 const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
-/// Buffers of one gathered send.
+/// The most buffers in one vectored send.
 const SLICES_MAX: usize = 64;
-/// As much may be sent without a step of its own to tell it; shard waits for more than this only.
+/// Up to this many sent bytes may wait for the next step to be reported. The shard applies
+/// backpressure only above this amount.
 pub const UNREPORTED_BYTES_MAX: usize = 32 << 10;
 const CLOSE_WAIT_US_MAX: u64 = 1_000_000;
-/// Closing connections at the peers' door.
+/// The most connections of the peer listener that may be closing at once.
 const CLOSING_PEERS_MAX: usize = 32;
-/// So often a closing connection may be found reading.
+/// The most deadlines that a closing connection can reach before it is dropped.
 const LINGER_ROUNDS_MAX: u32 = 20;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A connection's buffers, over a pair of sockets.
+//! Tests of buffer reuse, the TLS record limit and graceful closing, over a Unix socket pair.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use socket2::{Domain, Type};
 
 use super::*;
 
-/// A client's connection that was just accepted, and its other end.
+/// Returns a newly accepted client connection and the client's end of its socket.
 fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
     let mut connections = Connections::new();
@@ -66,8 +66,8 @@ fn sent_buffers_are_recycled_within_count_and_size_limits() {
     assert_eq!(read, sent);
 }
 
-/// A server and a client who may seal this many records with the keys of a connection. Others may seal
-/// sixteen million.
+/// Returns a TLS 1.2 server and client whose keys may encrypt only `records_max` records, instead
+/// of the usual sixteen million.
 fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection) {
     let SupportedCipherSuite::Tls12(strong) = TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256 else {
         panic!("it is a suite of TLS 1.2");
@@ -108,7 +108,7 @@ fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection)
     (acceptance, ClientConnection::new(Arc::new(client), name).unwrap())
 }
 
-/// Takes what has come; whether the other end has said goodbye.
+/// Reads everything that has arrived. Returns whether the server has sent `close_notify`.
 fn read_close_notify(client: &mut ClientConnection, peer: &mut Socket) -> bool {
     while client.read_tls(peer).is_ok_and(|size| 0 < size) {
         client.process_new_packets().unwrap();
@@ -147,7 +147,7 @@ fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
     }
     assert!(!connections.is_handshaking(connection));
 
-    // The handshake took one. What the shard sends before it hears of the end goes nowhere.
+    // The handshake used one record. What the shard sends after the limit is reached is dropped.
     for number in 0..RECORDS_MAX as u8 + 3 {
         connections.transmit(&epoll, connection, vec![number], 0);
         connections.flush(&epoll);

@@ -1,12 +1,16 @@
-//! Dials: a URL becomes a connected socket, or a reason why not, without blocking the core.
+//! Opens outgoing connections to peer URLs without blocking the core.
 //!
-//! An IP address is connected to directly, `localhost` by both of its addresses, any other name is
-//! resolved on a thread of its own. The addresses of a name are tried in turn, each for an equal
-//! share of the time that is left, so that one which never answers does not use up all of it.
-//! Invariants: every dial is answered exactly once, by `DIAL_TIMEOUT_US` after it was asked for; a
-//! number in the event loop belongs to one socket and is never used again; lookups and dials under
-//! way are bounded, and what is beyond the bound fails at once.
-//! Source: connect(2), EINPROGRESS; getaddrinfo(3), which knows no time-out.
+//! An IP address is dialed directly, `localhost` means its IPv4 and IPv6 addresses, and any other
+//! name is resolved on a separate thread. The addresses of a name are tried in order. Each gets an
+//! equal share of the remaining time, so that an unresponsive one cannot use up the whole timeout.
+//!
+//! Invariants:
+//! - Every dial succeeds or fails exactly once, within `DIAL_TIMEOUT_US`.
+//! - An epoll key identifies one socket and is never reused.
+//! - The numbers of lookups and dials in progress are bounded. A dial that would exceed a bound
+//!   fails at once.
+//!
+//! Source: connect(2), EINPROGRESS; getaddrinfo(3), which has no timeout.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -31,29 +35,29 @@ use crate::driver::waker::Waker;
 #[derive(Debug)]
 pub struct Dialer {
     dials: Vec<Dial>,
-    /// Numbers the sockets in the event loop.
+    /// Counts the sockets created, to give each a unique epoll key.
     sockets: u64,
     /// Names that a thread is resolving.
     lookups: BTreeSet<(String, u16)>,
     lookup_results: Receiver<Lookup>,
     lookup_sender: Sender<Lookup>,
     waker: Waker,
-    /// To be told at the next step.
+    /// Failures to report in the next step.
     failed: Vec<Input>,
-    /// What https URLs are dialed with; without it they lead nowhere.
+    /// The TLS configuration for https URLs. Without it, dialing such a URL fails.
     tls: Option<Arc<ClientConfig>>,
 }
 
-/// One dial under way.
+/// A dial in progress.
 #[derive(Debug)]
 struct Dial {
     id: DialId,
     deadline_us: u64,
     stage: Stage,
     tls: Option<TlsMode>,
-    /// One of its addresses refused.
+    /// At least one address refused the connection.
     was_refused: bool,
-    /// One of its addresses gave no answer, or cannot be reached.
+    /// At least one address timed out or was unreachable.
     was_unreachable: bool,
 }
 
@@ -66,7 +70,7 @@ enum Stage {
     Exhausted,
 }
 
-/// A connection being made, and what is left to try after it.
+/// A connection attempt to one address, and the addresses to try after it.
 #[derive(Debug)]
 struct Attempt {
     key: u64,
@@ -75,33 +79,33 @@ struct Attempt {
     rest: VecDeque<SockAddr>,
 }
 
-/// What a lookup found.
+/// The result of a DNS lookup.
 #[derive(Debug)]
 struct Lookup {
     name: (String, u16),
     addresses: Vec<SockAddr>,
 }
 
-/// Where a URL leads.
+/// The destination of a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Target {
     Addresses(Vec<SockAddr>),
     Name(String, u16),
 }
 
-/// A socket that is connected, for this dial.
+/// The result of a successful dial.
 #[derive(Debug)]
 pub struct Connected {
-    /// Whose.
+    /// The dial that succeeded.
     pub dial: DialId,
-    /// Not blocking, in no event loop.
+    /// The connected socket, non-blocking and not registered with epoll.
     pub socket: Socket,
-    /// What it is to be sealed with.
+    /// The TLS settings, for an https URL.
     pub tls: Option<TlsMode>,
 }
 
 impl Dialer {
-    /// Without dials. The waker is that of the core.
+    /// `waker` wakes the core when a lookup finishes.
     pub fn new(waker: Waker, tls: Option<Arc<ClientConfig>>) -> Dialer {
         let (answer, answers) = bounded(LOOKUPS_MAX);
         Dialer {
@@ -116,7 +120,7 @@ impl Dialer {
         }
     }
 
-    /// Begins a dial. Connected at once is told as later.
+    /// Starts a dial. Returns the socket if it connects immediately.
     pub fn dial(
         &mut self,
         epoll: &OwnedFd,
@@ -152,13 +156,13 @@ impl Dialer {
         }
     }
 
-    /// What a connection to an https URL is sealed with.
+    /// The TLS settings for `url`, or `None` if it is not https or TLS is not configured.
     fn tls_mode_for(&self, url: &str) -> Option<TlsMode> {
         let name = server_name_of(url)?;
         self.tls.clone().map(|config| TlsMode::Client(config, name))
     }
 
-    /// Keeps a dial that has something under way, or tells that it failed.
+    /// Keeps a dial that is still in progress, or reports that it failed.
     fn keep(&mut self, dial: Dial) {
         match dial.stage {
             Stage::Resolving(_) | Stage::Connecting(_) => self.dials.push(dial),
@@ -167,8 +171,8 @@ impl Dialer {
     }
 
     fn fail(&mut self, dial: &Dial) {
-        // A refusal counts only when nothing else may still listen there: an address that gave no
-        // answer may be the one of a living process.
+        // Report `Refused` only if the process cannot be listening anywhere. An address that timed
+        // out may belong to a live process.
         let failure = if dial.was_refused && !dial.was_unreachable {
             DialFailure::Refused
         } else {
@@ -177,7 +181,8 @@ impl Dialer {
         self.failed.push(Input::DialFailed { dial: dial.id, failure });
     }
 
-    /// Starts a thread for the lookup of a name, unless one runs; false when there are too many.
+    /// Starts a lookup thread for `name`, unless one is running. Returns false if none can be
+    /// started.
     fn look_up(&mut self, name: &(String, u16)) -> bool {
         if self.lookups.contains(name) {
             return true;
@@ -188,7 +193,8 @@ impl Dialer {
         let (answer, waker, asked) = (self.lookup_sender.clone(), self.waker.clone(), name.clone());
         let started = spawn_worker("lookup", move || {
             let addresses = addresses_of(&asked.0, asked.1);
-            // Room for each lookup under way; without the core nobody wants the answer.
+            // The channel has capacity for every running lookup, so this fails only if the core has
+            // ended.
             if answer.try_send(Lookup { name: asked, addresses }).is_ok() {
                 waker.wake();
             }
@@ -199,12 +205,12 @@ impl Dialer {
         started.is_ok()
     }
 
-    /// Whether there is something to tell at once.
+    /// Whether failures are waiting to be reported.
     pub fn has_inputs(&self) -> bool {
         !self.failed.is_empty()
     }
 
-    /// When a dial gives up an address, at the earliest.
+    /// The earliest time at which a connection attempt or a dial times out.
     pub fn deadline_us(&self) -> Option<u64> {
         let due = |dial: &Dial| match &dial.stage {
             Stage::Resolving(_) | Stage::Exhausted => dial.deadline_us,
@@ -213,8 +219,8 @@ impl Dialer {
         self.dials.iter().map(due).min()
     }
 
-    /// Goes on with what has been looked up and gives up what took too long; failures become
-    /// inputs.
+    /// Handles finished lookups and timeouts. Appends failures to `inputs` and returns the sockets
+    /// that connected.
     pub fn poll(
         &mut self,
         epoll: &OwnedFd,
@@ -262,7 +268,8 @@ impl Dialer {
         connected
     }
 
-    /// The socket of this key is ready: connected, or refused.
+    /// Handles an epoll event for the socket with `key`, whose connection attempt has succeeded or
+    /// failed.
     pub fn on_ready(&mut self, epoll: &OwnedFd, key: u64, now_us: u64) -> Option<Connected> {
         let slot = self.dials.iter().position(|dial| match &dial.stage {
             Stage::Connecting(attempt) => attempt.key == key,
@@ -279,7 +286,7 @@ impl Dialer {
             Ok(()) => {
                 let dial = self.dials.remove(slot);
                 let Stage::Connecting(attempt) = dial.stage else { return None };
-                // The connection registers it under its own number.
+                // The connection table registers the socket again under its connection ID.
                 let _ = epoll::delete(epoll, &attempt.socket);
                 Some(Connected { dial: dial.id, socket: attempt.socket, tls: dial.tls })
             }
@@ -290,7 +297,7 @@ impl Dialer {
         }
     }
 
-    /// Tries the next of the addresses for the dial in this slot.
+    /// Continues the dial at index `slot` with the next of `addresses`.
     fn advance(
         &mut self,
         epoll: &OwnedFd,
@@ -299,7 +306,7 @@ impl Dialer {
         now_us: u64,
     ) -> Option<Connected> {
         let mut dial = self.dials.remove(slot);
-        // Dropping the socket takes it out of the event loop.
+        // This drops the previous socket, which removes it from epoll.
         dial.stage = Stage::Exhausted;
         let connected = self.try_next(epoll, &mut dial, addresses, now_us);
         if connected.is_none() {
@@ -308,8 +315,8 @@ impl Dialer {
         connected
     }
 
-    /// Begins a connection to the first address that takes one. Afterwards the dial is
-    /// `Connecting` or `Exhausted`.
+    /// Starts connecting to the first address that does not fail immediately. Unless that connects
+    /// at once, the dial is left `Connecting` or `Exhausted`.
     fn try_next(
         &mut self,
         epoll: &OwnedFd,
@@ -346,19 +353,19 @@ impl Dialer {
     }
 }
 
-/// Remembers why an address came to nothing.
+/// Records why an address failed.
 fn record_failure(dial: &mut Dial, error: &io::Error) {
     match error.raw_os_error() {
-        // A socket file without a listener refuses, and one that is gone has none either.
+        // A Unix socket without a listener gives ECONNREFUSED, or ENOENT if its file is gone.
         Some(libc::ECONNREFUSED) => dial.was_refused = true,
         Some(libc::ENOENT) => dial.was_refused = true,
-        // This machine has no such kind of address: nobody can listen there.
+        // This host does not support the address family, which says nothing about the peer.
         Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {}
         _ => dial.was_unreachable = true,
     }
 }
 
-/// Begins to connect; says whether it is done already.
+/// Starts a non-blocking connect. Returns the socket and whether it is already connected.
 fn start_connect(address: &SockAddr) -> io::Result<(Socket, bool)> {
     let domain = Domain::from(i32::from(address.family()));
     let socket = Socket::new(domain, Type::STREAM, None)?;
@@ -374,8 +381,8 @@ fn start_connect(address: &SockAddr) -> io::Result<(Socket, bool)> {
     }
 }
 
-/// A port of this machine on which nobody listens may be the very one the kernel chose for our
-/// end; TCP then connects the socket to itself. That is nobody's listener.
+/// Treats a TCP self-connection as refused. It happens when the target is an unused local port and
+/// the kernel picks that same port for this end.
 fn reject_self_connection(socket: &Socket) -> io::Result<()> {
     let (here, there) = (socket.local_addr()?, socket.peer_addr()?);
     if here.as_socket().is_some() && here.as_socket() == there.as_socket() {
@@ -384,7 +391,7 @@ fn reject_self_connection(socket: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// All addresses of a URL; may wait for its name to be resolved.
+/// Returns all addresses of a URL. Blocks while its host name is resolved.
 pub fn resolve(url: &str) -> Vec<SockAddr> {
     match target_of(url) {
         Some(Target::Addresses(addresses)) => addresses,
@@ -393,21 +400,21 @@ pub fn resolve(url: &str) -> Vec<SockAddr> {
     }
 }
 
-/// A name that is not found has no addresses.
+/// Resolves a host name. Returns no addresses if the lookup fails.
 fn addresses_of(name: &str, port: u16) -> Vec<SockAddr> {
     (name, port).to_socket_addrs().map(|all| all.map(SockAddr::from).collect()).unwrap_or_default()
 }
 
 const HTTPS: &str = "https://";
 
-/// Whom an https URL names.
+/// The name that the certificate behind an https URL must have.
 pub fn server_name_of(url: &str) -> Option<ServerName<'static>> {
     let (host, _port) = url.strip_prefix(HTTPS)?.rsplit_once(':')?;
     let bare = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(bare.to_owned()).ok()
 }
 
-/// Where a URL leads; `None` when it leads nowhere.
+/// Parses a URL into its destination, or `None` if it is invalid.
 fn target_of(url: &str) -> Option<Target> {
     if let Some(path) = url.strip_prefix("unix://") {
         return SockAddr::unix(path).ok().map(|address| Target::Addresses(vec![address]));
@@ -427,12 +434,12 @@ fn target_of(url: &str) -> Option<Target> {
     (!host.is_empty()).then(|| Target::Name(host.to_owned(), port))
 }
 
-/// Keys of dialed sockets in the event loop begin here, below those of listeners; numbers of
-/// connections are below.
+/// The first epoll key for connecting sockets. Connection IDs are lower, and listener keys are
+/// higher.
 pub const KEY_FIRST: u64 = 1 << 62;
-/// Dials under way at once: peers are few, and each has one dial for each of its purposes.
+/// The most dials in progress. There are few peers, and each needs one dial per connection purpose.
 const DIALS_MAX: usize = 128;
-/// Names being resolved at once.
+/// The most DNS lookups in progress.
 const LOOKUPS_MAX: usize = 16;
 
 #[cfg(test)]
@@ -475,7 +482,7 @@ mod tests {
     fn dials_beyond_the_bound_fail_at_once() {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
         let mut dialer = Dialer::new(Waker::new().unwrap(), None);
-        // Nothing is gathered meanwhile, so lookups stay under way however fast they are.
+        // `poll` is not called, so the lookups count as running however quickly they finish.
         for n in 0..LOOKUPS_MAX as u64 {
             let url = format!("http://m{n}.invalid:1");
             assert!(dialer.dial(&epoll, DialId(n), &url, 0).is_none());
@@ -487,14 +494,14 @@ mod tests {
             inputs.pop(),
             Some(Input::DialFailed { dial: DialId(99), failure: DialFailure::Unreachable })
         ));
-        // A second dial of a name joins the lookup that runs, until there are too many dials.
+        // Further dials of a name share its running lookup, until the limit on dials is reached.
         for n in LOOKUPS_MAX..DIALS_MAX {
             dialer.dial(&epoll, DialId(n as u64), "http://m0.invalid:1", 0);
         }
         assert!(!dialer.has_inputs());
         dialer.dial(&epoll, DialId(1000), "http://m0.invalid:1", 0);
         assert!(dialer.has_inputs());
-        // All are answered by the deadline, each once.
+        // Every dial is reported exactly once by the deadline.
         dialer.poll(&epoll, DIAL_TIMEOUT_US, &mut inputs);
         assert_eq!(inputs.len(), DIALS_MAX + 1);
         assert_eq!(dialer.deadline_us(), None);

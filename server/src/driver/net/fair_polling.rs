@@ -1,24 +1,28 @@
-//! Who is heard in a turn. A handshake takes a core up to a millisecond, and a thousand clients that
-//! come back at once would keep a leader from its peers until they take it for dead; a few that send without
-//! an end would keep all other clients from being heard.
+//! Shares each turn of the event loop fairly among the ready connections.
 //!
-//! Invariant: who found no room in a turn comes first in the next one: nobody is passed over for ever.
+//! A TLS handshake costs up to a millisecond, so a thousand reconnecting clients could keep a
+//! leader busy until its followers call an election. Likewise, a few clients that send continuously
+//! could use up every turn's read budget and starve the others.
+//!
+//! Invariants:
+//! - The first connection skipped in one turn is served first in the next, so no connection
+//!   starves.
 
 use rustix::event::epoll::Event;
 use shard::input::ConnectionId;
 
-/// Connections, one turn after the other.
+/// The round-robin position and the handshake budget of the current turn.
 #[derive(Debug, Default)]
 pub struct FairPolling {
-    /// Handshakes in this turn.
+    /// Handshake steps admitted in this turn.
     handshakes: usize,
-    /// The first that found no room.
+    /// The first connection that was skipped in this turn.
     first_skipped: Option<ConnectionId>,
 }
 
 impl FairPolling {
-    /// Begins a turn, and puts its events into their order: that of the kernel, from the first on that
-    /// found no room in the last turn.
+    /// Starts a turn. Returns `events` in the kernel's order, rotated to start at the first
+    /// connection that the previous turn skipped.
     pub fn begin_turn<'a>(
         &mut self,
         events: &'a [Event],
@@ -32,12 +36,13 @@ impl FairPolling {
         first.iter().chain(later)
     }
 
-    /// There was no room for a connection.
+    /// Records that this turn did not read from a connection.
     pub fn skip(&mut self, id: ConnectionId) {
         self.first_skipped.get_or_insert(id);
     }
 
-    /// Whether there is room for one more handshake, on this connection.
+    /// Returns whether this turn may advance one more handshake. If not, the connection counts as
+    /// skipped.
     pub fn admit_handshake(&mut self, id: ConnectionId) -> bool {
         if self.handshakes == HANDSHAKES_PER_TURN_MAX {
             self.skip(id);
@@ -48,7 +53,7 @@ impl FairPolling {
     }
 }
 
-/// Some milliseconds.
+/// Handshake steps per turn, which together take a few milliseconds.
 pub const HANDSHAKES_PER_TURN_MAX: usize = 16;
 
 #[cfg(test)]

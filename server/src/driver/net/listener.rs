@@ -1,10 +1,13 @@
-//! Listeners: bound before anything else starts, and the accepting.
+//! Binds the listening sockets at startup, accepts connections, and assigns each one to a core.
 //!
-//! Invariants: a client can connect only after `Effect::Serve`; a peer from the start, because a
-//! member serves only when it has heard of its peers, and a probe, which would take it for dead while it
-//! waits for them; peers' connections come to core 0, which hands on those for other keyspaces; a client without a seat is turned away, a peer never; when files run
-//! out all the same accepting pauses for a while instead of spinning;
-//! which core serves a client's connection is decided by shard::placement.
+//! Invariants:
+//! - Clients can connect only after `Effect::Serve`. Peers can connect from the start, because a
+//!   member needs them before it can serve. So can health probes, which would otherwise consider
+//!   the waiting member dead.
+//! - Peer connections go to core 0, which hands over those meant for other keyspaces.
+//!   `shard::placement` chooses the core for every other connection.
+//! - A client is rejected when no connection slot is free. A peer is never rejected.
+//! - If the process runs out of file descriptors anyway, accepting pauses instead of spinning.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -25,28 +28,28 @@ use crate::config::url::ListenAddress;
 use crate::driver::mesh::{Arrival, Mesh};
 use crate::log::Logger;
 
-/// A bound socket that does not listen yet.
+/// A bound socket. It starts listening when its [`Acceptor`] opens it.
 #[derive(Debug)]
 pub struct ListenSocket {
     socket: Socket,
     kind: ListenerKind,
     is_tcp: bool,
-    /// Plain words are taken as well.
+    /// The socket accepts both TLS and plaintext connections.
     is_tls_optional: bool,
     tls: Option<ServerTls>,
 }
 
-/// Options of all listeners.
+/// Options for binding a listening socket.
 #[derive(Clone, Debug, Default)]
 pub struct ListenOptions {
-    /// SO_REUSEPORT.
+    /// Sets `SO_REUSEPORT`.
     pub reuse_port: bool,
-    /// For addresses whose URL says https.
+    /// The TLS settings for addresses with an https URL.
     pub tls: Option<ServerTls>,
 }
 
 impl ListenSocket {
-    /// Binds.
+    /// Binds `address` without listening yet.
     pub fn bind(
         address: &ListenAddress,
         door: ListenerKind,
@@ -57,7 +60,8 @@ impl ListenSocket {
             | ListenAddress::Tls(address)
             | ListenAddress::Either(address) => (Domain::for_address(*address), (*address).into()),
             ListenAddress::Unix(path) => {
-                // A socket that a dead process left behind is in the way; anything else stays.
+                // Remove a stale socket file left by a dead process, but never any other kind of
+                // file.
                 if std::fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket()) {
                     std::fs::remove_file(path)?;
                 }
@@ -68,7 +72,8 @@ impl ListenSocket {
         socket.set_nonblocking(true)?;
         let is_tcp = domain != Domain::UNIX;
         if is_tcp {
-            // As Go does: a restart must not wait for connections of the last run to time out.
+            // As in Go: a restart must not wait for the previous run's connections to leave
+            // TIME_WAIT.
             socket.set_reuse_address(true)?;
             socket.set_reuse_port(options.reuse_port)?;
             if domain == Domain::IPV6 {
@@ -76,13 +81,14 @@ impl ListenSocket {
             }
         }
         socket.bind(&target)?;
-        // A port that the kernel chose is nobody else's, and would be given back with the claim.
+        // A port chosen by the kernel is already exclusive, and `reserve_port` would release it.
         let is_chosen = target.as_socket().is_some_and(|address| address.port() == 0);
         if is_tcp && !options.reuse_port && !is_chosen {
             reserve_port(&socket)?;
         }
         let tls = options.tls.as_ref().filter(|_| address.accepts_tls());
-        // HTTP/2 is spoken to clients only: whoever is offered it elsewhere would take it.
+        // Only the client listener serves HTTP/2. Callers would choose it if ALPN offered it
+        // elsewhere.
         let tls =
             tls.map(
                 |tls| if door == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
@@ -92,27 +98,29 @@ impl ListenSocket {
         Ok(ListenSocket { socket, kind: door, is_tcp, is_tls_optional: is_either, tls })
     }
 
-    /// Whose it is.
+    /// The kind of traffic that this socket accepts.
     pub fn kind(&self) -> ListenerKind {
         self.kind
     }
 
-    /// Where it is bound, also when port 0 was asked for.
+    /// The bound address, with the actual port if port 0 was requested.
     pub fn local_address(&self) -> io::Result<Option<SocketAddr>> {
         Ok(self.socket.local_addr()?.as_socket())
     }
 }
 
-/// Makes a port this socket's alone before it listens for good. Sockets that may take over a port whose
-/// connections time out may also share it for as long as none of them listens, and members that start
-/// together would learn only when they serve that one of them has it.
+/// Reserves a bound port exclusively, without accepting connections yet.
+///
+/// Sockets with `SO_REUSEADDR` can share a port as long as none of them listens. Without this, two
+/// members that start together would discover the conflict only when they begin to serve.
 fn reserve_port(socket: &Socket) -> io::Result<()> {
     socket.listen(0)?;
     socket.set_reuse_address(false)?;
     socket.shutdown(Shutdown::Read)
 }
 
-/// Accepts for all cores that serve a keyspace, on the one that owns it.
+/// Accepts connections for all cores that serve a keyspace. It runs on the core that owns the
+/// keyspace.
 #[derive(Debug)]
 pub struct Acceptor {
     listeners: Vec<ListenSocket>,
@@ -120,16 +128,17 @@ pub struct Acceptor {
     placement: Placement,
     is_open: bool,
     is_open_to_clients: bool,
-    /// Accepting goes on at this time: the process ran out of files.
+    /// When accepting resumes, after the process ran out of file descriptors.
     paused_until_us: Option<u64>,
-    /// Clients that found no seat since the log last told.
+    /// Clients rejected for lack of a slot since the last warning.
     rejected_count: u64,
-    /// The log is not told again before this time.
+    /// The earliest time for the next warning about rejected clients.
     next_log_us: u64,
 }
 
 impl Acceptor {
-    /// With the doors closed; the owner is the first of the cores.
+    /// Creates an acceptor whose sockets do not listen yet. `cores` starts with the keyspace's
+    /// owner.
     pub fn new(listeners: Vec<ListenSocket>, cores: Vec<CoreId>) -> Acceptor {
         let count = u16::try_from(cores.len()).expect("there are few cores");
         let placement = Placement::new(count);
@@ -145,14 +154,14 @@ impl Acceptor {
         }
     }
 
-    /// Opens the doors of peers and probes.
+    /// Starts listening for peers and health probes.
     pub fn open_at_start(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open);
         self.is_open = true;
         self.open(epoll, is_open_at_start)
     }
 
-    /// Opens all the others.
+    /// Starts listening for clients.
     pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open_to_clients, "a program serves once");
         self.is_open_to_clients = true;
@@ -162,30 +171,31 @@ impl Acceptor {
     fn open(&self, epoll: &OwnedFd, is_meant: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
         for listener in self.listeners.iter().filter(|listener| is_meant(listener.kind)) {
             if listener.is_tcp {
-                // `claim` took it away; the next run is to find the port free.
+                // `reserve_port` cleared this option. Restore it, so that the next run can bind the
+                // port.
                 listener.socket.set_reuse_address(true)?;
             }
             listener.socket.listen(BACKLOG)?;
         }
-        // While accepting is paused none is watched; all that are open will be.
+        // While accepting is paused no socket is polled. `on_deadline` adds all open ones.
         if self.paused_until_us.is_some() {
             return Ok(());
         }
         self.watch(epoll, is_meant)
     }
 
-    /// Closes the doors for good.
+    /// Closes all listening sockets permanently.
     pub fn close(&mut self) {
         self.listeners.clear();
         self.paused_until_us = None;
     }
 
-    /// When accepting goes on, if it is paused.
+    /// When accepting resumes, if it is paused.
     pub fn deadline_us(&self) -> Option<u64> {
         self.paused_until_us
     }
 
-    /// Goes on accepting when the time has come.
+    /// Resumes accepting if the pause is over.
     pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64) -> io::Result<()> {
         match self.paused_until_us {
             Some(at_us) if at_us <= now_us => {
@@ -206,7 +216,8 @@ impl Acceptor {
         Ok(())
     }
 
-    /// Accepts what waits at the listener of `key`; the connections for this core come back.
+    /// Accepts pending connections on the socket with epoll key `key`. Returns those assigned to
+    /// this core and sends the others to their cores.
     pub fn accept(
         &mut self,
         epoll: &OwnedFd,
@@ -227,11 +238,12 @@ impl Acceptor {
                     self.pause(epoll, now_us, &error, logger);
                     break;
                 }
-                // The one who connected may be gone already: the next one is not.
+                // This connection failed, but the next one may not.
                 Err(error) if is_per_connection_error(&error) => continue,
                 Err(_) => break,
             };
-            // Closed at once rather than left to wait: who is told can go to another member.
+            // Close a client without a slot at once, so that it can try another member instead of
+            // waiting.
             let seat = match listener.kind {
                 ListenerKind::Peer => None,
                 ListenerKind::Metrics => mesh.client_slots().take_for_probe(),
@@ -245,12 +257,13 @@ impl Acceptor {
                 continue;
             }
             if listener.is_tcp {
-                // Replies leave at once; a connection that cannot be set so is gone.
+                // Responses must not be delayed. Setting the option fails only if the connection is
+                // already gone.
                 if socket.set_tcp_nodelay(true).is_err() {
                     continue;
                 }
-                // Who vanished without a word is missed, as by Go's servers; without it nothing else
-                // suffers.
+                // Keepalive detects clients that vanish silently, as in Go's servers. It is
+                // optional.
                 let _ = socket.set_tcp_keepalive(&KEEPALIVE);
                 if listener.kind == ListenerKind::Peer {
                     set_peer_timeouts(&socket);
@@ -262,7 +275,7 @@ impl Acceptor {
         arrivals
     }
 
-    /// Sends a connection to its core; comes back when that is this one.
+    /// Assigns a connection to a core. Returns it if it stays on this one.
     fn place(
         &mut self,
         socket: Socket,
@@ -292,7 +305,8 @@ impl Acceptor {
             return Some(arrival);
         }
         let arrival = mesh.place(core, arrival).err()?;
-        // It stays here uncounted: the other core has a thousand to take in first.
+        // The other core's queue is full, so the connection stays here, outside the placement
+        // counts.
         self.placement.release(place);
         Some(Arrival { is_placed: false, ..arrival })
     }
@@ -320,7 +334,7 @@ impl Acceptor {
         let fields = [("error", json!(error.to_string())), ("pause_us", json!(ACCEPT_PAUSE_US))];
         logger.warn("accepting pauses: the process has no file descriptors left", &fields);
         for listener in &self.listeners {
-            // Not watched is what is wanted.
+            // An error means that the socket was not being polled, which is the goal.
             let _ = epoll::delete(epoll, &listener.socket);
         }
         self.paused_until_us = Some(now_us + ACCEPT_PAUSE_US);
@@ -341,30 +355,31 @@ fn is_per_connection_error(error: &io::Error) -> bool {
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR))
 }
 
-/// A peer whose machine or way is gone is given up within seconds, at either end of a connection: the kernel
-/// would send what is unacknowledged again for a quarter of an hour, at ever longer distances, while a new
-/// connection might get through at once.
+/// Makes the kernel drop a peer connection within seconds when the peer's host or route is gone.
+///
+/// By default it would retransmit for a quarter of an hour with growing delays, although a new
+/// connection might succeed at once. Both ends of a peer connection set these options.
 pub fn set_peer_timeouts(socket: &Socket) {
-    // Where the kernel has no such thing it takes longer, and nothing else suffers.
+    // On a kernel without these options, detecting the failure only takes longer.
     let _ = socket.set_tcp_keepalive(&PEER_KEEPALIVE);
     let _ = socket.set_tcp_user_timeout(Some(PEER_TCP_USER_TIMEOUT));
 }
 
-/// The core of peers' connections.
+/// The core that accepts peer connections.
 pub const PEERS_CORE: CoreId = shard::config::DEFAULT_OWNER;
-/// Keys of listeners in the event loop begin here; numbers of connections are below.
+/// The first epoll key for listening sockets. Connection IDs are lower.
 pub const KEY_FIRST: u64 = 1 << 63;
 const BACKLOG: i32 = 1024;
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
-/// What a peer was sent is to be acknowledged within this time.
+/// How long data sent to a peer may remain unacknowledged.
 pub const PEER_TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 const PEER_KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(2)).with_interval(Duration::from_secs(1));
 const ACCEPTS_PER_STEP_MAX: usize = 64;
 const ACCEPT_PAUSE_US: u64 = 1_000_000;
-/// Between two lines of the log about clients that found no seat.
+/// Minimum interval between warnings about rejected clients.
 const REJECTION_LOG_INTERVAL_US: u64 = 10_000_000;
 
 #[cfg(test)]
@@ -400,8 +415,8 @@ mod tests {
         assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
         assert_eq!(TcpStream::connect(free).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         drop(first);
-        // A connection that this end closed first keeps the port busy for a while, but not for who
-        // comes next.
+        // A connection that the server closed first stays in TIME_WAIT, which must not block the
+        // next bind.
         for _ in 0..2 {
             let listener = bind().unwrap();
             let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();

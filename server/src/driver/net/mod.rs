@@ -1,4 +1,7 @@
-//! The modules of this folder.
+//! Network I/O for a core: listening, dialing, TLS, and reading from and writing to connections.
+//!
+//! The shard sees only connection IDs and plaintext bytes. Sockets are non-blocking and polled with
+//! epoll on both drivers.
 
 pub mod address_check;
 pub mod connection;

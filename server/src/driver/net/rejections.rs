@@ -1,4 +1,5 @@
-//! Connections that their TLS ended, in the log: who it was and why, in etcd's words where it has some.
+//! Logs connections that failed TLS or certificate checks, at a limited rate. It uses etcd's
+//! wording where etcd has an equivalent message.
 
 use std::net::SocketAddr;
 
@@ -11,25 +12,25 @@ use super::address_check::Check;
 use crate::log::Logger;
 use crate::tls::AddressPolicy;
 
-/// A connection that its TLS ended.
+/// A connection that was closed because of a TLS error.
 #[derive(Debug)]
 pub struct TlsFailure {
-    /// The door it came in by; none where this member dialed.
+    /// The listener that accepted it, or `None` if this member dialed.
     pub listener: Option<ListenerKind>,
-    /// The other end, if the socket still knows it.
+    /// The remote address, if the socket still has one.
     pub address: Option<SocketAddr>,
-    /// Why.
+    /// The TLS error.
     pub error: Error,
 }
 
-/// Writes them down, not too often.
+/// A rate-limited log of rejected connections.
 #[derive(Debug, Default)]
 pub struct RejectionLog {
     budget: LogLimiter,
 }
 
 impl RejectionLog {
-    /// Logs one, if there is room for it.
+    /// Logs a TLS failure, unless the rate limit is exceeded.
     pub fn log_tls_failure(&mut self, rejected: &TlsFailure, now_us: u64, logger: &Logger) {
         let Some(left_out) = self.budget.take(now_us) else { return };
         let message = match rejected.listener {
@@ -46,7 +47,8 @@ impl RejectionLog {
         logger.warn(message, &fields);
     }
 
-    /// Logs that a peer's certificate does not match its address, if there is room for the line.
+    /// Logs that a peer's certificate does not match its address, unless the rate limit is
+    /// exceeded.
     pub fn log_mismatch(&mut self, check: &Check, reason: &str, now_us: u64, logger: &Logger) {
         let Some(left_out) = self.budget.take(now_us) else { return };
         let (message, remedy) = if check.policy == AddressPolicy::Enforce {
@@ -74,7 +76,7 @@ impl RejectionLog {
     }
 }
 
-/// Told as etcd tells it where it does: that is what is searched for.
+/// Describes the error in etcd's words where possible, because operators search for those.
 fn error_text(rejected: &TlsFailure) -> String {
     let alert = match &rejected.error {
         Error::InvalidCertificate(CertificateError::NotValidForName)

@@ -1,55 +1,60 @@
-//! Room for clients: each of them takes a file of the process, and the process needs some for itself. A
-//! segment of the WAL that cannot be opened ends it, and a peer that is not reached costs its vote.
+//! Limits the number of client connections, so that the process never runs out of file descriptors
+//! for its own use.
 //!
-//! Invariant: a seat is free again when its connection's socket is closed, wherever that happens. Peers
-//! need none.
+//! Failing to open a WAL segment ends the process, and failing to connect to a peer costs that
+//! peer's vote. Each client therefore needs a slot, and there are fewer slots than file
+//! descriptors. Peer connections need no slot.
+//!
+//! Invariants:
+//! - A slot is freed when its connection's socket is closed, on whichever core that happens.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::machine;
 
-/// The seats of a process, taken by the clients of all its cores.
+/// The client connection slots of a process, shared by all its cores.
 #[derive(Debug)]
 pub struct ClientSlots {
     count: u64,
     taken: AtomicU64,
 }
 
-/// One of them, free again when it is dropped.
+/// One taken slot. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct ClientSlot(Arc<ClientSlots>);
 
 impl ClientSlots {
-    /// As many as there are.
+    /// Creates `count` free slots.
     pub fn new(count: u64) -> Arc<ClientSlots> {
         Arc::new(ClientSlots { count, taken: AtomicU64::new(0) })
     }
 
-    /// What the limit of open files leaves for clients of a process with so many cores.
+    /// Creates as many slots as the open-file limit leaves after reserving descriptors for `cores`
+    /// cores.
     pub fn of_process(cores: usize) -> Arc<ClientSlots> {
         ClientSlots::new(slots_within(machine::file_limit(), cores as u64))
     }
 
-    /// How many there are, taken or not.
+    /// The total number of slots, free or taken.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Takes one, if one is free.
+    /// Takes a slot, if one is free.
     pub fn take(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
         self.take_up_to(self.count)
     }
 
-    /// The same for who looks whether the member is well: clients that took all seats must not make it look
-    /// dead.
+    /// Takes a slot for a health probe or metrics scrape. These may exceed the limit slightly, so
+    /// that a member with too many clients does not look dead.
     pub fn take_for_probe(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
         self.take_up_to(self.count.saturating_add(PROBES_MAX))
     }
 
     fn take_up_to(self: &Arc<ClientSlots>, count: u64) -> Option<ClientSlot> {
         let taken = self.taken.fetch_add(1, Ordering::Relaxed);
-        // Who finds none gives back what it added by dropping it.
+        // If no slot is free, dropping this value undoes the increment.
         let seat = ClientSlot(Arc::clone(self));
         (taken < count).then_some(seat)
     }
@@ -63,15 +68,16 @@ impl Drop for ClientSlot {
 
 fn slots_within(files_max: u64, cores: u64) -> u64 {
     let own = FILES_RESERVED.max(cores * FILES_PER_CORE);
-    // Under a tiny limit clients get half of it rather than nothing.
+    // Under a very low limit, clients get half of the descriptors rather than none.
     files_max - own.min(files_max / 2)
 }
 
-/// As many as etcd keeps.
+/// File descriptors that clients cannot take. etcd reserves the same number.
 const FILES_RESERVED: u64 = 150;
-/// Some of them are for probes.
+/// How many of the reserved descriptors probes may use.
 const PROBES_MAX: u64 = 16;
-/// A core that owns a keyspace has its files, listeners and connections to peers.
+/// Descriptors that a core which owns a keyspace needs for its files, listeners and peer
+/// connections.
 const FILES_PER_CORE: u64 = 32;
 
 #[cfg(test)]

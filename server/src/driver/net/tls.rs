@@ -1,9 +1,13 @@
-//! TLS on a connection: what the socket takes and gives is sealed, what the shard sees is not.
+//! The TLS session of one connection: turns the socket's ciphertext into the shard's plaintext and
+//! back.
 //!
-//! Invariants: sealed bytes leave in the order of the plain ones; of every sealed buffer it is known
-//! how many plain bytes are gone with it, since that is what the shard counts; an error ends the
-//! connection after its alert. Certificates come as a configuration, which looks at its files in each handshake.
-//! Source: RFC 8446; etcd's flags, fact sheet of operations, section 1.
+//! Invariants:
+//! - Ciphertext is sent in the order of its plaintext.
+//! - The plaintext size of every ciphertext buffer is tracked, because the shard counts plaintext
+//!   bytes for backpressure.
+//! - A TLS error closes the connection after its alert is sent.
+//!
+//! Source: RFC 8446.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -16,34 +20,36 @@ use crate::config::ConfigError;
 use crate::identity::Identity;
 use crate::tls::{AddressPolicy, TlsFiles, common_name_of};
 
-/// What a connection is sealed with, and which end of it this is.
+/// The TLS role and settings of a connection.
 #[derive(Clone, Debug)]
 pub enum TlsMode {
-    /// It was accepted.
+    /// An accepted connection that must use TLS.
     Server(ServerTls),
-    /// It was accepted, and may be plain: the first byte tells.
+    /// An accepted connection that may use TLS or plaintext, depending on its first byte.
     OptionalServer(ServerTls),
-    /// It was dialed, and who answers is to prove this name.
+    /// A dialed connection, whose server must present a certificate for this name.
     Client(Arc<ClientConfig>, ServerName<'static>),
 }
 
-/// How connections are accepted.
+/// The TLS settings of a listener.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    /// Certificates and all that.
+    /// The certificates, protocol versions and client verification.
     pub config: Arc<ServerConfig>,
-    /// Whether a certificate stands for the user that it names.
+    /// Whether a client certificate authenticates the user in its common name.
     pub authenticates_users: bool,
     /// Whether a certificate must match the address that its connection comes from.
     pub address_policy: AddressPolicy,
 }
 
 impl ServerTls {
-    /// Reads the files. Unless a flag decides, a cluster that was founded without the address check
-    /// only warns, because its certificates may never have matched.
+    /// Loads the certificate files.
+    ///
+    /// Unless a flag sets the address policy, a cluster that was bootstrapped without the address
+    /// check only warns about a mismatch, because its certificates may never have matched.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A file is unusable. The error names the file and the problem.
     pub fn load(files: &TlsFiles, identity: &Identity) -> Result<ServerTls, ConfigError> {
         let of_cluster = if identity.checks_peer_addresses {
             AddressPolicy::Enforce
@@ -57,7 +63,7 @@ impl ServerTls {
         })
     }
 
-    /// The same for a door where HTTP/2 is not spoken.
+    /// Returns a copy that does not offer HTTP/2 through ALPN.
     pub fn without_http2(&self) -> ServerTls {
         let mut config = ServerConfig::clone(&self.config);
         config.alpn_protocols.retain(|name| name != b"h2");
@@ -65,30 +71,31 @@ impl ServerTls {
     }
 }
 
-/// Whether a connection's first byte is one of TLS: the record type of a handshake.
+/// Whether a connection's first byte is the record type of a TLS handshake.
 pub fn is_tls_handshake(first: u8) -> bool {
     first == 0x16
 }
 
-/// The TLS side of one connection.
+/// The TLS state of one connection.
 #[derive(Debug)]
 pub struct TlsSession {
     session: Connection,
-    /// The other end's certificate is still to be asked for a user.
+    /// The user name has yet to be taken from the client's certificate.
     is_user_pending: bool,
-    /// `Skip` once the certificate was handed out for its check.
+    /// Becomes `Skip` once the certificate has been taken for its address check.
     address_policy: AddressPolicy,
-    /// Plain bytes in each sealed buffer that is not sent yet.
+    /// The plaintext size of each ciphertext buffer that has not been sent yet.
     plain_sizes: VecDeque<usize>,
-    /// Plain bytes that wait for the end of the handshake.
+    /// Plaintext bytes given to rustls whose ciphertext has not been taken, such as those written
+    /// during the handshake.
     queued_plain_bytes: usize,
 }
 
 impl TlsSession {
-    /// Before the first words of either end.
+    /// Creates a session that has not started its handshake.
     ///
     /// # Errors
-    /// The configuration does not fit.
+    /// rustls rejects the configuration.
     pub fn new(seal: TlsMode) -> Result<TlsSession, rustls::Error> {
         let is_user_awaited = matches!(&seal, TlsMode::Server(it) if it.authenticates_users);
         let address_policy = match &seal {
@@ -104,7 +111,7 @@ impl TlsSession {
                 Connection::Client(ClientConnection::new(config, name)?)
             }
         };
-        // The shard bounds what is unsent.
+        // The shard already limits the amount of unsent data.
         session.set_buffer_limit(None);
         let plain_sizes = VecDeque::new();
         Ok(TlsSession {
@@ -116,7 +123,7 @@ impl TlsSession {
         })
     }
 
-    /// Whom the other end's certificate names, once, before its first plain bytes.
+    /// Returns the user name in the client's certificate, once, after the handshake.
     pub fn take_user(&mut self) -> Option<String> {
         if !self.is_user_pending || self.session.is_handshaking() {
             return None;
@@ -125,7 +132,7 @@ impl TlsSession {
         common_name_of(self.session.peer_certificates()?.first()?)
     }
 
-    /// The other end's certificate if its address is to be checked: once, when the handshake is complete.
+    /// Returns the remote certificate if its address must be checked, once, after the handshake.
     pub fn take_address_check(&mut self) -> Option<(AddressPolicy, &CertificateDer<'static>)> {
         if self.address_policy == AddressPolicy::Skip || self.session.is_handshaking() {
             return None;
@@ -134,10 +141,11 @@ impl TlsSession {
         Some((policy, self.session.peer_certificates()?.first()?))
     }
 
-    /// Opens bytes of the socket into buffers of `take_buffer`, none of them empty.
+    /// Decrypts bytes from the socket into non-empty buffers obtained from `take_buffer`.
     ///
     /// # Errors
-    /// They are no TLS, or of somebody who may not come in; an alert is to be sent.
+    /// The bytes are not valid TLS, or the remote certificate is refused. The caller should send
+    /// the pending alert.
     pub fn decrypt(
         &mut self,
         mut sealed: &[u8],
@@ -159,23 +167,23 @@ impl TlsSession {
                 opened.push(buffer);
             }
             if sealed.len() == before {
-                // It takes no more: the client has said goodbye.
+                // rustls accepts no more input after `close_notify`.
                 break;
             }
         }
         Ok(())
     }
 
-    /// Whether either end still has to say something before plain bytes can come.
+    /// Whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }
 
-    /// Seals bytes for the socket; before the end of the handshake they may have to wait for it.
+    /// Encrypts bytes for the socket. During the handshake they may be queued instead.
     ///
     /// # Errors
-    /// The keys have sealed as much as is safe, and TLS 1.2 cannot change them: the connection ends after
-    /// its goodbye, and the other end makes a new one.
+    /// The keys have encrypted as many records as is safe, and TLS 1.2 cannot rotate them. The
+    /// caller closes the connection, and the remote end reconnects.
     pub fn encrypt(&mut self, plain: &[u8]) -> Result<Option<Vec<u8>>, rustls::Error> {
         let written = self.session.writer().write_all(plain);
         written.map_err(|_| rustls::Error::EncryptError)?;
@@ -183,18 +191,19 @@ impl TlsSession {
         Ok(self.take_ciphertext())
     }
 
-    /// The last words: nothing follows.
+    /// Returns the `close_notify` alert. Nothing may be sent after it.
     pub fn close_notify(&mut self) -> Option<Vec<u8>> {
         self.session.send_close_notify();
         self.take_ciphertext()
     }
 
-    /// A sealed buffer is gone: so many plain bytes were in it.
+    /// Records that the oldest ciphertext buffer was sent, and returns its plaintext size.
     pub fn on_sent(&mut self) -> usize {
         self.plain_sizes.pop_front().expect("every buffer was counted")
     }
 
-    /// What there is to be sent: the handshake's words, and what was sealed.
+    /// Returns the ciphertext that is ready to send: handshake messages, alerts and application
+    /// data.
     pub fn take_ciphertext(&mut self) -> Option<Vec<u8>> {
         if !self.session.wants_write() {
             return None;
@@ -213,5 +222,5 @@ impl TlsSession {
     }
 }
 
-/// Headers and tags of a few records.
+/// Extra capacity for the headers and tags of a few records.
 const RECORD_SLACK_BYTES: usize = 256;

@@ -1,9 +1,13 @@
-//! Checksums mapped pages and turns a failed read of them into an error.
+//! Computes the checksum of memory-mapped pages, and turns a disk read error during it into an
+//! ordinary error.
 //!
 //! The kernel reports a failed read of a mapped file as SIGBUS. While a checksum runs, the signal
-//! handler puts a page of zeros at the faulting address so that the checksum can finish; the file is
-//! mapped there again before the caller learns of the failure.
-//! Invariant: the zeros are never visible outside [`checksum_mapped`].
+//! handler maps zeros at the faulting address so that the checksum can finish. The file is mapped
+//! there again before the caller learns of the failure.
+//!
+//! Invariants:
+//! - The zeros are never visible outside [`checksum_mapped`].
+//!
 //! Source: mmap(2), signal-safety(7).
 
 use std::fs::File;
@@ -12,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence};
 
 use engine::page::map::{Checksum, checksum};
 
-/// The checksum that runs on a thread.
+/// The memory range that this thread is checksumming.
 struct Check {
     start: AtomicUsize,
     /// 0 while no checksum runs.

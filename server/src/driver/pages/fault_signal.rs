@@ -1,20 +1,22 @@
-//! Ends the process with the page's number when a mapped page cannot be read, unless the read was part
-//! of a checksum: `checked_read` turns that into an error.
+//! The SIGBUS handler for page file maps. It logs the number of the unreadable page and ends the
+//! process, unless `checked_read` can turn the fault into an error.
 //!
-//! Invariant: the handler does nothing that a signal handler may not (signal-safety(7)).
-//! Source: storage.md, The map.
+//! Invariants:
+//! - The handler uses only async-signal-safe operations.
+//!
+//! Source: signal-safety(7).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use engine::page::map::PAGE_SIZE_BYTES;
 
-/// Begin and size of each map; begin 0 where there is none.
+/// The start address and size of each registered map. A start of 0 marks a free entry.
 static MAPS: [[AtomicUsize; 2]; MAPS_MAX] =
     [const { [AtomicUsize::new(0), AtomicUsize::new(0)] }; MAPS_MAX];
-/// More than there are keyspaces. A map beyond them is one of whose pages nothing is said.
+/// More than the number of keyspaces. A fault in any further map is logged without a page number.
 const MAPS_MAX: usize = 128;
 
-/// Faults within this map are named from now on.
+/// Registers a map, so that a fault in it is logged with its page number, and installs the handler.
 pub fn register_map(base: *const u8, size_bytes: usize) {
     for [begin, size] in &MAPS {
         let order = Ordering::SeqCst;
@@ -32,7 +34,7 @@ pub fn register_map(base: *const u8, size_bytes: usize) {
     unsafe { libc::sigaction(libc::SIGBUS, &action, std::ptr::null_mut()) };
 }
 
-/// The map is about to go.
+/// Unregisters a map before it is unmapped.
 pub fn unregister_map(base: *const u8) {
     for [begin, size] in &MAPS {
         if begin.load(Ordering::SeqCst) == base.addr() {
@@ -61,7 +63,7 @@ extern "C" fn on_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc:
     }
 }
 
-/// Writes the last words without allocating: a signal handler may not.
+/// Formats the fatal log line without allocating, which a signal handler must not do.
 fn render_fault(line: &mut [u8; 128], page: Option<usize>) -> usize {
     let mut size = 0;
     let mut put = |bytes: &[u8]| {

@@ -1,8 +1,12 @@
-//! A page file with its map, and how another one takes its place.
+//! Maps a page file into memory, and passes a replacement file from the page worker to the core
+//! after a snapshot is installed by rename.
 //!
-//! Invariants: the map is reserved once, far larger than the file; a file that became the page file
-//! waits until the store takes it, and the one before it until the worker ends it: neither is lost
-//! on its way. Source: page_file.rs, the argument for the map, 3.
+//! Invariants:
+//! - A map is created once and is far larger than its file, so the file can grow without remapping.
+//! - A replacement file stays in the exchange until the core takes it, and the old file stays there
+//!   until the worker drops it.
+//!
+//! `page_file` explains why reading through the map is sound.
 
 use std::fs::File;
 use std::io;
@@ -11,28 +15,28 @@ use std::sync::Mutex;
 use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};
 
-/// What the worker tells the map of pages that a transfer brought.
+/// The state that the page worker shares with the map for installing snapshots.
 #[derive(Debug, Default)]
 pub struct Installs {
-    /// The file that a transfer exchanges.
+    /// The file that is being handed over.
     pub exchange: Mutex<Exchange>,
 }
 
-/// A page file on its way between the worker and the map.
+/// A page file that is being handed between the worker and the map.
 #[derive(Debug, Default)]
 pub enum Exchange {
-    /// Nothing.
+    /// No file is being handed over.
     #[default]
     None,
-    /// It became the page file: the map takes it.
+    /// The new page file, for the map to take.
     Incoming(MappedFile),
-    /// It was the page file before: the worker ends it, since the end of a large file and of a
-    /// large map takes its time.
+    /// The old page file, for the worker to drop. Unmapping and closing a large file is too slow
+    /// for the core.
     Retired(MappedFile),
 }
 
 impl Exchange {
-    /// What is to be ended, if there is something.
+    /// Takes the old page file, if one is waiting.
     pub fn take_retired(&mut self) -> Option<MappedFile> {
         match std::mem::take(self) {
             Exchange::Retired(mapped) => Some(mapped),
@@ -47,11 +51,11 @@ impl Exchange {
 /// A page file and its map.
 #[derive(Debug)]
 pub struct MappedFile {
-    /// Address space far beyond the file's end, read-only.
+    /// A read-only map that extends far beyond the end of the file.
     pub map: MmapRaw,
     /// The file.
     pub file: File,
-    /// Pages in it when it was mapped.
+    /// The file's length in pages when it was mapped.
     pub length_pages: u64,
 }
 
@@ -59,13 +63,13 @@ impl MappedFile {
     /// Maps a file.
     ///
     /// # Errors
-    /// There is no address space to be had.
+    /// Too little address space is available.
     pub fn new(file: File) -> io::Result<MappedFile> {
         let mut reserved_bytes = RESERVED_BYTES;
         let map = loop {
             match map(&file, reserved_bytes) {
                 Ok(map) => break map,
-                // Where address space is limited, half as much may still be had.
+                // Address space may be limited, so retry with half the size.
                 Err(_) if RESERVED_BYTES_MIN < reserved_bytes => reserved_bytes /= 2,
                 Err(error) => return Err(error),
             }
@@ -75,12 +79,12 @@ impl MappedFile {
     }
 }
 
-/// Reserves address space over the file, read-only. What is read through it is bounded by
-/// the page file's `is_within`; that is tested by `what_lies_beyond_the_file`.
+/// Maps `size_bytes` of the file read-only. `PageFileMap::is_within` keeps reads inside the file's
+/// actual length.
 fn map(file: &File, size_bytes: usize) -> io::Result<MmapRaw> {
     MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file)
 }
 
-/// Address space reserved: as much as a page file may ever grow to.
+/// The address space to reserve, which limits how large a page file can grow.
 const RESERVED_BYTES: usize = 1 << 40;
 const RESERVED_BYTES_MIN: usize = 1 << 32;

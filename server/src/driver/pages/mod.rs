@@ -1,4 +1,7 @@
-//! The modules of this folder.
+//! File I/O for the page file, which holds a keyspace's B+tree pages.
+//!
+//! The core reads pages through a memory map, and a worker thread writes and syncs them. This
+//! module also contains the staging file for pages received from peers, and the disk space reserve.
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;

@@ -1,24 +1,26 @@
-//! The page file: mapped read-only, written through the page cache, verified before use.
+//! The page file: the core reads it through a read-only memory map, and a worker thread writes it
+//! through the page cache.
 //!
-//! The argument for the map, made once:
-//! 1. No slice over the whole map is ever formed; one over the pages asked for is formed from the
-//!    base pointer, when they are asked for.
-//! 2. A page of the file is written only while no reference to it can exist: it is free for every
-//!    root, or its reader is served from the heap until `PagesSynced`; and no reference outlives a
-//!    step, while effects are submitted after it.
-//! 3. The file is never made shorter while it is mapped; it only grows. The map is reserved once,
-//!    far larger than the file, and only pages within the file's length are touched. Another file
-//!    with the state of a transfer takes its place as a whole, with a map of its own, while the map
-//!    is borrowed for that alone.
-//! 4. One process has the file: the data directory is locked.
-//! 5. The file is written with pwrite through the page cache, never directly and never by the map,
-//!    so the map shows what was written.
+//! Reading through the map is sound for these reasons, which the SAFETY comments cite by number:
+//! 1. No slice ever covers the whole map. Each read forms a slice over just the requested pages.
+//! 2. A page is written only while no reference to it can exist. Either no root reaches it, or
+//!    readers use its heap copy until `PagesSynced`. No reference outlives a step, and writes are
+//!    submitted after the step.
+//! 3. The file never shrinks while it is mapped. The map is far larger than the file, and only
+//!    pages within the file's length are accessed. A snapshot may replace the whole file, but it
+//!    brings its own map, and the swap happens under an exclusive borrow.
+//! 4. Only this process uses the file, because the data directory is locked.
+//! 5. The file is written with pwrite through the page cache, never with direct I/O or through the
+//!    map, so the map shows what was written.
 //!
-//! Invariant: what is returned was compared with its parent's checksum by the same call, since the
-//! kernel may have read it from the disk again at any time. A page that cannot be read is an error
-//! with its number. A signal ends the process only if the kernel drops a page between that check and
-//! its use in the same step, and the disk then fails to give it back.
-//! Source: style rules, section on mapped memory; mmap(2), open(2).
+//! Invariants:
+//! - Every read verifies the pages against their parent's checksum, because the kernel may have
+//!   reloaded them from disk at any time.
+//! - An unreadable page is returned as an error with its number. SIGBUS ends the process only if
+//!   the kernel evicts a page between its verification and its use in the same step, and then
+//!   cannot read it back.
+//!
+//! Source: mmap(2), open(2).
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -44,17 +46,17 @@ use super::write_back::WriteBack;
 use crate::driver::workers::thread::Worker;
 use crate::error::Fault;
 
-/// A page file's map, its worker, and its two meta pages; one beyond the end of the file is
-/// empty, and one that the disk cannot read is `None`.
+/// A page file's map, its worker, and its two meta pages. A meta page is empty if it lies beyond
+/// the end of the file, and `None` if reading it failed.
 pub type Opened = (PageFileMap, PageWorker, [Option<Vec<u8>>; 2]);
 
-/// Whether an earlier process left a side file behind.
+/// Whether an earlier process left a staging file for the page file at `path`.
 pub fn has_staging_file(path: &Path) -> bool {
     StagingFile::for_page_file(path).exists()
 }
 
-/// Does what a crash left undone of an install (see [`SideFile::finish`]), and says whether there
-/// was something. To be called before [`open`].
+/// Completes an install that a crash interrupted, and returns whether there was one. Call this
+/// before [`open`]. See [`StagingFile::resume_install`].
 pub fn finish_install(
     path: &Path,
     install: Option<Install>,
@@ -84,10 +86,10 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
             Err(error) => (error.kind() == io::ErrorKind::UnexpectedEof).then(Vec::new),
         }
     });
-    // After a sync that failed, what is read here may lie in the page cache alone; and the next checkpoint
-    // writes over pages that only the one before this needs.
+    // Rewrite and sync the newest meta page. After a failed sync it may exist only in the page
+    // cache, yet the next checkpoint will overwrite pages that the older meta page needs.
     let [slot_0, slot_1] = [0, 1].map(|slot| meta[slot].as_deref().unwrap_or_default());
-    // Without a valid one there is nothing to repeat; the engine says what is wrong with them.
+    // If neither meta page is valid, the engine reports that later.
     if let Ok(Some(newest)) = choose_meta(slot_0, slot_1) {
         let bytes = meta[newest.slot() as usize].as_ref().expect("it is valid");
         let offset = newest.slot() * PAGE_SIZE_BYTES as u64;
@@ -107,13 +109,13 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
     Ok((PageFileMap::new(file, length_pages, installs)?, worker, meta))
 }
 
-/// The map, as the engine sees it.
+/// The engine's read access to the page file.
 #[derive(Debug)]
 pub struct PageFileMap {
     mapped: MappedFile,
-    /// Whole pages in the file; raised by the worker after it wrote.
+    /// The file's length in whole pages. The worker raises it after each write.
     length_pages: Arc<AtomicU64>,
-    /// What the worker put into its place.
+    /// Where the worker leaves a replacement file.
     installs: Arc<Installs>,
 }
 
@@ -135,7 +137,7 @@ impl PageFileMap {
         end <= self.length_pages.load(Ordering::Acquire) && end <= reserved_pages
     }
 
-    /// Reads whole pages from the file and compares them.
+    /// Reads whole pages with pread and verifies their checksum.
     fn read(
         &self,
         first: PageNumber,
@@ -168,9 +170,8 @@ impl PageMap for PageFileMap {
         let map = &self.mapped.map;
         assert!(offset + size_bytes <= map.len());
         // SAFETY: the range lies within the map (asserted) and within the file (`is_within`; the
-        // file never gets shorter, point 3), the map lives as long as `self`, and nothing writes
-        // these pages while the reference lives (point 2). Breaches of 3 are caught by
-        // `what_lies_beyond_the_file_is_an_error_not_a_signal`.
+        // file never shrinks, point 3). The map lives as long as `self`, and nothing writes these
+        // pages while the reference lives (point 2).
         let bytes = unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) };
         // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core that
         // owns the store uses.
@@ -198,12 +199,12 @@ impl PageMap for PageFileMap {
         let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
         let size_bytes = usize::try_from(count).expect("within the map") * PAGE_SIZE_BYTES;
         assert!(offset + size_bytes <= self.mapped.map.len());
-        // SAFETY: the map is shared and read-only, so what is dropped is read from the file again;
-        // the engine names free pages only, to which no reference lives (point 2).
+        // SAFETY: the map is shared and read-only, so dropped pages are read from the file again.
+        // The engine releases only free pages, to which no reference exists (point 2).
         let advised = unsafe {
             self.mapped.map.unchecked_advise_range(UncheckedAdvice::DontNeed, offset, size_bytes)
         };
-        // Memory that is not let go is a cost, not a fault.
+        // A failure only costs memory.
         drop(advised);
     }
 
@@ -212,7 +213,7 @@ impl PageMap for PageFileMap {
         if end <= self.length_pages.load(Ordering::Acquire) {
             let (offset, length) =
                 (first.0 * PAGE_SIZE_BYTES as u64, count * PAGE_SIZE_BYTES as u64);
-            // What is not read ahead is read when it is used.
+            // If read-ahead fails, the pages are read on first use.
             let _ = fadvise(&self.mapped.file, offset, NonZeroU64::new(length), Advice::WillNeed);
         }
     }
@@ -224,7 +225,7 @@ impl PageMap for PageFileMap {
                 self.length_pages.store(mapped.length_pages, Ordering::Release);
                 fault_signal::unregister_map(self.mapped.map.as_ptr());
                 fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
-                // No reference into the old map lives: `self` is borrowed for this alone.
+                // No reference into the old map exists, because `self` is borrowed exclusively.
                 Exchange::Retired(std::mem::replace(&mut self.mapped, mapped))
             }
             other => other,
@@ -238,68 +239,69 @@ impl Drop for PageFileMap {
     }
 }
 
-/// What the page thread is told. Done in this order, so that a sync covers the writes before it.
+/// A job for the page thread. Jobs run in order, so a sync covers the writes submitted before it.
 #[derive(Debug)]
 pub enum PageJob {
-    /// Write pages to their places: first page and whole pages of each.
+    /// Write pages to the page file.
     Write {
-        /// In the order given.
+        /// The first page number and the contents of each run, written in this order.
         pages: Vec<(u64, PageBytes)>,
     },
-    /// Sync what was written.
+    /// Sync the page file.
     Sync {
         /// The checkpoint's interval.
         interval: u64,
     },
-    /// Make the space reserve whole again, if there is room.
+    /// Restore the space reserve, if the disk has enough space.
     RestoreReserve,
     /// Write a meta page and sync.
     Meta {
         /// The checkpoint's interval.
         interval: u64,
-        /// 0 or 1.
+        /// The meta page's slot, 0 or 1.
         slot: u64,
-        /// One page.
+        /// The meta page's contents.
         bytes: PageBytes,
     },
-    /// Give the space of pages back.
+    /// Release the disk space of free pages by punching holes.
     Punch {
         /// First page and count of each run.
         runs: Vec<(u64, u64)>,
     },
-    /// Write pages of a transfer into the side file.
+    /// Write received pages to the staging file.
     StagingWrite {
-        /// First page.
+        /// The first page number.
         first: u64,
-        /// Whole pages.
+        /// The contents, a whole number of pages.
         bytes: PageBytes,
-        /// It may take of the space reserve.
+        /// The write may use the space reserve.
         is_urgent: bool,
     },
-    /// Sync the side file.
+    /// Sync the staging file.
     StagingSync {
-        /// Number of the sync.
+        /// Identifies the sync in its report.
         number: u64,
     },
-    /// Look whether the disk has room for an install of this.
+    /// Check that the disk has space for the corresponding `Install`. The next `StagingSync`
+    /// reports the result.
     CheckSpace {
-        /// First page and count of each, ascending.
+        /// The first page and page count of each run, in ascending order.
         runs: Vec<(u64, u64)>,
         /// As in `Install`.
         snapshot_pages: Option<u64>,
     },
-    /// Put runs of pages from the side file into their places, durably.
+    /// Durably install runs of pages from the staging file.
     Install {
-        /// First page and count of each, ascending.
+        /// The first page and page count of each run, in ascending order.
         runs: Vec<(u64, u64)>,
-        /// Pages of the checkpoint that is in the side file, if that has all that belongs to one.
+        /// The snapshot's total page count, if the staging file holds its meta page and directory.
         snapshot_pages: Option<u64>,
     },
-    /// Delete the side file.
+    /// Delete the staging file.
     StagingDiscard,
 }
 
-/// What it reports.
+/// A report from the page thread.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PageReport {
     /// All writes before the sync are durable.
@@ -312,26 +314,26 @@ pub enum PageReport {
         /// The checkpoint's interval.
         interval: u64,
     },
-    /// What was written into the side file before is durable.
+    /// All earlier writes to the staging file are durable.
     StagingSynced {
-        /// Number of the sync.
+        /// The number in the `StagingSync` job.
         number: u64,
     },
-    /// The same sync, but the disk had no room for something before it.
+    /// The staging file cannot be installed, because the disk lacks space.
     StagingOutOfSpace {
-        /// Number of the sync.
+        /// The number in the `StagingSync` job.
         number: u64,
     },
-    /// The runs lie in their places and are durable there.
+    /// The received pages are durable in the page file.
     Installed,
-    /// Space could not be given back. Told once.
+    /// Punching a hole failed. Only the first failure is reported.
     PunchFailed {
-        /// Why.
+        /// The operating system's error.
         error: String,
     },
 }
 
-/// Writes, syncs and punches, off the core.
+/// Performs all writes to the page file and its staging file, on the page thread.
 #[derive(Debug)]
 pub struct PageWorker {
     file: File,
@@ -339,7 +341,7 @@ pub struct PageWorker {
     installs: Arc<Installs>,
     staging: StagingFile,
     reserve: Option<Arc<SpaceReserve>>,
-    /// It was told that space could not be given back.
+    /// A failed hole punch has already been reported.
     is_punch_failure_reported: bool,
     write_back: WriteBack,
 }
@@ -355,7 +357,7 @@ impl PageWorker {
         Ok(())
     }
 
-    /// Writes pages, those that lie side by side in one call.
+    /// Writes runs of pages, combining adjacent runs into one system call.
     fn write_runs(&mut self, pages: &[(u64, PageBytes)]) -> Result<(), Fault> {
         let pages_of = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u64;
         let mut rest = pages;
@@ -385,7 +387,7 @@ impl PageWorker {
         let written = loop {
             match rustix::io::pwritev(&self.file, &slices, offset) {
                 Err(rustix::io::Errno::INTR) => {}
-                // Page by page there is room, or the fault's place is named.
+                // The fallback below retries with the space reserve.
                 Err(rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT) => break 0,
                 Err(error) => {
                     return Err(Fault::Pages { what: "write", first, error: error.into() });
@@ -394,7 +396,8 @@ impl PageWorker {
             }
         };
         if written < size_bytes {
-            // What a signal or a full disk cut short goes page by page, which names the fault.
+            // After a short write or a full disk, write run by run, so that an error names the
+            // right page.
             for (first, bytes) in group {
                 self.write(*first, bytes)?;
             }
@@ -422,7 +425,7 @@ impl PageWorker {
                     Fault::Pages { what, first: 2, error }
                 })?;
                 self.file = file;
-                // The map takes it when the store is opened again.
+                // The map switches to the new file when the store is reopened.
                 *self.exchange() = Exchange::Incoming(mapped);
             }
         }
@@ -433,14 +436,14 @@ impl PageWorker {
         self.installs.exchange.lock().expect("a panic ends the process")
     }
 
-    /// Ends what was the page file before another one took its place, on this thread.
+    /// Unmaps and closes the replaced page file on this thread.
     fn drop_retired_file(&self) {
         let old = self.exchange().take_retired();
         drop(old);
     }
 
-    /// Space that is not given back is a cost, not a fault: a full disk may have no room even for the
-    /// note that something is free.
+    /// Punches holes for free pages. A failure only costs disk space, and is not fatal: a full file
+    /// system may lack the space even to record a hole.
     fn punch(&mut self, runs: &[(u64, u64)]) -> Option<PageReport> {
         use rustix::fs::{FallocateFlags, fallocate};
         use rustix::io::Errno;
@@ -449,7 +452,7 @@ impl PageWorker {
         let mut failure = None;
         for (first, pages) in runs {
             let punched = fallocate(&self.file, flags, first * page_size, pages * page_size);
-            // Where there is no such thing nobody misses it.
+            // A file system without hole punching is not worth a warning.
             failure = failure.or(punched
                 .err()
                 .filter(|error| ![Errno::OPNOTSUPP, Errno::NOSYS].contains(error)));
@@ -465,7 +468,8 @@ impl Worker for PageWorker {
     type Report = PageReport;
     const NAME: &'static str = "pages";
 
-    /// Free pages may lie in any number of runs, and they are given back faster than a disk takes it.
+    /// Merges hole punches. Their number is unbounded, and the shard can request them faster than
+    /// the disk completes them.
     fn merge(waiting: &mut PageJob, next: PageJob) -> Option<PageJob> {
         match (waiting, next) {
             (PageJob::Punch { runs }, PageJob::Punch { runs: more }) => {
@@ -476,8 +480,8 @@ impl Worker for PageWorker {
         }
     }
 
-    /// After a checkpoint the arena's memory is free: the store has come to rest, so it is given
-    /// back to the system.
+    /// Returns free heap memory to the operating system. The page arena is freed after a
+    /// checkpoint, and an idle store will not need it soon.
     fn on_idle(&mut self) {
         #[cfg(target_env = "gnu")]
         // SAFETY: the call has no precondition and touches free memory only.
@@ -539,7 +543,7 @@ impl Worker for PageWorker {
     }
 }
 
-/// Pages and runs written in one call: within what the kernel takes.
+/// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
 const BUFFERS_PER_WRITE_MAX: usize = 256;
 
 #[cfg(test)]

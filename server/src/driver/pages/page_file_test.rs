@@ -1,3 +1,6 @@
+//! Tests of the page file: writing, verified reads through the map, hole punching and installing
+//! received pages.
+
 use super::*;
 
 struct Opened {
@@ -79,14 +82,14 @@ fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
 #[test]
 fn copying_pages_for_a_peer_does_not_mark_them_verified() {
     let mut file = opened();
-    // The write that was to follow this one is lost.
+    // Simulates a lost write: `new` never reaches the file.
     let (old, new) = (page(1, 2), page(2, 2));
     file.worker.work(PageJob::Write { pages: vec![(2, old.clone())] }).unwrap();
     let asked = file.map.read_copy(PageNumber(2), 2, checksum(&old)).unwrap();
     assert_eq!(asked, &old[..]);
     let error = file.map.pages(PageNumber(2), 2, checksum(&new)).unwrap_err();
     assert_eq!(error.found, Some(checksum(&old)));
-    // Nor does the own tree's content count as what another one asks for.
+    // A page verified for the local tree must still match the checksum that a peer requests.
     file.map.pages(PageNumber(2), 2, checksum(&old)).unwrap();
     file.map.read_copy(PageNumber(2), 2, checksum(&new)).unwrap_err();
     file.map.read_copy(PageNumber(3), 2, checksum(&old)).unwrap_err();
@@ -128,7 +131,7 @@ fn punched_pages_take_no_space_and_keep_the_length() {
 #[test]
 fn a_failed_hole_punch_is_reported_once_and_is_not_fatal() {
     let mut file = opened();
-    // A file that is open for reading only refuses it, as a full disk may.
+    // A read-only descriptor makes the hole punch fail, as a full disk can.
     file.worker.file = File::open(&file.path).unwrap();
     let punch = || PageJob::Punch { runs: vec![(16, 32), (64, 32)] };
     let told = file.worker.work(punch()).unwrap();
@@ -140,7 +143,7 @@ fn a_failed_hole_punch_is_reported_once_and_is_not_fatal() {
 fn installed_pages_are_visible_and_verified_again() {
     let mut file = opened();
     let (old, new) = (page(1, 4), page(2, 4));
-    // More stays than comes, so that what comes is copied.
+    // More pages stay than are received, so the install copies.
     file.worker.work(PageJob::Write { pages: vec![(2, old.clone()), (30, page(1, 20))] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
     for first in [2, 20] {
@@ -152,7 +155,7 @@ fn installed_pages_are_visible_and_verified_again() {
     }
     let synced = file.worker.work(PageJob::StagingSync { number: 8 }).unwrap();
     assert_eq!(synced, Some(PageReport::StagingSynced { number: 8 }));
-    // The old pages serve until the order to install.
+    // The old pages remain readable until the install.
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
     let order = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
@@ -190,7 +193,7 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     let mut file = opened();
     let (old, new) = (page(1, 30), page(2, 20));
     file.worker.work(PageJob::Write { pages: vec![(2, old.clone())] }).unwrap();
-    // 22 pages in all, a directory behind them.
+    // The snapshot has 22 pages, followed by its directory.
     for (first, bytes) in [(2, new.clone()), (22, page(0, 1))] {
         file.worker.work(PageJob::StagingWrite { first, bytes, is_urgent: false }).unwrap();
     }
@@ -199,7 +202,7 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
     let meta = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
     file.worker.work(meta).unwrap();
-    // Discarded before the map took it, it would be lost.
+    // Discarding must not drop the new mapping before the map has taken it.
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     assert!(file.map.is_within(2, 30), "the old one is still there, and its length");
     file.map.refresh();
@@ -207,7 +210,7 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     assert!(!file.map.is_within(2, 30));
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     assert!(matches!(*file.worker.exchange(), Exchange::None), "the old one has ended");
-    // It grows as any page file does, and a start finds it.
+    // The new file grows like any page file, and is found after a restart.
     file.worker.work(PageJob::Write { pages: vec![(22, old.clone())] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(22), 30, checksum(&old)).unwrap(), &old[..]);
     file.map.refresh();

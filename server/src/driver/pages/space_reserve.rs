@@ -1,10 +1,12 @@
-//! Space on the disk that is held back: a file of blocks that were never written, given up piece by
-//! piece when the disk is full, so that what the member has promised to store still fits.
+//! Reserves disk space in a preallocated file, and releases it piece by piece when the disk is
+//! full, so that the member can still store what it has already accepted.
 //!
-//! Invariants: `held_bytes` is the file's length, and all of it is allocated; a reserve that gave
-//! something up is short until all of it is there again; a reserve that the file system cannot make
-//! is none, and never short.
-//! Source: storage.md, Pages 7.
+//! Invariants:
+//! - `held_bytes` equals the file's length, and all of it is allocated.
+//! - After releasing any space, the reserve counts as depleted until it is fully restored.
+//! - If the file system cannot preallocate, the reserve has size zero and is never depleted.
+//!
+//! Source: docs/design/storage.md.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -20,36 +22,37 @@ use crate::error::is_disk_full;
 
 /// The file's name in the data directory.
 const NAME: &str = "reserve";
-/// What two intervals, a compaction and a WAL segment take at most: pages of the tree are written
-/// anew in every interval, segments are made in full.
+/// The most that two checkpoint intervals, a compaction and a WAL segment need. Each interval
+/// writes new copies of its tree pages, and segments are allocated in full.
 const SIZE_BYTES_MAX: u64 = 320 << 20;
-/// A segment and some pages.
+/// Enough for a WAL segment and some pages.
 const SIZE_BYTES_MIN: u64 = 96 << 20;
-/// Between the two it is this part of the disk.
+/// Between the minimum and the maximum, the reserve is the disk size divided by this.
 const DISK_SHARE: u64 = 32;
-/// And never more than this part.
+/// The reserve never exceeds the disk size divided by this, even if that is below the minimum.
 const DISK_SHARE_MAX: u64 = 8;
-/// It is given up in pieces of this size.
+/// The amount released at a time.
 const PIECE_SIZE_BYTES: u64 = 16 << 20;
-/// Before it is made again this much more is free, in eighths of it: what is nearly full again at
-/// once would only go back and forth.
+/// The free space that must remain after a restore, in eighths of the reserve's size. It keeps a
+/// nearly full disk from alternating between restoring and releasing.
 const SLACK_EIGHTHS: u64 = 2;
 
-/// See the file's head.
+/// The preallocated file, shared by all threads that write to its file system.
 #[derive(Debug)]
 pub struct SpaceReserve {
     file: File,
     size_bytes: u64,
     held_bytes: Mutex<u64>,
-    /// Pieces that were ever given up.
+    /// The number of pieces released so far.
     released_count: AtomicU64,
     is_depleted: AtomicBool,
 }
 
-/// Does what needs space, with a reserve where there is one.
+/// Runs `work`. If there is a reserve, retries on a full disk as [`SpaceReserve::retry_if_full`]
+/// does.
 ///
 /// # Errors
-/// Those of `work`; see [`SpaceReserve::with_room`].
+/// The error of the last attempt.
 pub fn retry_if_full<T>(
     reserve: Option<&Arc<SpaceReserve>>,
     mut work: impl FnMut() -> io::Result<T>,
@@ -61,11 +64,11 @@ pub fn retry_if_full<T>(
 }
 
 impl SpaceReserve {
-    /// Makes the reserve of a data directory, of `size_bytes` or of the usual size; 0 is none. Where
-    /// there is no room for it, it is short from the beginning.
+    /// Opens or creates the reserve of a data directory. `size_bytes` overrides the default size,
+    /// and 0 disables the reserve. If the disk lacks the space, the reserve starts out depleted.
     ///
     /// # Errors
-    /// The file cannot be made.
+    /// The file cannot be created.
     pub fn open(directory: &Path, size_bytes: Option<u64>) -> io::Result<SpaceReserve> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -84,7 +87,7 @@ impl SpaceReserve {
             file,
         };
         let found = reserve.file.metadata()?;
-        // Blocks that a copy of the directory left out are no reserve.
+        // A sparse file, as copying the directory can produce, reserves nothing.
         let is_whole = found.len() <= found.blocks() * BLOCK_SIZE_BYTES;
         let held_bytes = if is_whole { found.len().min(reserve.size_bytes) } else { 0 };
         reserve.file.set_len(held_bytes)?;
@@ -95,7 +98,8 @@ impl SpaceReserve {
                 reserve.is_depleted.store(true, Ordering::Release);
             }
             Err(_) => {
-                // The file system has no such thing: what is full ends the process, as ever.
+                // The file system cannot preallocate. Without a reserve, a full disk ends the
+                // process.
                 reserve.size_bytes = 0;
                 reserve.file.set_len(0)?;
             }
@@ -103,22 +107,23 @@ impl SpaceReserve {
         Ok(reserve)
     }
 
-    /// The reserve for what lies at `path`: none where that takes its space from another disk.
+    /// Returns the reserve if `path` is on the same file system.
     pub fn if_same_disk(self: &Arc<SpaceReserve>, path: &Path) -> Option<Arc<SpaceReserve>> {
         let device = |found: io::Result<std::fs::Metadata>| found.ok().map(|found| found.dev());
         let is_one_disk = device(std::fs::metadata(path)) == device(self.file.metadata());
         is_one_disk.then(|| Arc::clone(self))
     }
 
-    /// Whether something of it was given up, or never had.
+    /// Whether the reserve is smaller than it should be.
     pub fn is_depleted(&self) -> bool {
         self.is_depleted.load(Ordering::Acquire)
     }
 
-    /// Does what needs space; while the disk is full, gives up pieces of the reserve for it.
+    /// Runs `work`. While it fails because the disk is full, releases a piece of the reserve and
+    /// retries.
     ///
     /// # Errors
-    /// Those of `work`; that the disk is full only when nothing is left to give up.
+    /// The error of the last attempt. It is a full disk only if the reserve is used up.
     pub fn retry_if_full<T>(&self, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             let given_count = self.released_count.load(Ordering::Acquire);
@@ -129,10 +134,10 @@ impl SpaceReserve {
         }
     }
 
-    /// Makes it whole again if there is room for it and some more.
+    /// Restores the reserve to its full size, if the disk has that much space and some slack.
     ///
     /// # Errors
-    /// The file system fails otherwise than by being full.
+    /// The file system fails for a reason other than being full.
     pub fn restore(&self) -> io::Result<()> {
         let mut held_bytes = self.held();
         let missing_bytes = self.size_bytes - *held_bytes;
@@ -152,8 +157,10 @@ impl SpaceReserve {
         }
     }
 
-    /// A piece less; false when nothing is left. Who saw `given_count` before it found the disk full may
-    /// have room by what another thread gave up since.
+    /// Releases one piece. Returns whether a retry may succeed.
+    ///
+    /// `released_count` is the value that the caller read before it found the disk full. If another
+    /// thread has released a piece since, the caller retries without releasing one more.
     fn release_piece(&self, given_count: u64) -> bool {
         let mut held_bytes = self.held();
         if self.released_count.load(Ordering::Acquire) != given_count {
@@ -163,7 +170,7 @@ impl SpaceReserve {
             return false;
         }
         let left_bytes = held_bytes.saturating_sub(PIECE_SIZE_BYTES);
-        // Synced, since blocks may be taken again only when their file has let go of them for good.
+        // Sync, because freed blocks can be reused only once the truncation is durable.
         let given = self.file.set_len(left_bytes).and_then(|()| self.file.sync_all());
         if given.is_ok() {
             *held_bytes = left_bytes;
@@ -173,11 +180,11 @@ impl SpaceReserve {
         given.is_ok()
     }
 
-    /// Allocates what is missing, all of it or nothing.
+    /// Allocates the missing part of the reserve, either completely or not at all.
     fn extend(&self, held_bytes: u64) -> io::Result<()> {
         assert!(held_bytes <= self.size_bytes);
-        // One call per piece, with the boundaries at which `give_up` truncates: btrfs frees an extent
-        // only when no part of it is referenced.
+        // One call per piece, with the boundaries at which `release_piece` truncates: btrfs frees
+        // an extent only when no part of it is referenced.
         let pieces = (self.size_bytes - held_bytes).div_ceil(PIECE_SIZE_BYTES);
         let allocated = (0..pieces).rev().try_for_each(|pieces_after| {
             let end = self.size_bytes - pieces_after * PIECE_SIZE_BYTES;
@@ -197,7 +204,8 @@ impl SpaceReserve {
     }
 }
 
-/// What a core knows of the reserve, and has told its program.
+/// Reports changes in the reserve's state to a core's program, and schedules attempts to restore
+/// it.
 #[derive(Debug)]
 pub struct ReserveMonitor {
     reserve: Option<Arc<SpaceReserve>>,
@@ -206,12 +214,13 @@ pub struct ReserveMonitor {
 }
 
 impl ReserveMonitor {
-    /// Nothing was told yet.
+    /// Starts from the assumption that the reserve is complete.
     pub fn new(reserve: Option<Arc<SpaceReserve>>) -> ReserveMonitor {
         ReserveMonitor { reserve, is_reported_depleted: false, next_restore_us: 0 }
     }
 
-    /// What is to be told, if that has changed.
+    /// Returns an input for the program if the reserve was depleted or restored since the last
+    /// call.
     pub fn take_change(&mut self) -> Option<Input> {
         let is_short = self.reserve.as_ref().is_some_and(|reserve| reserve.is_depleted());
         if is_short == self.is_reported_depleted {
@@ -221,7 +230,7 @@ impl ReserveMonitor {
         Some(Input::DiskSpaceLow { is_low: is_short })
     }
 
-    /// Whether it is time to try to make the reserve whole.
+    /// Whether an attempt to restore the reserve is due.
     pub fn wants_restore(&mut self, now_us: u64) -> bool {
         if !self.is_reported_depleted || now_us < self.next_restore_us {
             return false;
@@ -231,9 +240,9 @@ impl ReserveMonitor {
     }
 }
 
-/// Distance of the attempts to make it whole again.
+/// The interval between attempts to restore the reserve.
 const RESTORE_INTERVAL_US: u64 = 2_000_000;
-/// What `st_blocks` counts in (stat(2)).
+/// The unit of `st_blocks` (stat(2)).
 const BLOCK_SIZE_BYTES: u64 = 512;
 
 #[cfg(test)]
@@ -276,7 +285,7 @@ mod tests {
     fn concurrent_writers_both_retry_after_the_last_piece_is_released() {
         let directory = tempfile::tempdir().unwrap();
         let reserve = SpaceReserve::open(directory.path(), Some(PIECE_SIZE_BYTES)).unwrap();
-        // As if each thread met the full disk before the other one asked for room.
+        // Simulates two threads that both find the disk full before either releases space.
         let full_once = |tries: u32| match tries {
             1 => Err(io::Error::from(io::ErrorKind::StorageFull)),
             _ => Ok(()),
@@ -317,7 +326,7 @@ mod tests {
             assert!(!reserve.is_depleted());
             assert_eq!(allocated_bytes(directory.path()), size_bytes);
         }
-        // A hole of the right length holds nothing.
+        // A sparse file of the right length reserves nothing.
         File::create(directory.path().join(NAME)).unwrap().set_len(1 << 20).unwrap();
         SpaceReserve::open(directory.path(), Some(1 << 20)).unwrap();
         assert_eq!(allocated_bytes(directory.path()), 1 << 20);

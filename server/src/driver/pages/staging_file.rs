@@ -1,14 +1,21 @@
-//! The side file of a state transfer: pages on their way into the page file, at the offsets that
-//! their numbers have there.
+//! The staging file, which collects pages received from a peer (a snapshot or a repair) until they
+//! are installed in the page file.
 //!
-//! The old pages go on serving while it fills; when it is complete and synced, either its pages are
-//! copied into their places, or what else the page file has is copied to it and it takes the page
-//! file's name, whichever writes less. Invariants: what was received is only read then, so an
-//! install can be done again from the start after a crash at any moment; a page that is not there is
-//! a fault, never a hole of zeros in the page file; nothing is removed before the shard says so; all
-//! is written back as it comes, so that no sync stands behind much; what could as well be fetched at
-//! another time takes nothing of the space reserve, and a full disk ends it, not the process.
-//! Source: storage.md, State transfer 1.
+//! Each page is stored at the offset that it will have in the page file, and the page file keeps
+//! serving reads meanwhile. The install uses whichever of two methods writes less. It either copies
+//! the received pages into the page file, or copies the remaining pages into the staging file and
+//! renames that over the page file.
+//!
+//! Invariants:
+//! - An install never modifies the received pages, so it can be repeated after a crash at any
+//!   point.
+//! - A missing page is an error. It never becomes zeros in the page file.
+//! - The file is deleted only at the shard's request, or at startup when no install needs it.
+//! - Write-back starts as data arrives, so a sync never has much to flush.
+//! - Non-urgent writes do not use the space reserve. A full disk fails the download, not the
+//!   process.
+//!
+//! Source: docs/format/side.md.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -28,46 +35,46 @@ use super::write_back::WriteBack;
 use crate::data_directory::sync_directory;
 use crate::error::{Fault, is_disk_full};
 
-/// The file beside a page file; there may be none on the disk.
+/// The staging file of one page file. It may not exist on disk.
 #[derive(Debug)]
 pub struct StagingFile {
     pages_path: PathBuf,
     path: PathBuf,
     file: Option<File>,
     write_back: WriteBack,
-    /// The file's name is durable.
+    /// The file's directory entry has been synced.
     is_name_synced: bool,
-    /// Room for a copy, kept from one to the next.
+    /// A reusable buffer for copying.
     chunk: Vec<u8>,
-    /// Held back on the disk, for what has to be written.
+    /// The space reserve, for writes that must not fail.
     reserve: Option<Arc<SpaceReserve>>,
-    /// The disk had no room for something: what is here is of no use.
+    /// A write or a space check found the disk full, so the file's contents cannot be installed.
     is_out_of_space: bool,
 }
 
-/// How what was received came into the page file; it is durable there.
+/// How the received pages were installed. In both cases they are durable.
 #[derive(Debug)]
 pub enum InstallOutcome {
-    /// By a copy; the page file has at least so many pages.
+    /// They were copied into the page file.
     Copied {
-        /// First page number behind them.
+        /// The page number after the last copied page. The page file is at least this long.
         end: u64,
     },
-    /// The side file is the page file from now on, its meta page included.
+    /// The staging file, including its meta page, replaced the page file.
     Renamed(File),
 }
 
-/// What an install is made of.
+/// The contents of the staging file that an install uses.
 #[derive(Clone, Copy, Debug)]
 pub struct StagedPages<'a> {
-    /// Runs of pages that were received, `(first, count)` ascending.
+    /// The received runs of pages as `(first, count)`, in ascending order.
     pub runs: &'a [(u64, u64)],
-    /// Pages of the checkpoint, if the side file has its meta page and directory.
+    /// The snapshot's total page count, if the staging file holds its meta page and directory.
     pub snapshot_pages: Option<u64>,
 }
 
 impl StagingFile {
-    /// Names the one beside a page file; touches nothing.
+    /// Returns the staging file for `pages_path`, without touching the disk.
     pub fn for_page_file(pages_path: &Path) -> StagingFile {
         let mut path = pages_path.as_os_str().to_owned();
         path.push(STAGING_SUFFIX);
@@ -83,12 +90,12 @@ impl StagingFile {
         }
     }
 
-    /// The same with space that is held back.
+    /// Sets the space reserve.
     pub fn with_reserve(self, reserve: Option<Arc<SpaceReserve>>) -> StagingFile {
         StagingFile { reserve, ..self }
     }
 
-    /// Whether there is one on the disk.
+    /// Whether the file exists on disk.
     pub fn exists(&self) -> bool {
         self.path.exists()
     }
@@ -102,8 +109,8 @@ impl StagingFile {
         Ok(self.file.as_ref().expect("opened above"))
     }
 
-    /// Writes whole pages, making the file where there is none. What is not urgent is left out from
-    /// the first page on for which the disk has no room: [`SideFile::sync`] tells.
+    /// Writes whole pages, creating the file if necessary. Once the disk has been found full,
+    /// non-urgent writes are skipped and [`StagingFile::sync`] returns false.
     pub fn write(&mut self, first: u64, bytes: &[u8], is_urgent: bool) -> Result<(), Fault> {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         if self.is_out_of_space && !is_urgent {
@@ -126,7 +133,8 @@ impl StagingFile {
         Ok(())
     }
 
-    /// Makes everything written durable, and the file's name. False if the disk had no room for all.
+    /// Makes the written pages and the file's name durable. Returns false if the disk ran out of
+    /// space.
     pub fn sync(&mut self) -> Result<bool, Fault> {
         if self.is_out_of_space {
             return Ok(false);
@@ -149,8 +157,8 @@ impl StagingFile {
         Ok(!self.is_out_of_space)
     }
 
-    /// Looks whether the disk has room for an install, before anything depends on it:
-    /// [`SideFile::sync`] tells.
+    /// Checks that the disk has space for an install, before the shard commits to it.
+    /// [`StagingFile::sync`] reports the result.
     pub fn check_space(&mut self, pages: &File, received: StagedPages<'_>) -> Result<(), Fault> {
         if self.is_out_of_space {
             return Ok(());
@@ -161,7 +169,8 @@ impl StagingFile {
         Ok(())
     }
 
-    /// Which way writes less, or takes less room if that one has none.
+    /// Chooses the method that writes less or, if that one does not fit on the disk, the one that
+    /// needs less space.
     fn plan_install(&mut self, pages: &File, received: StagedPages<'_>) -> io::Result<InstallPlan> {
         let StagedPages { runs, snapshot_pages: whole_pages } = received;
         let side = self.open(false)?;
@@ -183,7 +192,7 @@ impl StagingFile {
         Ok(InstallPlan { is_rename, fits: added.min(copied) <= free_pages })
     }
 
-    /// Puts what was received into its places in the page file, `pages`, durably.
+    /// Durably installs the received pages in the page file `pages`.
     pub fn install(
         &mut self,
         pages: &File,
@@ -201,7 +210,7 @@ impl StagingFile {
         Ok(InstallOutcome::Copied { end })
     }
 
-    /// Copies runs of pages to their places in `pages`; returns the first page number behind them.
+    /// Copies runs of pages into `pages`. Returns the page number after the last run.
     fn copy_to(&mut self, pages: &File, runs: &[(u64, u64)]) -> Result<u64, Fault> {
         let mut end = 2;
         let mut write_back = WriteBack::default();
@@ -228,8 +237,8 @@ impl StagingFile {
         Ok(end)
     }
 
-    /// The side file becomes the page file, if that is the cheaper way: what `pages` has outside of
-    /// `runs` is added to it first. `None` if it is not done; nothing has changed then.
+    /// Completes the staging file with the pages outside `runs` and renames it over the page file.
+    /// Returns `None`, leaving the page file unchanged, if copying is the better method.
     fn try_install_by_rename(
         &mut self,
         pages: &File,
@@ -242,7 +251,7 @@ impl StagingFile {
         if !self.plan_install(pages, received).map_err(fault("look for room"))?.is_rename {
             return Ok(None);
         }
-        // What was received has to be there before the old pages are given up.
+        // Check that the received pages are present before giving up the old file.
         let end = runs.last().map_or(2, |(first, count)| first + count);
         let side = self.open(false).map_err(fault("open of the side file"))?;
         let side_length = side.metadata().map_err(fault("length of the side file"))?.len();
@@ -258,8 +267,7 @@ impl StagingFile {
             let first = gap.start;
             match copy_sparse(pages, side, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
                 Ok(()) => {}
-                // What cannot be read may be what nobody needs any more: copied in the other
-                // direction it is not looked at.
+                // The unreadable page may be unused. Fall back to copying, which does not read it.
                 Err(CopyError::Read(_)) => return Ok(None),
                 Err(CopyError::Write(error)) => {
                     return Err(Fault::Pages { what: "copy into the side file", first, error });
@@ -276,9 +284,11 @@ impl StagingFile {
         Ok(Some(file.expect("it was open")))
     }
 
-    /// What a start does with the side file of an earlier process: if the WAL says that a state is
-    /// being installed (`install`), and this is it, that is done from the beginning, the meta page
-    /// last; then nothing is left to do, and the file is removed. Says whether it was done.
+    /// Handles a staging file left by an earlier process. Returns whether an install was completed.
+    ///
+    /// If the WAL records an `install` that matches the file, the install is repeated from the
+    /// start, with the meta page last, and the file is removed. If the WAL records no install, the
+    /// file is only removed.
     pub fn resume_install(
         &mut self,
         pages: &File,
@@ -291,7 +301,8 @@ impl StagingFile {
             offset.is_some_and(|offset| side.read_exact_at(bytes, offset).is_ok())
         };
         let Some(directory) = Manifest::decode(install, &mut read) else {
-            // Not the one: it stays for who wants to look at it, and the start is refused.
+            // The file does not match the WAL's record. Keep it for inspection; recovery will
+            // refuse to start.
             return Ok(false);
         };
         let meta = directory.meta();
@@ -299,7 +310,7 @@ impl StagingFile {
         match self.install(pages, received) {
             Ok(InstallOutcome::Renamed(_)) => return Ok(true),
             Ok(InstallOutcome::Copied { .. }) => {}
-            // It would not be read the next time either: the start goes on as if it were gone.
+            // A retry could not read it either, so continue as if the file were missing.
             Err(Fault::StagingFile { .. }) => return Ok(false),
             Err(fault) => return Err(fault),
         }
@@ -316,7 +327,7 @@ impl StagingFile {
         self.discard().map(|()| true)
     }
 
-    /// Deletes it, if it is there.
+    /// Deletes the file if it exists.
     pub fn discard(&mut self) -> Result<(), Fault> {
         self.reset();
         match std::fs::remove_file(&self.path) {
@@ -336,16 +347,16 @@ impl StagingFile {
     }
 }
 
-/// How an install is to be done.
+/// The method chosen for an install.
 #[derive(Clone, Copy, Debug)]
 struct InstallPlan {
-    /// The side file becomes the page file.
+    /// Rename the staging file over the page file, instead of copying from it.
     is_rename: bool,
-    /// The disk has room for it.
+    /// The disk has enough space.
     fits: bool,
 }
 
-/// What lies between runs, from page 2 to `end`.
+/// The page ranges from 2 up to `end` that `runs` does not cover.
 fn gaps_of(runs: &[(u64, u64)], end: u64) -> Vec<Range<u64>> {
     let mut gaps = Vec::new();
     let mut from = 2;
@@ -359,16 +370,16 @@ fn gaps_of(runs: &[(u64, u64)], end: u64) -> Vec<Range<u64>> {
     gaps
 }
 
-/// Why pages were not copied.
+/// Which side of a copy failed.
 #[derive(Debug)]
 enum CopyError {
-    /// They cannot be read.
+    /// Reading the source failed.
     Read(io::Error),
-    /// They cannot be written.
+    /// Writing the destination failed.
     Write(io::Error),
 }
 
-/// Copies pages from one file to the same place in another.
+/// Copies pages from one file to the same offsets in another.
 fn copy_pages(
     from: &File,
     to: &File,
@@ -391,7 +402,7 @@ fn copy_pages(
     Ok(())
 }
 
-/// As [`copy_pages`], and holes stay holes: free pages whose space was given back.
+/// Like [`copy_pages`], but preserves holes, which are free pages whose disk space was released.
 fn copy_sparse(
     from: &File,
     to: &File,
@@ -405,7 +416,7 @@ fn copy_sparse(
     let end = pages.end;
     for data in data_in(from, pages).into_iter().chain(std::iter::once(end..end)) {
         if page < data.start {
-            // Something of an earlier target may lie there.
+            // The destination may hold pages of an earlier snapshot here.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             if fallocate(to, flags, page * size, (data.start - page) * size).is_err() {
                 copy_pages(from, to, page..data.start, chunk, write_back, reserve)?;
@@ -417,7 +428,7 @@ fn copy_sparse(
     Ok(())
 }
 
-/// What of a range of pages takes space in a file, ascending.
+/// The parts of a page range that occupy disk space, in ascending order.
 fn data_in(file: &File, pages: Range<u64>) -> Vec<Range<u64>> {
     let size = PAGE_SIZE_BYTES as u64;
     let mut found = Vec::new();
@@ -426,14 +437,14 @@ fn data_in(file: &File, pages: Range<u64>) -> Vec<Range<u64>> {
         let data = match seek(file, SeekFrom::Data(page * size)) {
             Ok(at) => (at / size).clamp(page, pages.end),
             Err(Errno::NXIO) => pages.end,
-            // A file system that does not tell: all of it is data.
+            // If the file system cannot report holes, treat everything as data.
             Err(_) => page,
         };
         if data == pages.end {
             break;
         }
         page = match seek(file, SeekFrom::Hole(data * size)) {
-            // Blocks may be smaller than pages.
+            // File system blocks may be smaller than pages.
             Ok(at) => at.div_ceil(size).clamp(data + 1, pages.end),
             Err(_) => pages.end,
         };
@@ -442,13 +453,13 @@ fn data_in(file: &File, pages: Range<u64>) -> Vec<Range<u64>> {
     found
 }
 
-/// Pages of a range that take no space in a file yet.
+/// The number of pages in a range that occupy no disk space.
 fn holes_in(file: &File, pages: Range<u64>) -> u64 {
     let data: u64 = data_in(file, pages.clone()).iter().map(|data| data.end - data.start).sum();
     pages.end - pages.start - data
 }
 
-/// The side file is called as the page file with this at the end.
+/// Appended to the page file's name to name the staging file.
 const STAGING_SUFFIX: &str = ".side";
 const COPY_CHUNK_PAGES: usize = 16;
 

@@ -1,4 +1,5 @@
-//! Tests of the side file: what an install puts where, after a crash at any moment, and on a full disk.
+//! Tests of the staging file: both install methods, resuming an install after a crash, and a full
+//! disk.
 
 use engine::page::layout::PageRef;
 use engine::page::limits::META_INDEXES_MAX;
@@ -44,7 +45,7 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
             [9, 10, 12, 13, 14, 213, 214, 500, 501].map(|n| fill_of(&pages, n)).into();
         assert_eq!(fills, [1, 2, 2, 1, 2, 2, 1, 3, 3].map(Some));
         assert_eq!(fill_of(&pages, 502), None);
-        // Another process finds what this one synced.
+        // Simulates a restart.
         side = StagingFile::for_page_file(&directory.path().join("default.pages"));
     }
     side.discard().unwrap();
@@ -59,12 +60,12 @@ fn copying_an_unwritten_page_is_a_fault() {
     assert!(fault.to_string().contains("side file: page 2"), "{fault}");
     side.write(2, &page(1, 1), false).unwrap();
     assert!(side.copy_to(&pages, &[(2, 2)]).is_err());
-    // Nothing to copy needs no file.
+    // An empty copy does not need the file.
     side.discard().unwrap();
     assert_eq!(side.copy_to(&pages, &[]).unwrap(), 2);
 }
 
-/// Meta page of a checkpoint of 40 pages, its last entry, and the runs that were received.
+/// The directory of a 40-page snapshot of which `runs` were received.
 fn directory_of(runs: &[(u64, u64)]) -> Manifest {
     let meta = Meta {
         group: 1,
@@ -99,7 +100,7 @@ fn meta_of(pages: &File) -> Option<Meta> {
 
 #[test]
 fn an_unreadable_staging_file_is_not_installed() {
-    // The last run lies where the file has ended.
+    // The last run lies beyond the end of the file.
     let directory = directory_of(&[(4, 2), (50, 2)]);
     let (mut side, pages, opened) = opened();
     pages.write_all_at(&page(1, 40), 0).unwrap();
@@ -113,7 +114,7 @@ fn an_unreadable_staging_file_is_not_installed() {
         assert!(!next.resume_install(&pages, Some(directory.install())).unwrap());
         assert!(next.exists() && meta_of(&pages).is_none(), "nothing counts of it");
     }
-    // A page file that cannot be written is another matter.
+    // An unwritable page file, in contrast, is a fault.
     let path = opened.path().join("default.pages");
     let read_only = File::open(&path).unwrap();
     let fault = side.resume_install(&read_only, Some(directory.install())).unwrap_err();
@@ -128,7 +129,7 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
     let side_path = side.path.clone();
     pages.write_all_at(&page(1, 40), 0).unwrap();
     receive(&mut side, &directory);
-    // As far as a crash may have let it come, and not at all.
+    // Simulates a crash after 0, 1 or 2 runs were copied.
     for copied in [0, 1, 2] {
         side.copy_to(&pages, &directory.runs[..copied]).unwrap();
         let mut next = StagingFile::for_page_file(&path);
@@ -142,12 +143,12 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
         pages.write_all_at(&page(1, 40), 0).unwrap();
         side = StagingFile::for_page_file(&path);
     }
-    // Another state than the WAL speaks of: nothing is touched, and the start is refused later.
+    // The WAL records a different snapshot: nothing is changed, and recovery fails later.
     let install = directory.install();
     let other = Install { checksum: install.checksum ^ 1, ..install };
     assert!(!StagingFile::for_page_file(&path).resume_install(&pages, Some(other)).unwrap());
     assert!(side.exists() && fill_of(&pages, 4) == Some(1));
-    // A transfer that never came to its install.
+    // The download never reached its install.
     assert!(!StagingFile::for_page_file(&path).resume_install(&pages, None).unwrap());
     assert!(!side.exists() && fill_of(&pages, 4) == Some(1));
 }
@@ -156,7 +157,7 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
 fn a_mostly_complete_snapshot_is_installed_by_rename() {
     let directory = directory_of(&[(4, 2), (10, 28)]);
     let expected = [2, 3, 4, 5, 6, 9, 10, 37, 38, 39];
-    // How far a crash let an install come before: gaps that were added.
+    // Simulates a crash after this many gaps were filled.
     for added in 0..=3 {
         for is_start in [false, true] {
             let (mut side, pages, opened) = opened();
@@ -195,7 +196,7 @@ fn an_install_by_rename_preserves_holes() {
     // Pages 14 to 21 are free.
     pages.write_all_at(&page(1, 14), 0).unwrap();
     pages.write_all_at(&page(1, 18), 22 * PAGE_SIZE_BYTES as u64).unwrap();
-    // There an earlier target left something.
+    // An earlier snapshot left pages in the free range.
     side.write(16, &page(9, 2), false).unwrap();
     receive(&mut side, &directory);
     let blocks_before = side.open(false).unwrap().metadata().unwrap().blocks();
@@ -206,7 +207,7 @@ fn an_install_by_rename_preserves_holes() {
     let fills = [11, 12, 13, 14, 16, 21, 22, 24, 25].map(|number| fill_of(&pages, number));
     assert_eq!(fills, [2, 1, 1, 0, 0, 0, 1, 1, 3].map(Some));
     let blocks = pages.metadata().unwrap().blocks();
-    // 12, 13 and 22 to 24 came, 16 and 17 went, in units of 512 bytes.
+    // Pages 12, 13 and 22 to 24 were added, and 16 and 17 removed. A page is 8 blocks.
     assert_eq!(blocks, blocks_before + 3 * 8);
 }
 
@@ -218,7 +219,7 @@ fn a_truncated_staging_file_is_not_renamed() {
     let runs = &[(4, 36)];
     let fault = side.install(&pages, StagedPages { runs, snapshot_pages: Some(40) }).unwrap_err();
     assert!(fault.to_string().contains("length of the side file"), "{fault}");
-    // Without a directory it is copied.
+    // Without a directory the pages are copied.
     let placed = side.install(&pages, StagedPages { runs, snapshot_pages: None }).unwrap();
     assert!(matches!(placed, InstallOutcome::Copied { end: 40 }), "{placed:?}");
     assert_eq!(fill_of(&pages, 39), Some(2));
@@ -246,7 +247,7 @@ fn sync_reports_lack_of_space_until_the_file_is_discarded() {
     };
     pages.write_all_at(&page(1, 4), 0).unwrap();
     side.write(2, &page(2, 2), false).unwrap();
-    // More than any disk has: fine where the side file itself takes the place, and no copy is made.
+    // Too large to copy on any disk, but a rename needs no space.
     let large = &[(2, 1 << 40)];
     assert!(look(&mut side, large, Some(4)));
     assert!(!look(&mut side, large, None));

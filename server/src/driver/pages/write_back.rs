@@ -1,28 +1,32 @@
-//! Bytes written through the page cache leave for the disk as they come, little at a time.
+//! Starts write-back of buffered file writes in small batches, instead of leaving all of it to the
+//! final sync.
 //!
-//! Whoever syncs something else on the same disk, the log first of all, stands behind what is being
-//! written: a burst left to a sync at the end is felt there, the same bytes in small pieces are less
-//! so. What lies side by side in the file goes in one request, whatever order it was written in.
-//! Invariant: of one writer at most two pieces are on their way. This makes nothing durable: that
-//! is what a sync is for.
+//! A sync of another file on the same disk, above all the WAL, queues behind the writes in
+//! progress. Small batches delay it less than one large burst. The kernel merges adjacent pages of
+//! a batch into one request. Write-back does not make data durable; only a sync does.
+//!
+//! Invariants:
+//! - Each writer has at most two batches outstanding.
+//!
 //! Source: sync_file_range(2).
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// How much of a file has not begun to be written back; one writer, one file at a time.
+/// Counts the bytes written to a file whose write-back has not started. Use one per writer and
+/// file.
 #[derive(Debug, Default)]
 pub struct WriteBack {
     dirty_bytes: usize,
 }
 
 impl WriteBack {
-    /// Bytes were written: once there are enough of them, waits for the piece before and begins to
-    /// write this one back. Says whether it did.
+    /// Records a write. Once a batch is full, waits for the previous batch, starts writing back
+    /// this one and returns true.
     ///
     /// # Errors
-    /// What the disk says of bytes written before.
+    /// Writing back earlier data failed.
     pub fn wrote(&mut self, file: &File, size_bytes: usize) -> io::Result<bool> {
         self.dirty_bytes += size_bytes;
         if self.dirty_bytes < BATCH_SIZE_BYTES {
@@ -31,17 +35,17 @@ impl WriteBack {
         self.start_remainder(file).map(|()| true)
     }
 
-    /// Begins with what is left of a piece: the next one is some time away.
+    /// Starts writing back a partial batch. Call this when no further write is imminent.
     ///
     /// # Errors
-    /// What the disk says of bytes written before.
+    /// Writing back earlier data failed.
     pub fn start_remainder(&mut self, file: &File) -> io::Result<()> {
         let is_empty = std::mem::take(&mut self.dirty_bytes) == 0;
         if is_empty { Ok(()) } else { start_write_back(file) }
     }
 }
 
-/// Waits for what of the file is on its way, and begins with all that is not.
+/// Waits for the file's write-back in progress, then starts it for all remaining dirty pages.
 fn start_write_back(file: &File) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: the call touches no memory of this process, and the descriptor is open as long as
@@ -52,8 +56,8 @@ fn start_write_back(file: &File) -> io::Result<()> {
     ignore_unsupported(io::Error::last_os_error())
 }
 
-/// A file system without the call writes back when it likes: slower for others, not wrong. Anything else may
-/// be a write that failed, of which the sync at the end would not hear again.
+/// Ignores the errors that mean `sync_file_range` is unsupported, which only costs latency. Any
+/// other error may be a failed write, which the final sync would not report again.
 fn ignore_unsupported(error: io::Error) -> io::Result<()> {
     match error.raw_os_error() {
         Some(libc::ENOSYS | libc::ESPIPE) => Ok(()),
@@ -61,7 +65,7 @@ fn ignore_unsupported(error: io::Error) -> io::Result<()> {
     }
 }
 
-/// Bytes that are worth a request to the disk, and that it takes in well under a millisecond.
+/// Large enough for an efficient disk request, and small enough to take well under a millisecond.
 const BATCH_SIZE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
@@ -77,7 +81,7 @@ mod tests {
         let page = vec![7; 4096];
         let pieces = (0..200_u64)
             .filter(|n| {
-                // From the end to the beginning, with holes.
+                // Write backwards, leaving holes.
                 file.write_all_at(&page, (200 - n) * 8192).unwrap();
                 write_back.wrote(&file, page.len()).unwrap()
             })

@@ -1,13 +1,17 @@
-//! The uring driver: one glommio executor a core, the WAL written through a ring of its own.
+//! The io_uring driver: runs each core on a glommio executor and writes the WAL through a dedicated
+//! ring.
 //!
-//! The executor owns the thread and is the home of the ring, which must be
-//! made and used on one thread. The loop is the executor's only task and waits for readiness
-//! itself: sockets, wake-ups and the ring's eventfd are in one epoll set, so that a sleep costs one
-//! system call. What waiting through the executor would cost instead was measured:
-//! docs/decisions/sockets-of-the-uring-driver.md.
-//! Invariants: everything of glommio is in this folder; nothing else ever runs on these executors,
-//! so a wait in the loop holds nobody up; all I/O is over before an executor ends.
-//! Source: runtime.md, the uring driver; runtime-facts.md, glommio's traps.
+//! The ring must be created and used on one thread, which the executor owns. The event loop is the
+//! executor's only task and waits in epoll itself. Sockets, the waker and the ring's eventfd share
+//! one epoll set, so sleeping costs one system call, which is cheaper than waiting through the
+//! executor.
+//!
+//! Invariants:
+//! - Only this module and its children use glommio.
+//! - No other task runs on these executors, so blocking in the loop delays nothing else.
+//! - All I/O has completed before an executor ends.
+//!
+//! Source: docs/design/runtime.md.
 
 pub mod probe;
 pub mod ring;
@@ -20,33 +24,34 @@ use ring::RingWalWriter;
 use super::{CoreParts, Program, run_until_stopped};
 use crate::error::Fault;
 
-/// What a core needs of io_uring, made on the thread that will use it.
+/// A core's executor and WAL ring. They must be created on the thread that uses them.
 pub struct Rings {
     executor: LocalExecutor,
     wal: RingWalWriter,
 }
 
 impl Rings {
-    /// Makes them, before anything depends on them. With a `cpu` the thread is pinned to it.
+    /// Creates the executor and the ring, and pins the thread to `cpu`, if given.
     ///
     /// # Errors
-    /// The kernel refuses: a member's later cores may meet a limit that its first ones did not.
+    /// The kernel refuses. A later core may hit a resource limit that the earlier ones did not.
     pub fn new(cpu: Option<usize>) -> io::Result<Rings> {
         let executor = executor()?;
         let wal = RingWalWriter::new()?;
-        // Only now, so that the executor's own helper thread is not pinned too.
+        // Pin last, so that the executor's helper thread does not inherit the affinity.
         cpu.map_or(Ok(()), crate::machine::pin_thread)?;
         Ok(Rings { executor, wal })
     }
 
-    /// Runs one core on the calling thread until its program has stopped.
+    /// Runs one core on the calling thread until its program stops.
     pub fn run<P: Program>(self, program: P, parts: CoreParts) -> Result<(), Fault> {
         let Rings { executor, wal } = self;
         executor.run(async { run_until_stopped(program, wal, parts) })
     }
 }
 
-/// An executor that pins as little memory as glommio allows: it needs none of it.
+/// Creates an executor with the least locked I/O memory that glommio allows, since none of it is
+/// used.
 fn executor() -> io::Result<LocalExecutor> {
     LocalExecutorBuilder::new(Placement::Unbound)
         .name("core")

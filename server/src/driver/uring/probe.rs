@@ -1,8 +1,8 @@
-//! Whether the uring driver can run here: tried, not guessed from versions, on a thread of its own,
-//! with exactly what the driver will use.
+//! Tests at startup whether io_uring works on this host, by using it on a temporary thread exactly
+//! as the driver will.
 //!
-//! Containers' default seccomp profile answers EPERM, kernels before 6.1 EINVAL, gVisor ENOSYS, a
-//! low memlock limit ENOMEM.
+//! Kernel versions do not predict the result. The default seccomp profile of containers returns
+//! EPERM, kernels before 6.1 EINVAL, gVisor ENOSYS, and a low memlock limit ENOMEM.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::wal::open_segments::OpenSegment;
 use crate::driver::wal::writer::WalWriter;
 
-/// What was refused.
+/// The step of the probe that failed, and its error.
 #[derive(Debug)]
 pub struct ProbeError {
     what: &'static str,
@@ -29,7 +29,7 @@ pub struct ProbeError {
 }
 
 impl ProbeError {
-    /// What a user can do about it.
+    /// What an operator can do about the failure.
     pub fn remedy(&self) -> &'static str {
         match self.error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => {
@@ -50,17 +50,17 @@ impl fmt::Display for ProbeError {
     }
 }
 
-/// Tries an executor, the ring, its eventfd and one linked write in the WAL's directory. On a full disk
-/// that takes some of the reserve, if there is one on it.
+/// Creates an executor and a ring, and completes one durable write in the WAL directory. On a full
+/// disk this may use part of `reserve`.
 pub fn probe(wal_directory: &Path, reserve: Option<&Arc<SpaceReserve>>) -> Result<(), ProbeError> {
     let path = wal_directory.join("preparing-probe-uring");
-    // What the ring writes has its place already: a full disk is no refusal of io_uring.
+    // Allocate the block first, so that a full disk is not mistaken for an io_uring failure.
     let written = retry_if_full(reserve, || fs::write(&path, [0; BLOCK_SIZE_BYTES]));
     let outcome = written
         .and_then(|()| fs::File::options().write(true).open(&path))
         .map_err(failed(FILE))
         .and_then(|file| probe_on_thread(OpenSegment::new(file, reserve.cloned())));
-    // Cleared at the next start if it stays.
+    // If this fails, the file is deleted later along with incomplete segments.
     let _ = fs::remove_file(&path);
     outcome
 }
@@ -90,7 +90,7 @@ fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
     })
 }
 
-/// The executor does not survive a kernel that refuses its first calls, so they are tried before.
+/// Tries the first io_uring calls directly, because glommio panics if the kernel refuses them.
 fn probe_bare_ring() -> io::Result<()> {
     let ring = io_uring::IoUring::new(BARE_RING_ENTRIES)?;
     ring.submitter().register_probe(&mut io_uring::Probe::new())
@@ -113,7 +113,8 @@ fn write_once(writer: &mut RingWalWriter, segment: SegmentId) -> io::Result<()> 
         if WRITE_TIMEOUT < began.elapsed() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        // What ended since has made its event already, and would not make another one.
+        // A completion that arrived meanwhile has already signalled the eventfd and will not do so
+        // again.
         if !writer.is_quiet() {
             continue;
         }
@@ -126,8 +127,8 @@ fn write_once(writer: &mut RingWalWriter, segment: SegmentId) -> io::Result<()> 
     }
 }
 
-/// A disk that is slower than this is slow with every driver; it does not speak against io_uring,
-/// but a start must come to an end.
+/// How long the probe waits for its write. A slower disk is not io_uring's fault, but startup must
+/// not hang.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -137,14 +138,14 @@ mod tests {
     #[test]
     fn a_probe_leaves_nothing_behind() {
         let directory = tempfile::tempdir().unwrap();
-        // Whether io_uring works depends on the host; either way the answer is clean.
+        // Whether io_uring works depends on the host. No file may remain in either case.
         if let Err(refusal) = probe(directory.path(), None) {
             assert!(!refusal.remedy().is_empty());
         }
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
-    /// In memory a write ends while the last one's event is read.
+    /// On tmpfs, a write can complete while the eventfd is being read.
     #[test]
     fn the_probe_does_not_sleep_through_a_completion() {
         let Ok(mut writer) = RingWalWriter::new() else {

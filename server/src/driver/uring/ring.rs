@@ -1,17 +1,22 @@
-//! The WAL's own ring: each write and the sync linked to it are one chain, submitted by one call. Where
-//! a write can be durable by itself, it is all of its chain.
+//! Writes the WAL through a dedicated io_uring.
 //!
-//! The ring belongs to one thread (SINGLE_ISSUER) and runs its completions only when that thread
-//! enters it (DEFER_TASKRUN). Invariants: at each wake-up the ring is entered, then the eventfd
-//! read, then the completions taken. Entering posts completions, which makes the eventfd ready again:
-//! read before, it would wake the core a second time for nothing. What happens after the entry and
-//! before the read is not lost: it has set the ring's TASKRUN flag or is in the queue, and both are
-//! looked at before every sleep. Without TASKRUN_FLAG and the entry the eventfd would fire once
-//! over an empty queue and the completions never be seen. A chain is told durable only when
-//! all chains before it are: a sync covers only writes that are complete, and a link orders only
-//! its own chain. A short write cancels its sync: both completions are checked. No memory is freed
-//! while the kernel may use it: a ring is dropped only when it is idle.
-//! Source: runtime.md; io_uring_setup(2), io_uring_enter(2).
+//! A write and its linked fdatasync form a chain, submitted with one system call. Where `RWF_DSYNC`
+//! is safe, the chain is the write alone. The ring belongs to one thread (`SINGLE_ISSUER`) and
+//! posts completions only when that thread enters it (`DEFER_TASKRUN`). An eventfd wakes the core
+//! when entering is necessary.
+//!
+//! Invariants:
+//! - On each wake-up, the ring is entered, then the eventfd is read, then the completions are
+//!   taken. Entering signals the eventfd again, so reading it first would cause a second, useless
+//!   wake-up.
+//! - A completion between entering and reading is not lost. It either sets the ring's `TASKRUN`
+//!   flag or is in the completion queue, and both are checked before the core sleeps.
+//! - A chain is reported durable only after all earlier chains. A sync covers only completed
+//!   writes, and a link orders only its own chain.
+//! - Both results of a chain are checked, because a short write cancels its sync.
+//! - No buffer is freed while the kernel may still read it.
+//!
+//! Source: io_uring_setup(2), io_uring_enter(2).
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,23 +33,23 @@ use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncMode};
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
 
-/// Writes and syncs one WAL.
+/// The io_uring driver's WAL writer.
 pub struct RingWalWriter {
     ring: IoUring,
-    /// Ready when the ring has something to do.
+    /// The eventfd, which becomes readable when the ring has work.
     event: OwnedFd,
     segments: OpenSegments,
-    /// In the order of their submission.
+    /// The chains in flight, in submission order.
     chains: VecDeque<Chain>,
-    /// Number of the first of `chains`.
+    /// The sequence number of the first entry in `chains`.
     first_number: u64,
-    /// Wait for room in the ring.
+    /// Writes that are waiting for capacity in the ring.
     backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
-    /// The eventfd was ready: the ring is to be entered, then the eventfd read.
+    /// The eventfd was readable, so the ring must be entered and the eventfd reset.
     has_event: bool,
 }
 
-/// A write and its sync on their way.
+/// A write and its sync in flight, with the results received so far.
 struct Chain {
     write: WalWrite,
     /// Keeps the file open for the kernel.
@@ -54,7 +59,7 @@ struct Chain {
 }
 
 impl RingWalWriter {
-    /// Makes the ring; to be called on the thread that will use it.
+    /// Creates the ring. Call this on the thread that will use it.
     pub fn new() -> io::Result<RingWalWriter> {
         let ring = IoUring::builder()
             .setup_single_issuer()
@@ -74,7 +79,7 @@ impl RingWalWriter {
         })
     }
 
-    /// The file that is ready when there is something to do.
+    /// The eventfd that becomes readable when the ring has work.
     pub fn event_file(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }
@@ -87,7 +92,8 @@ impl RingWalWriter {
         let size = u32::try_from(bytes.len()).expect("a WAL buffer is smaller than a segment");
         let first = opcode::Write::new(descriptor, bytes.as_ptr(), size).offset(write.offset_bytes);
         let second = opcode::Fsync::new(descriptor).flags(types::FsyncFlags::DATASYNC);
-        // A write that is durable by itself leaves nothing to be synced, so that is done already.
+        // A write with `RWF_DSYNC` needs no separate sync, so its sync counts as already
+        // successful.
         let (first, second, synced) = match open.sync_mode() {
             SyncMode::Dsync => (first.rw_flags(libc::RWF_DSYNC).build(), None, Some(0)),
             SyncMode::Fdatasync => {
@@ -96,10 +102,9 @@ impl RingWalWriter {
             }
         };
         let first = first.user_data(number << 1);
-        // SAFETY: the bytes and the file are owned by the chain, which is kept until both
-        // completions were taken, and are not touched before; moving the chain moves no heap
-        // memory. `drop` waits for what is under way. The suite's cases on writes would see
-        // altered bytes.
+        // SAFETY: the chain owns the buffer and the file. It is kept, and the buffer is not
+        // modified, until both completions have been taken. Moving the chain does not move the heap
+        // buffer, and `drop` waits for the chains in flight.
         let pushed = unsafe {
             let mut ring = self.ring.submission();
             ring.push(&first).and_then(|()| second.map_or(Ok(()), |second| ring.push(&second)))
@@ -117,7 +122,7 @@ impl RingWalWriter {
         if before < self.chains.len() { self.enter() } else { Ok(()) }
     }
 
-    /// Submits what was pushed and runs what is complete.
+    /// Submits the queued entries and lets the kernel post pending completions.
     fn enter(&self) -> io::Result<()> {
         loop {
             match self.ring.submit() {
@@ -128,7 +133,7 @@ impl RingWalWriter {
         }
     }
 
-    /// Whether the ring has completions, or work that will become some.
+    /// Whether the ring has completions, or deferred work that will produce some.
     fn has_work(&mut self) -> bool {
         self.has_event || self.ring.submission().taskrun() || !self.ring.completion().is_empty()
     }
@@ -179,12 +184,12 @@ impl WalWriter for RingWalWriter {
         }
         self.has_event = false;
         self.enter().map_err(Fault::EventLoop)?;
-        // A completed write starts its sync by work of its own, which this entry only queued.
+        // A completed write starts its linked sync as deferred work, which needs a second entry.
         if self.ring.submission().taskrun() {
             self.enter().map_err(Fault::EventLoop)?;
         }
         let mut count = [0; 8];
-        // Empty is as good.
+        // An error means that the counter was already zero.
         let _ = rustix::io::read(&self.event, &mut count);
         self.reap();
         while let Some(Chain { written: Some(written), synced: Some(synced), .. }) =
@@ -208,19 +213,19 @@ impl WalWriter for RingWalWriter {
     }
 }
 
-/// A completion's result as a count or an error.
+/// Converts a completion's result, which is a byte count or a negative errno.
 fn to_io_result(result: i32) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }
 
 impl Drop for RingWalWriter {
     fn drop(&mut self) {
-        // After a fault writes may still be under way, and the kernel reads their buffers.
+        // After a fault, writes may still be in flight, and the kernel reads their buffers.
         while self.chains.iter().any(|chain| chain.written.is_none() || chain.synced.is_none()) {
             match self.ring.submit_and_wait(1) {
                 Ok(_) => self.reap(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Then nothing is known of them: their memory is never freed.
+                // The kernel may still use the buffers, so leak them.
                 Err(_) => {
                     std::mem::forget(std::mem::take(&mut self.chains));
                     return;
@@ -230,9 +235,9 @@ impl Drop for RingWalWriter {
     }
 }
 
-/// Chains under way at most; the rest waits.
+/// The most chains in flight. Further writes wait in the backlog.
 const CHAINS_MAX: u32 = 16;
-/// Writes that wait; shard has few in flight.
+/// The most writes in the backlog. The shard submits far fewer.
 const BACKLOG_MAX: usize = 1024;
 
 #[cfg(test)]
@@ -246,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    /// More writes than fit the ring, by either way: told in order, and all there.
+    /// Submits more writes than fit the ring, and checks their order and contents.
     #[test]
     fn writes_complete_in_order_in_both_sync_modes() {
         for way in [SyncMode::Dsync, SyncMode::Fdatasync] {
@@ -266,7 +271,7 @@ mod tests {
             }
             let mut inputs = Vec::new();
             while !writer.is_idle() {
-                // As the loop of a core: what it has already is no event to wait for.
+                // Like the event loop, wait only if no completion is pending.
                 if writer.is_quiet() {
                     let mut files = [PollFd::from_borrowed_fd(writer.event_file(), PollFlags::IN)];
                     poll(&mut files, None).unwrap();

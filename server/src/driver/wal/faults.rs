@@ -1,9 +1,12 @@
-//! A disk that is slow or hangs, for tests: completions of the WAL are told late, or held back for
-//! as long as a file exists.
+//! Simulates a slow or hung WAL disk for tests, by delaying write completions or withholding them
+//! while a given file exists.
 //!
-//! The writes themselves are done at once by the writer beneath; only what the shard hears is late,
-//! and the core never waits. Invariants: completions keep their order; each is told once; without
-//! the flags nothing of this stands between the core and its writer.
+//! The wrapped writer performs the writes immediately. Only the completions that the shard sees are
+//! late, and the core never blocks.
+//!
+//! Invariants:
+//! - Completions are reported in order, each exactly once.
+//! - This wrapper is used only when a test flag enables it.
 
 use std::collections::VecDeque;
 use std::os::fd::BorrowedFd;
@@ -19,31 +22,31 @@ use super::writer::WalWriter;
 use crate::driver::clock::Clock;
 use crate::error::Fault;
 
-/// What is wrong with the disk.
+/// The disk faults to simulate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalFaults {
-    /// Each write takes this much longer.
+    /// The extra latency of each write.
     pub sync_delay: Duration,
     /// No write completes while this file exists.
     pub hang_file: Option<PathBuf>,
 }
 
-/// A writer with faults.
+/// A WAL writer that delays the completions of another.
 #[derive(Debug)]
 pub struct FaultyWalWriter<W> {
     writer: W,
     faults: WalFaults,
     clock: Clock,
-    /// Completions with the time from which they may be told.
+    /// Withheld completions, each with the earliest time to report it.
     held: VecDeque<(u64, Input)>,
-    /// Taken from the writer, in the order of completion.
+    /// Scratch space for completions taken from the wrapped writer.
     fresh: Vec<Input>,
-    /// The hang file was there at the last look.
+    /// The hang file existed at the last check.
     is_hanging: bool,
 }
 
 impl<W: WalWriter> FaultyWalWriter<W> {
-    /// Puts the faults over a writer.
+    /// Wraps `writer`.
     pub fn new(writer: W, faults: WalFaults, clock: Clock) -> FaultyWalWriter<W> {
         FaultyWalWriter {
             writer,
@@ -87,7 +90,7 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
 
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
         self.take_fresh()?;
-        // Looked at only while there is something to hold back.
+        // Check for the file only while there is a completion to withhold.
         self.is_hanging = !self.held.is_empty()
             && self.faults.hang_file.as_ref().is_some_and(|path| path.exists());
         let now_us = self.clock.now_us();
@@ -98,7 +101,7 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
     }
 
     fn is_quiet(&mut self) -> bool {
-        // What is held has its deadline.
+        // Withheld completions are covered by `deadline_us`.
         self.writer.is_quiet()
     }
 
@@ -112,5 +115,5 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
     }
 }
 
-/// Between two looks at the hang file.
+/// The interval between checks for the hang file.
 const HANG_POLL_INTERVAL_US: u64 = 5_000;

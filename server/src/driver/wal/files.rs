@@ -1,12 +1,14 @@
-//! The segment files of one WAL: found and read at the start, made, recycled and deleted while
-//! running.
+//! Manages the segment files of one WAL: opens them at startup, and creates, recycles and deletes
+//! them on a worker thread.
 //!
-//! Invariants: a segment file carries its number as its name from the moment it is complete: it is
-//! written in full under another name, synced, renamed, and the directory synced; a recycled one is
-//! renamed with its old frames in it. Nothing recovered counts before all files were synced once:
-//! after a kill the page cache still shows what a power cut would lose.
-//! Source: storage.md, WAL 4 and 8; runtime-facts.md, WAL writes (why every byte is written
-//! before).
+//! Invariants:
+//! - A segment gets its final name only when it is complete. It is filled under another name,
+//!   synced and renamed, and then the directory is synced. A recycled segment still contains its
+//!   old frames.
+//! - All segments are synced before recovery reads them. After a process kill, the page cache still
+//!   holds data that a power failure would lose.
+//!
+//! Source: docs/format/wal.md.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -32,9 +34,9 @@ use crate::segment_files::SegmentFiles;
 /// How segment files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Past the page cache.
+    /// With direct I/O, bypassing the page cache.
     Direct,
-    /// Through it: the file system refuses direct I/O.
+    /// Through the page cache, because the file system does not support direct I/O.
     Buffered,
 }
 
@@ -46,12 +48,12 @@ pub struct WalDirectory {
 }
 
 impl WalDirectory {
-    /// Opens it: tries direct I/O, syncs every segment. On a full disk that takes some of the reserve, if
-    /// there is one on it.
+    /// Opens the directory, tests for direct I/O and syncs every segment. On a full disk the test
+    /// may use part of `reserve`.
     pub fn open(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<WalDirectory> {
         let access = probe_access(path, reserve)?;
         for entry in std::fs::read_dir(path)? {
-            // One that cannot be looked at would pass for one that is not there.
+            // Fail on an entry without readable metadata, which `segments` would silently skip.
             entry?.metadata()?;
         }
         let directory = WalDirectory { files: SegmentFiles::new(path), access };
@@ -62,13 +64,12 @@ impl WalDirectory {
         Ok(directory)
     }
 
-    /// How segments are written here.
+    /// Whether segments use direct or buffered I/O.
     pub fn access(&self) -> Access {
         self.access
     }
 
-    /// A worker that makes and deletes segments of this directory; with a reserve if that lies on
-    /// the same disk.
+    /// Creates the worker for this directory. Pass `reserve` only if it is on the same file system.
     pub fn worker(&self, reserve: Option<Arc<SpaceReserve>>) -> SegmentWorker {
         SegmentWorker {
             directory: self.clone(),
@@ -79,7 +80,7 @@ impl WalDirectory {
         }
     }
 
-    /// Deletes what an earlier process did not get ready.
+    /// Deletes the incomplete segments of an earlier process.
     fn clear_leftovers(&self) -> io::Result<()> {
         for entry in std::fs::read_dir(self.files.directory())? {
             let entry = entry?;
@@ -100,7 +101,7 @@ impl WalDirectory {
     }
 }
 
-/// Writes one block past the page cache, which is what the WAL will do.
+/// Tests for direct I/O by writing and syncing one block, as the WAL will.
 fn probe_access(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<Access> {
     let probe_path = path.join(format!("{PREPARING_PREFIX}probe"));
     let direct = || -> io::Result<()> {
@@ -142,29 +143,29 @@ impl SegmentSource for WalDirectory {
     }
 }
 
-/// What the segment thread is told.
+/// A job for the segment thread.
 #[derive(Debug)]
 pub enum SegmentJob {
-    /// Make a file of full length, every byte written.
+    /// Create a segment file of full length, with every byte written.
     Prepare {
-        /// Its number.
+        /// The new segment.
         segment: SegmentId,
-        /// Its length.
+        /// The file's length.
         size_bytes: u64,
-        /// Where its file comes from.
+        /// Whether to create a new file or recycle an old one.
         origin: SegmentOrigin,
     },
     /// Delete the file of a released segment.
     Delete {
-        /// Its number.
+        /// The segment to delete.
         segment: SegmentId,
     },
 }
 
-/// A segment that may be written.
+/// A prepared segment that is ready for writes.
 #[derive(Debug)]
 pub struct SegmentReady {
-    /// Its number.
+    /// The segment's ID.
     pub segment: SegmentId,
     /// Its file, open for writing.
     pub file: File,
@@ -172,16 +173,16 @@ pub struct SegmentReady {
     pub reserve: Option<Arc<SpaceReserve>>,
 }
 
-/// Makes and deletes segments.
+/// Creates, recycles and deletes segment files.
 #[derive(Debug)]
 pub struct SegmentWorker {
     directory: WalDirectory,
     zeros: WalBuffer,
     reserve: Option<Arc<SpaceReserve>>,
-    /// An earlier process may have left something. Only a member that runs has orders: a start that is
-    /// refused changes nothing.
+    /// Incomplete segments of an earlier process may still exist. The first `Prepare` job deletes
+    /// them, so that a refused start changes nothing.
     has_leftovers: bool,
-    /// When a segment was asked for last.
+    /// When the previous segment was requested.
     last_requested: Option<Instant>,
 }
 
@@ -249,8 +250,11 @@ impl SegmentWorker {
         Ok(file)
     }
 
-    /// Time between two pieces of a segment that is filled: all of it takes a part of the time for which the one
-    /// before lasted. It is asked for when that one begins, and a log that has none stands still.
+    /// The pause between two chunks while a segment is filled.
+    ///
+    /// A segment is requested when its predecessor starts being used, and the WAL stalls if it is
+    /// not ready in time. Filling therefore takes only a fraction of the time that the previous
+    /// segment lasted.
     fn pause(&mut self, size_bytes: u64) -> Duration {
         let lasted =
             self.last_requested.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed());
@@ -258,8 +262,8 @@ impl SegmentWorker {
         (lasted / FILL_SHARE).min(FILL_TIME_MAX) / pieces.max(1)
     }
 
-    /// Writes zeros from `start` to `end` and syncs: an extent that was never written would cost a
-    /// journal commit at every sync of the WAL.
+    /// Writes zeros from `start` to `end` and syncs. An unwritten extent would cost a file system
+    /// journal commit at every WAL sync.
     fn fill(&mut self, file: &File, start: u64, end: u64) -> io::Result<()> {
         let pause = self.pause(end.saturating_sub(start));
         if start < end {
@@ -281,7 +285,8 @@ impl SegmentWorker {
     }
 }
 
-/// Has the room in one piece, where the file system can; that a disk is full is known at once.
+/// Allocates the space in one call where the file system supports that, which also detects a full
+/// disk early.
 fn allocate(file: &File, start: u64, size_bytes: u64) -> io::Result<()> {
     match retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, start, size_bytes)) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
@@ -290,10 +295,10 @@ fn allocate(file: &File, start: u64, size_bytes: u64) -> io::Result<()> {
 }
 
 const PREPARING_PREFIX: &str = "preparing-";
-/// Written at once: what syncs the log meanwhile waits behind no more than this.
+/// The size of each write while filling. A concurrent WAL sync waits behind at most this much.
 const FILL_CHUNK_BYTES: usize = 128 << 10;
-/// A segment is filled with pauses in between, for a quarter of the time that the last one lasted and this long
-/// at most: clients may write faster from now on.
+/// Filling a segment is spread over a quarter of the previous segment's lifetime, but at most
+/// `FILL_TIME_MAX`, because clients may speed up.
 const FILL_SHARE: u32 = 4;
 const FILL_TIME_MAX: Duration = Duration::from_millis(250);
 
@@ -377,13 +382,13 @@ mod tests {
 
     #[test]
     fn a_file_system_without_direct_io_is_written_through_the_cache() {
-        // A directory that cannot be written at all is an error, not a fallback.
+        // An unwritable directory is an error, not a reason to fall back to buffered I/O.
         assert!(WalDirectory::open(Path::new("/proc/self/task"), None).is_err());
         let shm = Path::new("/dev/shm");
         if shm.is_dir() {
             let base = tempfile::tempdir_in(shm).unwrap();
             let directory = WalDirectory::open(base.path(), None).unwrap();
-            // tmpfs knows direct I/O from Linux 6.6 on: both answers must work.
+            // tmpfs supports direct I/O since Linux 6.6, so either mode may be chosen.
             let ready = prepare(&directory, 1, 8192, SegmentOrigin::Fresh).unwrap();
             assert_eq!(ready.file.metadata().unwrap().len(), 8192);
         }

@@ -1,4 +1,6 @@
-//! The modules of this folder.
+//! File I/O for the write-ahead log (WAL): preparing segment files, and writing to them durably.
+//!
+//! `engine::wal` defines the format and decides what to write. This module only performs the I/O.
 
 pub mod faults;
 pub mod files;

@@ -1,10 +1,15 @@
-//! The segment files that a WAL writer may write, and how a write to them becomes durable.
+//! Keeps the open segment files of a WAL writer, and chooses how a write to each becomes durable.
 //!
 //! A write followed by fdatasync is durable on every file system. A write with `RWF_DSYNC` saves a
-//! command and a wake-up on a disk that has no volatile cache or supports FUA, but not every file
-//! system honours the flag: FUSE completes an asynchronous direct write without sending FSYNC.
-//! Invariants: `RWF_DSYNC` is used only on the file systems in [`HONOUR_DSYNC`]; a write is repeated
-//! only when it ran out of disk space, and then in full; a failed sync is never repeated.
+//! disk command and a wake-up if the disk has no volatile cache or supports FUA (force unit
+//! access). Not every file system honours the flag: FUSE completes an asynchronous direct write
+//! without sending FSYNC.
+//!
+//! Invariants:
+//! - `RWF_DSYNC` is used only on the file systems in `HONOUR_DSYNC`.
+//! - A write is retried only if it ran out of disk space, and then in full.
+//! - A failed sync is never retried.
+//!
 //! Source: open(2), O_DSYNC; the kernel's documentation of block queues (fua, write_cache).
 
 use std::collections::BTreeMap;
@@ -29,14 +34,14 @@ const HONOUR_DSYNC: [FsWord; 2] = [0xef53, 0x5846_5342];
 /// How a write becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncMode {
-    /// By `RWF_DSYNC` on the write itself.
+    /// The write itself carries `RWF_DSYNC`.
     Dsync,
-    /// By an fdatasync after the write.
+    /// An fdatasync follows the write.
     Fdatasync,
 }
 
 impl SyncMode {
-    /// The fastest way that is known to be safe for a file.
+    /// The fastest mode that is known to be safe for `file`.
     fn of(file: &File) -> SyncMode {
         let (Ok(flags), Ok(stat), Ok(file_system)) =
             (fcntl_getfl(file), fstat(file), fstatfs(file))
@@ -49,7 +54,7 @@ impl SyncMode {
 
     /// Chooses by the file's open flags, its file system and the sysfs directory of its device.
     fn choose(flags: OFlags, file_system: FsWord, device: &Path) -> SyncMode {
-        // A partition has its disk's queue.
+        // A partition's queue is in the directory of its parent disk.
         let queues = [device.join("queue"), device.join("../queue")];
         let is_one_command = flags.contains(OFlags::DIRECT)
             && HONOUR_DSYNC.contains(&file_system)
@@ -76,12 +81,12 @@ pub struct OpenSegment {
 }
 
 impl OpenSegment {
-    /// Finds out how writes to `file` become durable.
+    /// Wraps `file` and detects its sync mode.
     pub fn new(file: File, reserve: Option<Arc<SpaceReserve>>) -> OpenSegment {
         OpenSegment { sync_mode: SyncMode::of(&file), file, reserve }
     }
 
-    /// A segment that is written in the given way, whatever its file system is.
+    /// Wraps `file` with a fixed sync mode, regardless of its file system.
     #[cfg(test)]
     pub fn with_sync_mode(file: File, way: SyncMode) -> OpenSegment {
         OpenSegment { file, sync_mode: way, reserve: None }
@@ -107,8 +112,8 @@ impl OpenSegment {
         })
     }
 
-    /// Takes the result of a write. `sync` is called, for the result of its sync, only if every byte
-    /// was written. The write is durable when this returns `Ok`.
+    /// Completes a write, given its result. Calls `sync` for the result of the sync only if every
+    /// byte was written. The write is durable when this returns `Ok`.
     pub fn finish(
         &self,
         write: &WalWrite,
@@ -130,9 +135,11 @@ impl OpenSegment {
         synced.map_err(|error| Fault::WalSync { segment: write.segment.0, error })
     }
 
-    /// Segments are written in full before use, but a copy-on-write file system (btrfs, or XFS after a
-    /// reflink copy) needs new blocks for an overwrite too. A full disk then fails a write or cuts it
-    /// short, and the reserve makes room for it.
+    /// Retries a write that failed or was cut short by a full disk, releasing the space reserve as
+    /// needed.
+    ///
+    /// Segments are written in full before use, but a copy-on-write file system (btrfs, or XFS
+    /// after a reflink copy) needs new blocks for an overwrite too.
     #[cold]
     fn repeat_with_reserve(&self, write: &WalWrite, failed: io::Result<usize>) -> io::Result<()> {
         let reserve = self.reserve.as_ref();
@@ -145,25 +152,26 @@ impl OpenSegment {
     }
 }
 
-/// Open segments by their numbers.
+/// The open segments of one WAL, by ID.
 #[derive(Debug, Default)]
 pub struct OpenSegments {
     files: BTreeMap<SegmentId, Arc<OpenSegment>>,
 }
 
 impl OpenSegments {
-    /// A segment may be written from now on.
+    /// Adds a segment that is ready for writes.
     pub fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
         let before = self.files.insert(segment, Arc::new(open));
         assert!(before.is_none());
     }
 
-    /// A segment is never written again; one of an earlier run was never attached.
+    /// Removes a segment that will not be written again. Segments from an earlier run were never
+    /// attached, and are ignored.
     pub fn detach(&mut self, segment: SegmentId) {
         self.files.remove(&segment);
     }
 
-    /// A segment that is ready.
+    /// Returns an attached segment. Panics if it is not attached.
     pub fn get(&self, segment: SegmentId) -> &Arc<OpenSegment> {
         self.files.get(&segment).expect("a segment is written when it is ready")
     }

@@ -1,9 +1,12 @@
-//! WAL writes and their syncs: what a driver must offer, and the one of the portable driver, a
-//! thread of its own that writes and syncs.
+//! Defines [`WalWriter`], the interface for durable WAL writes, and implements it for the portable
+//! driver with a thread that writes and syncs.
 //!
-//! Invariants: writes are reported durable in the order given, each after all before it; a failed
-//! write or sync ends the process, unless the space reserve makes room for the write.
-//! Source: architecture.md section 5; runtime-facts.md, WAL writes.
+//! Invariants:
+//! - Writes are reported durable in submission order.
+//! - A failed write or sync ends the process. The only exception is a write that succeeds after the
+//!   space reserve is released.
+//!
+//! Source: docs/design/write-path.md.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -18,40 +21,41 @@ use crate::driver::waker::Waker;
 use crate::driver::workers::thread::{Worker, WorkerThread};
 use crate::error::Fault;
 
-/// Writes and syncs for one shard.
+/// Writes and syncs the WAL of one shard without blocking its core.
 pub trait WalWriter {
-    /// A segment may be written from now on.
+    /// Makes a prepared segment available for writes.
     fn attach(&mut self, segment: SegmentId, open: OpenSegment);
-    /// A segment is never written again.
+    /// Forgets a segment that will not be written again.
     fn detach(&mut self, segment: SegmentId);
     /// Starts a write and its sync.
     fn write(&mut self, write: WalWrite) -> Result<(), Fault>;
-    /// A file that is ready when it has something to do, unless it wakes the core itself.
+    /// A descriptor that becomes readable when the writer has work. `None` if the writer uses the
+    /// core's waker instead.
     fn wake_file(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-    /// That file was ready.
+    /// Called when epoll reports `wake_file` as readable.
     fn on_event(&mut self) {}
-    /// Adds what has become durable.
+    /// Appends an `Input::WalSynced` for each write that has become durable.
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault>;
-    /// Whether `completed` has nothing to add now.
+    /// Whether `completed` has nothing to do, so that the core may sleep.
     fn is_quiet(&mut self) -> bool;
-    /// Whether no write is under way.
+    /// Whether no write is in flight.
     fn is_idle(&self) -> bool;
-    /// When `completed` is to be asked though no event came, in microseconds.
+    /// When `completed` must be called even without an event.
     fn deadline_us(&self) -> Option<u64> {
         None
     }
 }
 
-/// A file, a place in it, and the bytes.
+/// A write and the segment that it goes to.
 #[derive(Debug)]
 pub struct WalJob {
     open: Arc<OpenSegment>,
     write: WalWrite,
 }
 
-/// Writes and syncs on its own thread.
+/// Performs each write and its sync on the WAL thread.
 #[derive(Debug)]
 pub struct WalWorker;
 
@@ -68,7 +72,7 @@ impl Worker for WalWorker {
     }
 }
 
-/// The writer of the portable driver.
+/// The portable driver's WAL writer.
 #[derive(Debug)]
 pub struct ThreadWalWriter {
     segments: OpenSegments,
@@ -76,7 +80,7 @@ pub struct ThreadWalWriter {
 }
 
 impl ThreadWalWriter {
-    /// Starts its thread.
+    /// Starts the WAL thread. It uses `waker` to signal completions.
     pub fn start(waker: Waker) -> io::Result<ThreadWalWriter> {
         let thread = WorkerThread::start(WalWorker, waker)?;
         Ok(ThreadWalWriter { segments: OpenSegments::default(), thread })

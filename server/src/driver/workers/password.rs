@@ -1,7 +1,5 @@
-//! Passwords, hashed and compared with bcrypt on a thread of their own: one takes a core's tenth of a
-//! second, which puts must not wait for.
-//!
-//! Source: fact sheet of semantics, section 10.
+//! Hashes and verifies passwords with bcrypt on a worker thread. One operation takes about 100 ms,
+//! which must not delay other requests.
 
 use shard::effect::PasswordJob;
 use shard::input::PasswordOutcome;
@@ -10,17 +8,17 @@ use super::thread::Worker;
 use crate::data_directory::random_u64;
 use crate::error::Fault;
 
-/// bcrypt knows no more of a password; etcd's refuses to hash a longer one.
+/// bcrypt ignores bytes beyond this length. Like etcd, corestone refuses to hash a longer password.
 const PASSWORD_SIZE_BYTES_MAX: usize = 72;
 
-/// Hashes and compares.
+/// Hashes and verifies passwords.
 #[derive(Debug)]
 pub struct PasswordWorker {
     cost: u32,
 }
 
 impl PasswordWorker {
-    /// `cost` is bcrypt's: one more takes twice as long.
+    /// `cost` is the bcrypt cost factor. Each increment doubles the time per hash.
     pub fn new(cost: u32) -> PasswordWorker {
         PasswordWorker { cost }
     }
@@ -43,7 +41,7 @@ impl Worker for PasswordWorker {
                 Ok(hash) => PasswordOutcome::Hashed(hash),
                 Err(error) => return Err(Fault::Password(error.to_string())),
             },
-            // What is no hash is nobody's.
+            // A malformed hash matches no password.
             PasswordJob::Compare { password, password_hash } => {
                 match bcrypt::verify(password, &password_hash) {
                     Ok(true) => PasswordOutcome::Match { secret: secret()? },
@@ -55,7 +53,7 @@ impl Worker for PasswordWorker {
     }
 }
 
-/// What a token begins with has to be unknown to all others.
+/// Returns the unguessable prefix for a new auth token.
 fn secret() -> Result<[u8; 16], Fault> {
     let draw = || random_u64().map_err(|error| Fault::Password(error.to_string()));
     let mut secret = [0; 16];
@@ -91,7 +89,7 @@ mod tests {
         assert_eq!(done(long), PasswordOutcome::TooLong);
         let garbage = PasswordJob::Compare { password, password_hash: "no hash".to_string() };
         assert_eq!(done(garbage), PasswordOutcome::Mismatch);
-        // jBCrypt's second test vector: others' hashes, etcd's too, begin so.
+        // jBCrypt's second test vector. It has the `$2a$` prefix, as etcd's hashes do.
         let password_hash = "$2a$06$m0CrhHm10qJ3lXRY.5zDGO3rS2KdeeWLuGmsfGlMfOxih58VYVfxe";
         let known = PasswordJob::Compare {
             password: "a".to_string(),

@@ -1,10 +1,13 @@
-//! File work off the core: one thread that does what it is told, in order, and reports.
+//! A worker thread that runs a core's blocking jobs, such as file I/O and password hashing, and
+//! reports their results.
 //!
-//! Invariants: orders are done in the order given; each order is answered at most once; an error
-//! ends the thread's work and is the last thing it reports. What finds the queue full waits in the
-//! core's backlog, which the arena (pages) and the segment limit (WAL) bound; orders that nothing else
-//! bounds are merged there. The core is woken for a report, for room that its backlog waits for, and for the
-//! end of all work once it has asked for that: for nothing else.
+//! Invariants:
+//! - Jobs run in submission order, and each produces at most one report.
+//! - An error ends the thread and is its last report.
+//! - Jobs that do not fit the queue wait in a backlog on the core. The page arena and the WAL's
+//!   segment limit bound the backlog, and jobs without such a bound are merged.
+//! - The thread wakes the core only for a report, when the backlog can move into the queue, or when
+//!   it becomes idle after the core has called `is_idle`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,48 +22,47 @@ use crate::driver::affinity::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::error::Fault;
 
-/// Work for a thread: what an order does, and what is reported.
+/// The jobs of one kind of worker thread.
 pub trait Worker: Send + 'static {
-    /// What it is told.
+    /// A unit of work.
     type Job: Send + 'static;
-    /// What it reports.
+    /// The result of a job.
     type Report: Send + 'static;
-    /// Its name, for the thread and for errors.
+    /// The thread's name, also used in errors.
     const NAME: &'static str;
-    /// It rests after this long without orders.
+    /// How long the thread must be without jobs before `on_idle` is called.
     const IDLE_AFTER: Duration = Duration::from_secs(2);
-    /// So often it lets the core run before it sleeps, which may share its processor: that saves a sleep
-    /// where a report brings the next order at once.
+    /// How many times the thread yields before it sleeps. If the core shares its CPU and submits
+    /// the next job right after a report, this saves a sleep and a wake-up.
     const YIELDS: u32 = 0;
 
-    /// Does one order.
+    /// Runs one job.
     fn work(&mut self, order: Self::Job) -> Result<Option<Self::Report>, Fault>;
 
-    /// Takes an order into the one that waits right before it, if the two can be one; otherwise it comes
-    /// back.
+    /// Merges `next` into the last job of the backlog, or returns it if the two cannot be merged.
     fn merge(_waiting: &mut Self::Job, next: Self::Job) -> Option<Self::Job> {
         Some(next)
     }
 
-    /// Nothing came for a while after work was done.
+    /// Called once after the thread has had no job for `IDLE_AFTER`.
     fn on_idle(&mut self) {}
 }
 
-/// The core's end of a thread.
+/// The core's handle to a worker thread.
 #[derive(Debug)]
 pub struct WorkerThread<W: Worker> {
     jobs: Option<Sender<W::Job>>,
     backlog: VecDeque<W::Job>,
     reports: Receiver<Result<W::Report, Fault>>,
-    /// Orders given and not yet done.
+    /// Jobs submitted but not finished.
     pending: Arc<AtomicUsize>,
-    /// The core has asked whether there are any.
+    /// The core has called `is_idle`, and must be woken when the last job finishes.
     wakes_when_idle: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The next order; `None` when the core is gone. The worker rests once while it waits. The queue's
-/// own way of waiting would spin, which saves nothing.
+/// Waits for the next job. Returns `None` when the core has closed the queue. Parks the thread
+/// instead of blocking on the channel, which would spin first.
 fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Job> {
     let mut rest_at = None;
     let mut has_rested = false;
@@ -73,7 +75,8 @@ fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Jo
                 yields += 1;
                 std::thread::yield_now();
             }
-            // Who sends or hangs up after this wakes the thread, or keeps it from sleeping.
+            // A job or a disconnect after this point unparks the thread, or makes `park` return at
+            // once.
             Err(TryRecvError::Empty) if has_rested => std::thread::park(),
             Err(TryRecvError::Empty) => {
                 let now = Instant::now();
@@ -111,7 +114,7 @@ impl<W: Worker> WorkerThread<W> {
                 }
                 let is_awaited = match done.fetch_sub(1, Ordering::SeqCst) {
                     1 => is_asked.load(Ordering::SeqCst),
-                    // What is left, and not in the queue, is in the backlog.
+                    // If jobs are pending but the queue is empty, they are in the core's backlog.
                     _ => queue.is_empty(),
                 };
                 if has_news || is_awaited {
@@ -132,7 +135,7 @@ impl<W: Worker> WorkerThread<W> {
         })
     }
 
-    /// Gives an order; it waits in the backlog while the queue is full.
+    /// Submits a job. It waits in the backlog while the queue is full.
     pub fn submit(&mut self, order: W::Job) {
         let order = match self.backlog.back_mut() {
             Some(waiting) => W::merge(waiting, order),
@@ -154,21 +157,21 @@ impl<W: Worker> WorkerThread<W> {
                     self.backlog.push_front(order);
                     break;
                 }
-                // The thread has reported why it ended, or `report` will say that it did.
+                // The thread has ended. `report` returns the reason.
                 Err(TrySendError::Disconnected(_)) => return,
             }
         }
         self.wake();
     }
 
-    /// The thread has something to do, or is to end.
+    /// Unparks the thread, so that it sees a new job or the closed queue.
     fn wake(&self) {
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
     }
 
-    /// Takes one report.
+    /// Takes the next report, if any, and moves backlogged jobs into the queue.
     pub fn report(&mut self) -> Result<Option<W::Report>, Fault> {
         if !self.backlog.is_empty() {
             self.send_backlog();
@@ -180,24 +183,26 @@ impl<W: Worker> WorkerThread<W> {
         }
     }
 
-    /// Whether orders wait for room in the queue: `report` hands them over.
+    /// Whether jobs are waiting for queue capacity. `report` moves them into the queue.
     pub fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
-    /// Whether there is nothing to report now.
+    /// Whether no report is waiting.
     pub fn is_quiet(&self) -> bool {
         self.reports.is_empty()
     }
 
-    /// Whether every order given is done and reported. From now on the core is woken when the last one is done.
+    /// Whether every job has finished and every report was taken. After the first call, the core is
+    /// woken whenever the last pending job finishes.
     pub fn is_idle(&self) -> bool {
-        // Said first, so that this sees the end or the thread sees this.
+        // Set the flag first, so that either this call sees the last job finished or the thread
+        // sees the flag.
         self.wakes_when_idle.store(true, Ordering::SeqCst);
         self.pending.load(Ordering::SeqCst) == 0 && self.reports.is_empty()
     }
 
-    /// Lets the thread finish what it was told, and waits for it.
+    /// Waits for the thread to finish all submitted jobs and exit. Discards their reports.
     pub fn stop(&mut self) {
         while !self.backlog.is_empty() && self.thread.as_ref().is_some_and(|t| !t.is_finished()) {
             while self.reports.try_recv().is_ok() {}
@@ -206,7 +211,7 @@ impl<W: Worker> WorkerThread<W> {
         }
         self.jobs = None;
         self.wake();
-        // Reports are taken until the thread has hung up, so that it never waits for room.
+        // Drain the reports until the thread exits, so that it never blocks on a full channel.
         while self.reports.recv().is_ok() {}
         if let Some(thread) = self.thread.take() {
             thread.join().expect("a panic ends the process");
@@ -223,7 +228,7 @@ impl<W: Worker> Drop for WorkerThread<W> {
 }
 
 const QUEUED_JOBS_MAX: usize = 1024;
-/// Orders that wait for room: two intervals of single pages.
+/// The most jobs in the backlog: two checkpoint intervals of single-page writes.
 const BACKLOG_MAX: usize = 1 << 20;
 
 #[cfg(test)]
@@ -246,7 +251,7 @@ mod tests {
         }
     }
 
-    /// Adds up, once it is let, and reports nothing.
+    /// A worker that waits at a gate, merges jobs by adding them, and reports nothing.
     struct Adder {
         gate: Receiver<()>,
         sums: Sender<u64>,
@@ -258,7 +263,7 @@ mod tests {
         const NAME: &'static str = "adder";
 
         fn work(&mut self, order: u64) -> Result<Option<()>, Fault> {
-            // Hung up is let for good.
+            // Dropping the sender opens the gate permanently.
             let _ = self.gate.recv();
             self.sums.send(order).expect("the test waits for it");
             Ok(None)
@@ -293,7 +298,7 @@ mod tests {
         assert_eq!(summed.last(), Some(&ALONE));
     }
 
-    /// Asleep it hears of nothing else: what it orders is never answered.
+    /// These jobs produce no reports, so only the backlog can cause the wake-up.
     #[test]
     fn a_sleeping_core_is_woken_to_submit_its_backlog() {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -345,7 +350,7 @@ mod tests {
         }
     }
 
-    /// Says when it rests.
+    /// A worker that signals each call of `on_idle`.
     struct Idler(Sender<()>);
 
     impl Worker for Idler {

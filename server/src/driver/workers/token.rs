@@ -1,9 +1,14 @@
-//! Signed tokens (JWT), made and read on a thread of their own: a signature takes as long as some hundred
-//! puts.
+//! Signs and verifies JWT auth tokens on a worker thread. One signature costs as much as several
+//! hundred puts.
 //!
-//! Invariants: a token is believed only if it was signed with the key and the method of the flag, and in its
-//! time; without a private key none is signed.
-//! Source: RFC 7519; claims as etcd writes them.
+//! The claims are the same as etcd's.
+//!
+//! Invariants:
+//! - A token is accepted only if it was signed with the key and algorithm in `--auth-token`, and
+//!   only during its validity period.
+//! - No token is issued without a private key.
+//!
+//! Source: RFC 7519.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +25,7 @@ use crate::config::ConfigError;
 use crate::config::auth_token::TokenFiles;
 use crate::error::Fault;
 
-/// Signs and reads tokens.
+/// The keys and settings for signing and verifying tokens.
 pub struct TokenKeys {
     method: Algorithm,
     verifying: DecodingKey,
@@ -32,27 +37,27 @@ pub struct TokenKeys {
 struct Claims {
     username: String,
     revision: u64,
-    /// Seconds since 1970; a token that others signed may be good for ever.
+    /// The expiry in seconds since the Unix epoch. An externally signed token may have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exp: Option<u64>,
 }
 
-/// What a token says, and for how many seconds yet.
+/// The claims of a valid token.
 #[derive(Debug, PartialEq, Eq)]
 struct VerifiedToken {
-    /// Whom it speaks for.
+    /// The authenticated user.
     user: String,
-    /// Of the rules that its bearer knew.
+    /// The auth revision at which the token was issued.
     revision: u64,
-    /// From now on.
+    /// The remaining lifetime.
     valid_for_s: u64,
 }
 
 impl TokenKeys {
-    /// Reads the keys.
+    /// Loads the keys and checks that they match.
     ///
     /// # Errors
-    /// With the file and what is wrong with it.
+    /// A key file is unreadable or invalid, or the keys do not match.
     pub fn load(files: &TokenFiles) -> Result<TokenKeys, ConfigError> {
         let signing = files.private.as_ref().map(|path| signing_key(path, files.method));
         let signing = signing.transpose()?;
@@ -60,7 +65,7 @@ impl TokenKeys {
         let keys = TokenKeys { method: files.method, verifying, signing, ttl_s: files.ttl_s };
         if keys.signing.is_some() {
             let invalid = |text: &str| ConfigError::Invalid(format!("--auth-token: auth: {text}"));
-            // Without an end: it may be a while until it is read.
+            // The test token has no expiry, so that a slow start cannot fail the check.
             let claims = Claims { username: String::new(), revision: 0, exp: None };
             let token =
                 keys.sign(&claims).ok_or_else(|| invalid("key is invalid for the method"))?;
@@ -71,9 +76,9 @@ impl TokenKeys {
         Ok(keys)
     }
 
-    /// A token for a user, unless there is nothing to sign with.
+    /// Issues a token for `user`. Returns `None` if there is no private key.
     fn issue(&self, user: &str, revision: u64) -> Option<String> {
-        // Whole seconds: with fewer than one it would be over at once.
+        // The expiry has a resolution of one second, so a shorter TTL would expire at once.
         let exp = Some(now_s() + self.ttl_s.max(1));
         self.sign(&Claims { username: user.to_owned(), revision, exp })
     }
@@ -82,13 +87,13 @@ impl TokenKeys {
         jsonwebtoken::encode(&Header::new(self.method), claims, self.signing.as_ref()?).ok()
     }
 
-    /// What a token says, if it is to be believed.
+    /// Returns the claims of a token if it is valid.
     fn verify(&self, token: &[u8]) -> Option<VerifiedToken> {
         let mut validation = Validation::new(self.method);
         validation.leeway = 0;
         validation.validate_aud = false;
         validation.validate_nbf = true;
-        // As etcd: who signs elsewhere decides whether a token ends.
+        // As in etcd, an external signer decides whether a token expires.
         validation.required_spec_claims.clear();
         let read = jsonwebtoken::decode::<Claims>(token, &self.verifying, &validation).ok()?;
         let Claims { username, revision, exp } = read.claims;
@@ -98,7 +103,7 @@ impl TokenKeys {
 }
 
 impl std::fmt::Debug for TokenKeys {
-    /// Without the keys.
+    /// Omits the keys.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "TokenKeys({:?})", self.method)
     }
@@ -115,7 +120,7 @@ fn signing_key(path: &Path, method: Algorithm) -> Result<EncodingKey, ConfigErro
     key.map_err(|error| unusable("priv-key", &error))
 }
 
-/// The key of the public file, or what belongs to the private one.
+/// Loads the public key, or derives it from the private key.
 fn verifying_key(
     files: &TokenFiles,
     signing: Option<&EncodingKey>,
@@ -144,14 +149,15 @@ fn read(option: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
     std::fs::read(path).map_err(|error| unusable(option, &error))
 }
 
-/// Names the option and not its value: a key may have been written in place of its path.
+/// The error names the option but not its value, which may be a key that was pasted instead of a
+/// path.
 fn unusable(option: &str, reason: &dyn std::fmt::Display) -> ConfigError {
     ConfigError::Invalid(format!(
         "--auth-token: the {option} file cannot be used for tokens: {reason}"
     ))
 }
 
-/// Signs and reads.
+/// Signs and verifies tokens.
 #[derive(Debug)]
 pub struct TokenWorker(pub Arc<TokenKeys>);
 
