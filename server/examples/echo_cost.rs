@@ -150,8 +150,8 @@ fn raw(stop: &AtomicBool, started: impl FnOnce(SocketAddr)) {
     let mut bytes = vec![0; 65536];
     while !stop.load(Ordering::SeqCst) {
         events.clear();
-        let room = rustix::buffer::spare_capacity(&mut events);
-        epoll::wait(watch.as_fd(), room, None).expect("an epoll");
+        let capacity = rustix::buffer::spare_capacity(&mut events);
+        epoll::wait(watch.as_fd(), capacity, None).expect("an epoll");
         for event in &events {
             if event.data.u64() == u64::MAX {
                 let (stream, _) = listener.accept().expect("a connection");

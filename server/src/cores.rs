@@ -122,7 +122,7 @@ pub fn run_core(
         _ => plan.logger.clone(),
     };
     let rings = maybe_make_rings(plan.io_driver, cpu, &logger).map_err(CoreError::Start)?;
-    let (is_default, say) = (!config.follows_default(), logger.clone());
+    let (is_default, serve_logger) = (!config.follows_default(), logger.clone());
     let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
     let mut parts = CoreParts {
         core,
@@ -142,7 +142,7 @@ pub fn run_core(
             if let Some(rendezvous) = forced.take() {
                 rendezvous.wait_until_all_ready();
             }
-            announce_ready(&say, is_default);
+            announce_ready(&serve_logger, is_default);
         }),
         logger,
     };
@@ -164,16 +164,16 @@ pub fn run_core(
 
 /// Sets up io_uring for this core. Returns `None` if the core is to use the portable driver.
 fn maybe_make_rings(
-    asked: IoDriver,
+    requested: IoDriver,
     cpu: Option<usize>,
     logger: &Logger,
 ) -> Result<Option<Rings>, StartError> {
-    if asked == IoDriver::Portable {
+    if requested == IoDriver::Portable {
         return Ok(None);
     }
     match Rings::new(cpu) {
         Ok(rings) => Ok(Some(rings)),
-        Err(error) if asked == IoDriver::Uring => Err(StartError::Driver(error.to_string())),
+        Err(error) if requested == IoDriver::Uring => Err(StartError::Driver(error.to_string())),
         Err(error) => {
             // The probe succeeded, but the memlock limit is shared by all cores and all processes
             // of the user.

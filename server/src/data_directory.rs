@@ -65,7 +65,7 @@ impl DataDirectory {
     pub fn open<E: From<DirectoryError>>(
         path: &Path,
         wal_base: Option<&Path>,
-        born: impl FnOnce() -> Result<Identity, E>,
+        new_identity: impl FnOnce() -> Result<Identity, E>,
     ) -> Result<DataDirectory, E> {
         make_directory(path)?;
         check_ours(path)?;
@@ -86,7 +86,7 @@ impl DataDirectory {
                 // first start.
                 check_ours(path)?;
                 wal_base::check_unused(wal_base, path)?;
-                (born()?, None)
+                (new_identity()?, None)
             }
         };
         Ok(DataDirectory {
@@ -351,8 +351,8 @@ mod tests {
         assert!(first.is_new);
         assert_eq!(listing(&path), ["corestone.json", "lock"]);
         drop(first);
-        let born_again = || -> Result<Identity, DirectoryError> { panic!("born once") };
-        let again = DataDirectory::open(&path, None, born_again).unwrap();
+        let never_called = || -> Result<Identity, DirectoryError> { panic!("born once") };
+        let again = DataDirectory::open(&path, None, never_called).unwrap();
         assert!(!again.is_new);
         assert_eq!(again.identity, identity());
         let text = std::fs::read_to_string(path.join("corestone.json")).unwrap();
@@ -379,16 +379,19 @@ mod tests {
     #[test]
     fn keyspaces_can_be_added_unless_there_were_several_initial_members() {
         let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
-        let births = [
+        let origins = [
             (None, true),
             (Some(StoredOrigin::Founder(vec![known(2)])), true),
             (Some(StoredOrigin::Joiner(vec![known(1), known(3)])), true),
             (Some(StoredOrigin::Founder(vec![known(1), known(2)])), false),
         ];
-        for (birth, may_grow) in births {
+        for (birth, may_grow) in origins {
             let base = tempfile::tempdir().unwrap();
-            let born = || Ok::<_, DirectoryError>(Identity { birth, ..identity() });
-            DataDirectory::open(base.path(), None, born).unwrap().commit_new_identity().unwrap();
+            let new_identity = || Ok::<_, DirectoryError>(Identity { birth, ..identity() });
+            DataDirectory::open(base.path(), None, new_identity)
+                .unwrap()
+                .commit_new_identity()
+                .unwrap();
             let mut directory = open(base.path()).unwrap();
             directory.add_keyspaces(["leases", "events"].into_iter());
             directory.add_keyspaces(["events"].into_iter());

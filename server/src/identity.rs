@@ -133,12 +133,12 @@ impl Identity {
 }
 
 fn initial_members(members: &[KnownMember]) -> Vec<InitialMember> {
-    let told = |member: &KnownMember| InitialMember {
+    let convert = |member: &KnownMember| InitialMember {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
     };
-    members.iter().map(told).collect()
+    members.iter().map(convert).collect()
 }
 
 impl From<InitialMember> for KnownMember {

@@ -36,9 +36,9 @@ impl Cpus {
 
     /// The number of cores to run: `requested` or, if that is 0, the number of available CPUs up to
     /// four.
-    pub fn cores(&self, asked: u16) -> u16 {
-        if 0 < asked {
-            return asked;
+    pub fn cores(&self, requested: u16) -> u16 {
+        if 0 < requested {
+            return requested;
         }
         let allowed = self.mask.len().min(self.quota.unwrap_or(usize::MAX));
         u16::try_from(allowed.clamp(1, usize::from(CORES_MAX_DEFAULT)))

@@ -112,8 +112,8 @@ impl Member {
         }
         let token_keys = settings.token_files.as_ref().map(TokenKeys::load).transpose()?;
         let token_keys = token_keys.map(Arc::new);
-        let born_with = cores_for(settings.keyspaces.len());
-        let mut directory = open_directory(settings, born_with, logger)?;
+        let initial_cores = cores_for(settings.keyspaces.len());
+        let mut directory = open_directory(settings, initial_cores, logger)?;
         let cores = cores_for(directory.identity.keyspaces.len());
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.generate_if_missing()?;
@@ -136,8 +136,8 @@ impl Member {
         let wakers: io::Result<Vec<_>> = (0..cores).map(|_| Waker::new()).collect();
         let wakers = wakers.map_err(system("make an eventfd"))?;
         let mesh = Mesh::new(wakers);
-        let (tell, news) = channel();
-        watch_signals(tell.clone(), Arc::clone(&mesh), logger.clone())?;
+        let (event_sender, events) = channel();
+        watch_signals(event_sender.clone(), Arc::clone(&mesh), logger.clone())?;
         let rendezvous = directory
             .pending_change()
             .map(|change| Arc::new(Rendezvous::new(change, keyspaces.len())));
@@ -160,11 +160,11 @@ impl Member {
             settings.is_pinned.then(|| CpuPlacement::claim(&cpus.mask, cores, &directory.identity));
         for core in 0..cores {
             let cpu = placement.as_ref().map(|placement| placement.cpu_of(core));
-            start_core(&plan, CoreId(core), cpu, listeners_by_core.next(), tell.clone())?;
+            start_core(&plan, CoreId(core), cpu, listeners_by_core.next(), event_sender.clone())?;
         }
         Ok(Member {
             mesh,
-            events: news,
+            events,
             cores,
             logger: logger.clone(),
             _directory: directory,
@@ -176,14 +176,14 @@ impl Member {
         let mut running = self.cores;
         let mut signal: Option<(i32, Instant)> = None;
         loop {
-            let news = match signal {
+            let events = match signal {
                 None => self.events.recv().ok(),
                 Some((_, until)) => {
                     let left = until.saturating_duration_since(Instant::now());
                     self.events.recv_timeout(left).ok()
                 }
             };
-            match (news, signal) {
+            match (events, signal) {
                 (Some(ProcessEvent::Signal(number)), None) => {
                     self.mesh.request_shutdown();
                     signal = Some((number, Instant::now() + STOP_WAIT_MAX));
@@ -218,13 +218,13 @@ fn start_core(
     core: CoreId,
     cpu: Option<usize>,
     listeners: Option<Vec<ListenSocket>>,
-    tell: Sender<ProcessEvent>,
+    event_sender: Sender<ProcessEvent>,
 ) -> Result<(), StartError> {
     let plan = Arc::clone(plan);
     let run = move || {
         let ended = run_core(&plan, core, cpu, listeners);
         // If the main thread is gone, the process is exiting anyway.
-        let _ = tell.send(ProcessEvent::CoreEnded(ended));
+        let _ = event_sender.send(ProcessEvent::CoreEnded(ended));
     };
     let thread = std::thread::Builder::new().name(format!("core-{}", core.0)).spawn(run);
     thread.map(drop).map_err(system("start a thread"))
@@ -275,24 +275,24 @@ fn bind_all(
     logger: &Logger,
 ) -> Result<Vec<ListenSocket>, StartError> {
     let is_alone = matches!(origin, MemberOrigin::Initial { members } if members.len() == 1);
-    let doors = [
+    let endpoints = [
         (&settings.listen_peer, ListenerKind::Peer, settings.is_peer_explicit || !is_alone),
         (&settings.listen_client, ListenerKind::Client, true),
         (&settings.listen_metrics, ListenerKind::Metrics, true),
         (&settings.listen_binary, ListenerKind::Binary, settings.is_binary_explicit),
     ];
     let mut listeners = Vec::new();
-    for (addresses, door, is_needed) in doors {
-        let options = if door == ListenerKind::Peer { peer_options } else { client_options };
+    for (addresses, kind, is_needed) in endpoints {
+        let options = if kind == ListenerKind::Peer { peer_options } else { client_options };
         for address in addresses {
-            match ListenSocket::bind(address, door, options) {
+            match ListenSocket::bind(address, kind, options) {
                 Ok(listener) => listeners.push(listener),
                 Err(error) if !is_needed => {
                     let fields = [
                         ("address", json!(address.to_string())),
                         ("error", json!(error.to_string())),
                     ];
-                    logger.warn(port_taken_warning(door), &fields);
+                    logger.warn(port_taken_warning(kind), &fields);
                 }
                 Err(error) => {
                     return Err(StartError::Listen { address: address.to_string(), error });
@@ -357,11 +357,11 @@ fn bind_keyspaces(
         let named = settings.keyspaces.iter().find(|named| named.name == *name);
         let clients = named.iter().flat_map(|named| &named.listen_client);
         let binary = named.iter().flat_map(|named| &named.listen_binary);
-        let doors = clients.map(|address| (address, ListenerKind::Client));
-        let doors = doors.chain(binary.map(|address| (address, ListenerKind::Binary)));
-        let listeners = doors.map(|(address, door)| {
+        let endpoints = clients.map(|address| (address, ListenerKind::Client));
+        let endpoints = endpoints.chain(binary.map(|address| (address, ListenerKind::Binary)));
+        let listeners = endpoints.map(|(address, kind)| {
             let failed = |error| StartError::Listen { address: address.to_string(), error };
-            ListenSocket::bind(address, door, options).map_err(failed)
+            ListenSocket::bind(address, kind, options).map_err(failed)
         });
         listeners.collect()
     };
@@ -396,8 +396,8 @@ fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
     settings
 }
 
-fn port_taken_warning(door: ListenerKind) -> &'static str {
-    match door {
+fn port_taken_warning(kind: ListenerKind) -> &'static str {
+    match kind {
         ListenerKind::Peer => "no member can join this one: its peer port is taken",
         _ => "the binary protocol is not served: its port is taken",
     }
@@ -405,22 +405,24 @@ fn port_taken_warning(door: ListenerKind) -> &'static str {
 
 /// Chooses the I/O driver, probing io_uring unless the portable driver was requested.
 fn choose_driver(
-    asked: IoDriver,
+    requested: IoDriver,
     wal_path: &std::path::Path,
     reserve: &Arc<SpaceReserve>,
     logger: &Logger,
 ) -> Result<IoDriver, StartError> {
-    if asked == IoDriver::Portable {
-        return Ok(asked);
+    if requested == IoDriver::Portable {
+        return Ok(requested);
     }
     match uring::probe::probe(wal_path, reserve.if_same_disk(wal_path).as_ref()) {
-        Ok(()) => Ok(asked),
-        Err(refusal) if asked == IoDriver::Uring => Err(StartError::Driver(refusal.to_string())),
-        Err(refusal) => {
+        Ok(()) => Ok(requested),
+        Err(failure) if requested == IoDriver::Uring => {
+            Err(StartError::Driver(failure.to_string()))
+        }
+        Err(failure) => {
             let fields = [
-                ("refused", json!(refusal.to_string())),
+                ("refused", json!(failure.to_string())),
                 ("cost", json!("a commit takes about a quarter longer and more CPU")),
-                ("remedy", json!(refusal.remedy())),
+                ("remedy", json!(failure.remedy())),
             ];
             logger.warn("io_uring cannot be used: the portable driver runs instead", &fields);
             Ok(IoDriver::Portable)
@@ -438,15 +440,15 @@ fn log_start(
     logger: &Logger,
 ) {
     let identity = &directory.identity;
-    let of_configuration = member_id(&settings.peer_urls, &settings.cluster_token);
+    let id_from_flags = member_id(&settings.peer_urls, &settings.cluster_token);
     // A member that joined got its ID from the cluster, not from the flags.
     let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
-    if !is_joiner && identity.member_id != of_configuration {
+    if !is_joiner && identity.member_id != id_from_flags {
         logger.warn(
             "the ids of the data directory count, not those of the flags",
             &[
                 ("member-id", json!(format!("{:x}", identity.member_id))),
-                ("of-flags", json!(format!("{of_configuration:x}"))),
+                ("of-flags", json!(format!("{id_from_flags:x}"))),
             ],
         );
     }
@@ -489,7 +491,7 @@ fn initial_cluster_of(origin: &MemberOrigin) -> String {
 }
 
 fn watch_signals(
-    tell: Sender<ProcessEvent>,
+    event_sender: Sender<ProcessEvent>,
     mesh: Arc<Mesh>,
     logger: Logger,
 ) -> Result<(), StartError> {
@@ -499,7 +501,7 @@ fn watch_signals(
             let name = if number == SIGTERM { "terminated" } else { "interrupt" };
             logger.info("received signal; shutting down", &[("signal", json!(name))]);
             mesh.request_shutdown();
-            if tell.send(ProcessEvent::Signal(number)).is_err() {
+            if event_sender.send(ProcessEvent::Signal(number)).is_err() {
                 return;
             }
         }

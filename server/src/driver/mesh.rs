@@ -63,12 +63,12 @@ impl Mesh {
     /// Creates a mesh with one core per waker, and as many client slots as the open-file limit
     /// allows.
     pub fn new(wakers: Vec<Waker>) -> Arc<Mesh> {
-        let seats = ClientSlots::of_process(wakers.len());
-        Mesh::with_client_slots(wakers, seats)
+        let client_slots = ClientSlots::of_process(wakers.len());
+        Mesh::with_client_slots(wakers, client_slots)
     }
 
     /// Creates a mesh with one core per waker and the given client slots.
-    pub fn with_client_slots(wakers: Vec<Waker>, seats: Arc<ClientSlots>) -> Arc<Mesh> {
+    pub fn with_client_slots(wakers: Vec<Waker>, client_slots: Arc<ClientSlots>) -> Arc<Mesh> {
         let count = wakers.len();
         assert!(1 <= count);
         let cores = wakers
@@ -82,7 +82,7 @@ impl Mesh {
                 counters: OnceLock::new(),
             })
             .collect();
-        Arc::new(Mesh { cores, client_slots: seats, shutdown: AtomicBool::new(false) })
+        Arc::new(Mesh { cores, client_slots, shutdown: AtomicBool::new(false) })
     }
 
     /// The number of cores.
@@ -170,14 +170,14 @@ impl Mesh {
     }
 
     /// Makes a core's metrics readable by all cores.
-    pub fn publish_counters(&self, core: CoreId, cells: Counters) {
-        assert!(self.mailbox(core).counters.set(cells).is_ok(), "a core begins once");
+    pub fn publish_counters(&self, core: CoreId, counters: Counters) {
+        assert!(self.mailbox(core).counters.set(counters).is_ok(), "a core begins once");
     }
 
     /// Copies the metrics of those of `cores` that have started.
     pub fn copy_counters(&self, cores: &[CoreId]) -> Vec<Vec<u64>> {
-        let shown = cores.iter().filter_map(|core| self.mailbox(*core).counters.get());
-        shown.map(Counters::snapshot).collect()
+        let published = cores.iter().filter_map(|core| self.mailbox(*core).counters.get());
+        published.map(Counters::snapshot).collect()
     }
 
     /// Requests a clean shutdown of all cores.

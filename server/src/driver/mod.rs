@@ -299,8 +299,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.on_address_checked(verdict, now_us);
             }
         }
-        for rejected in self.connections.take_tls_failures() {
-            self.rejections.log_tls_failure(&rejected, now_us, &self.parts.logger);
+        for failure in self.connections.take_tls_failures() {
+            self.rejections.log_tls_failure(&failure, now_us, &self.parts.logger);
         }
         for connected in self.dialer.poll(&self.epoll, now_us, &mut self.inputs) {
             self.connections.adopt_dialed(&self.epoll, connected);
@@ -399,8 +399,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         // Backpressure: stop reading sockets while a queue to another core is full. The core with
         // the peer connections keeps reading, because it forwards responses, whose number is
         // bounded by the requests that other cores sent it.
-        let is_heard = self.unforwarded.is_empty() || self.parts.core == net::listener::PEERS_CORE;
-        let mut budget = if is_heard { RECEIVE_PER_STEP_BYTES_MAX } else { 0 };
+        let may_read = self.unforwarded.is_empty() || self.parts.core == net::listener::PEERS_CORE;
+        let mut budget = if may_read { RECEIVE_PER_STEP_BYTES_MAX } else { 0 };
         let events = std::mem::take(&mut self.events);
         for event in self.fair_polling.begin_turn(&events) {
             match event.data.u64() {
@@ -414,8 +414,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     let id = ConnectionId(id);
                     // Peers are read even when clients have used up the budget, because commits and
                     // leadership depend on them.
-                    let has_room = 0 < budget || is_heard && !self.connections.is_client(id);
-                    let flags = if has_room {
+                    let has_capacity = 0 < budget || may_read && !self.connections.is_client(id);
+                    let flags = if has_capacity {
                         self.flags_for_now(id, event.flags)
                     } else {
                         self.fair_polling.skip(id);
@@ -517,8 +517,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Effect::Transmit { .. } | Effect::WalWrite(_) | Effect::Forward { .. } => {
                 unreachable!("the caller does these")
             }
-            Effect::PauseReceive { connection, allows_half_close: is_awaited } => {
-                self.connections.pause(&self.epoll, connection, is_awaited);
+            Effect::PauseReceive { connection, allows_half_close } => {
+                self.connections.pause(&self.epoll, connection, allows_half_close);
             }
             Effect::ResumeReceive { connection } => {
                 self.connections.resume(&self.epoll, connection);
@@ -560,15 +560,15 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.order_pages(PageJob::StagingWrite { first, bytes, is_urgent });
             }
             Effect::StagingSync { number } => self.order_pages(PageJob::StagingSync { number }),
-            Effect::CheckInstallSpace { runs, checkpoint_pages: whole_pages } => {
-                self.order_pages(PageJob::CheckSpace { runs, snapshot_pages: whole_pages });
+            Effect::CheckInstallSpace { runs, checkpoint_pages: snapshot_pages } => {
+                self.order_pages(PageJob::CheckSpace { runs, snapshot_pages });
             }
-            Effect::PagesInstall { runs, checkpoint_pages: whole_pages } => {
-                self.order_pages(PageJob::Install { runs, snapshot_pages: whole_pages });
+            Effect::PagesInstall { runs, checkpoint_pages: snapshot_pages } => {
+                self.order_pages(PageJob::Install { runs, snapshot_pages });
             }
             Effect::StagingDiscard => self.order_pages(PageJob::StagingDiscard),
-            Effect::Password { number, job: order } => self.order_password(number, order)?,
-            Effect::Token { number, job: order } => self.order_token(number, order),
+            Effect::Password { number, job } => self.order_password(number, job)?,
+            Effect::Token { number, job } => self.order_token(number, job),
             Effect::Log { level, message, fields, caller } => {
                 self.parts.logger.log_from(caller, level, &message, &fields);
             }
@@ -591,41 +591,41 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         Ok(())
     }
 
-    fn order_password(&mut self, number: u64, order: PasswordJob) -> Result<(), Fault> {
+    fn order_password(&mut self, number: u64, job: PasswordJob) -> Result<(), Fault> {
         if self.passwords.is_none() {
             let waker = self.waker.clone();
             let worker = PasswordWorker::new(self.parts.password_cost);
             self.passwords = Some(WorkerThread::start(worker, waker).map_err(Fault::EventLoop)?);
         }
         let passwords = self.passwords.as_mut().expect("just started");
-        passwords.submit((number, order));
+        passwords.submit((number, job));
         Ok(())
     }
 
-    fn order_token(&mut self, number: u64, order: TokenJob) {
+    fn order_token(&mut self, number: u64, job: TokenJob) {
         let tokens = self.tokens.as_mut().expect("only who has keys has signed tokens");
-        tokens.submit((number, order));
+        tokens.submit((number, job));
     }
 
-    fn order_segment(&mut self, order: SegmentJob) {
+    fn order_segment(&mut self, job: SegmentJob) {
         let segments = self.segments.as_mut().expect("only a program with a WAL has segments");
-        segments.submit(order);
+        segments.submit(job);
     }
 
     /// Page writes of a step go to their thread as one order, before any order behind them.
-    fn order_pages(&mut self, order: PageJob) {
+    fn order_pages(&mut self, job: PageJob) {
         self.order_page_batch();
         let pages = self.pages.as_mut().expect("only a program with a page file writes pages");
-        pages.submit(order);
+        pages.submit(job);
     }
 
     fn order_page_batch(&mut self) {
         if self.page_batch.is_empty() {
             return;
         }
-        let order = PageJob::Write { pages: std::mem::take(&mut self.page_batch) };
+        let job = PageJob::Write { pages: std::mem::take(&mut self.page_batch) };
         let pages = self.pages.as_mut().expect("only a program with a page file writes pages");
-        pages.submit(order);
+        pages.submit(job);
     }
 
     /// Decides when the next turn is due. A stopped core keeps running until its file I/O is

@@ -93,7 +93,9 @@ impl TlsFiles {
     /// # Errors
     /// A file cannot be written.
     pub fn generate_if_missing(&self) -> Result<(), ConfigError> {
-        self.self_signed.as_ref().map_or(Ok(()), |made| made.generate_if_missing(&self.own))
+        self.self_signed
+            .as_ref()
+            .map_or(Ok(()), |self_signed| self_signed.generate_if_missing(&self.own))
     }
 
     /// Builds the configuration for accepting connections.
@@ -136,11 +138,11 @@ impl TlsFiles {
                 Arc::new(Verifier::new(authorities, self.requirements.load()?, &provider))
             }
         };
-        let shown = self.own_for_dialing.as_ref().unwrap_or(&self.own);
+        let own = self.own_for_dialing.as_ref().unwrap_or(&self.own);
         // A joining member contacts its peers before it has generated its certificate. Peers with
         // self-signed certificates do not require one.
-        let has_none = self.self_signed.is_some() && !shown.key.exists();
-        build_client_config((&self.protocols, provider), verifier, (!has_none).then_some(shown))
+        let has_none = self.self_signed.is_some() && !own.key.exists();
+        build_client_config((&self.protocols, provider), verifier, (!has_none).then_some(own))
     }
 }
 
@@ -151,34 +153,34 @@ impl TlsFiles {
 /// A file is unusable. The error names the file and the problem.
 pub fn client_config(
     authorities: Option<&Path>,
-    shown: Option<&KeyFiles>,
-    trusts_anybody: bool,
+    own: Option<&KeyFiles>,
+    skips_verification: bool,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
-    let choice = Protocols::check(["", ""], Vec::new(), &mut Vec::new())?;
-    let provider = choice.provider();
-    let verifier: Arc<dyn ServerCertVerifier> = if trusts_anybody {
+    let protocols = Protocols::check(["", ""], Vec::new(), &mut Vec::new())?;
+    let provider = protocols.provider();
+    let verifier: Arc<dyn ServerCertVerifier> = if skips_verification {
         Arc::new(AcceptAnyCertificate(Arc::clone(&provider)))
     } else {
         let authorities = Authorities::load_or_system(authorities)?;
         Arc::new(Verifier::new(authorities, Requirements::default(), &provider))
     };
-    build_client_config((&choice, provider), verifier, shown)
+    build_client_config((&protocols, provider), verifier, own)
 }
 
 fn build_client_config(
-    (choice, provider): (&Protocols, Arc<CryptoProvider>),
+    (protocols, provider): (&Protocols, Arc<CryptoProvider>),
     verifier: Arc<dyn ServerCertVerifier>,
-    shown: Option<&KeyFiles>,
+    own: Option<&KeyFiles>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
     let unusable = |error| ConfigError::Invalid(format!("no TLS can be spoken: {error}"));
     let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&choice.versions())
+        .with_protocol_versions(&protocols.versions())
         .map_err(unusable)?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let mut config = match shown {
+    let mut config = match own {
         None => config.with_no_client_auth(),
-        Some(shown) => config.with_client_cert_resolver(Arc::new(Certificate::load(shown)?)),
+        Some(own) => config.with_client_cert_resolver(Arc::new(Certificate::load(own)?)),
     };
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))

@@ -40,20 +40,23 @@ impl Protocols {
                 ));
             }
         }
-        let choice =
+        let protocols =
             Protocols { has_tls12: lowest != "TLS1.3", has_tls13: highest != "TLS1.2", suites };
-        if !choice.has_tls12 && !choice.has_tls13 {
+        if !protocols.has_tls12 && !protocols.has_tls13 {
             return invalid(format!(
                 "min version ({lowest}) is greater than max version ({highest})"
             ));
         }
-        if !choice.has_tls12 && !choice.suites.is_empty() {
+        if !protocols.has_tls12 && !protocols.suites.is_empty() {
             let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
             return invalid(text.to_owned());
         }
-        let spoken: Vec<_> = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(name_of).collect();
-        let (known, other): (Vec<_>, Vec<_>) =
-            choice.suites.iter().cloned().partition(|name| spoken.contains(&canonical_name(name)));
+        let supported: Vec<_> = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(name_of).collect();
+        let (known, other): (Vec<_>, Vec<_>) = protocols
+            .suites
+            .iter()
+            .cloned()
+            .partition(|name| supported.contains(&canonical_name(name)));
         if let Some(name) = other.iter().find(|name| !UNSUPPORTED_SUITES.contains(&name.as_str())) {
             return invalid(format!("unexpected TLS cipher suite {name:?}"));
         }
@@ -67,12 +70,15 @@ impl Protocols {
         if !other.is_empty() {
             warnings.push(format!("cipher suites that are not spoken: {}", other.join(", ")));
         }
-        Ok(Protocols { suites: known.iter().map(|name| canonical_name(name)).collect(), ..choice })
+        Ok(Protocols {
+            suites: known.iter().map(|name| canonical_name(name)).collect(),
+            ..protocols
+        })
     }
 
     pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let versions = [(&TLS13, self.has_tls13), (&TLS12, self.has_tls12)];
-        versions.into_iter().filter(|(_, is_spoken)| *is_spoken).map(|(it, _)| it).collect()
+        versions.into_iter().filter(|(_, is_enabled)| *is_enabled).map(|(it, _)| it).collect()
     }
 
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
@@ -125,11 +131,11 @@ mod tests {
     use super::*;
 
     /// Returns the numbers of versions, cipher suites and warnings, or the error text.
-    fn choice(versions: [&str; 2], suites: &[&str]) -> Result<[usize; 3], String> {
+    fn protocols(versions: [&str; 2], suites: &[&str]) -> Result<[usize; 3], String> {
         let (suites, mut warnings) = (suites.iter().map(ToString::to_string), Vec::new());
-        let choice = Protocols::check(versions, suites.collect(), &mut warnings);
-        let choice = choice.map_err(|error| error.to_string())?;
-        Ok([choice.versions().len(), choice.provider().cipher_suites.len(), warnings.len()])
+        let protocols = Protocols::check(versions, suites.collect(), &mut warnings);
+        let protocols = protocols.map_err(|error| error.to_string())?;
+        Ok([protocols.versions().len(), protocols.provider().cipher_suites.len(), warnings.len()])
     }
 
     #[test]
@@ -137,11 +143,11 @@ mod tests {
         const GOOD: &str = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         const SHORT: &str = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
         let all = aws_lc_rs::ALL_CIPHER_SUITES.len();
-        assert_eq!(choice(["", ""], &[]), Ok([2, all, 0]));
-        assert_eq!(choice(["TLS1.3", ""], &[]), Ok([1, all, 0]));
-        assert_eq!(choice(["", "TLS1.2"], &[GOOD]), Ok([1, 4, 0]));
-        assert_eq!(choice(["", ""], &[GOOD, SHORT]), Ok([2, 5, 0]));
-        assert_eq!(choice(["", ""], &[GOOD, UNSUPPORTED_SUITES[0]]), Ok([2, 4, 1]));
+        assert_eq!(protocols(["", ""], &[]), Ok([2, all, 0]));
+        assert_eq!(protocols(["TLS1.3", ""], &[]), Ok([1, all, 0]));
+        assert_eq!(protocols(["", "TLS1.2"], &[GOOD]), Ok([1, 4, 0]));
+        assert_eq!(protocols(["", ""], &[GOOD, SHORT]), Ok([2, 5, 0]));
+        assert_eq!(protocols(["", ""], &[GOOD, UNSUPPORTED_SUITES[0]]), Ok([2, 4, 1]));
         for (versions, suites, part) in [
             (["TLS1.3", "TLS1.2"], &[][..], "is greater than max version"),
             (["TLS1.1", ""], &[], "unexpected TLS version \"TLS1.1\""),
@@ -149,7 +155,7 @@ mod tests {
             (["", ""], &[GOOD, "TLS_ECDHE_RSA_WITH_AES_128_GMC_SHA256"], "unexpected TLS cipher"),
             (["", ""], &[UNSUPPORTED_SUITES[0]], "speaks none of"),
         ] {
-            let error = choice(versions, suites).unwrap_err();
+            let error = protocols(versions, suites).unwrap_err();
             assert!(error.contains(part), "{versions:?} {suites:?}: {error}");
         }
     }

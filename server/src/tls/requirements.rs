@@ -78,7 +78,7 @@ impl Requirements {
     pub fn check(
         &self,
         end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
     ) -> Result<(), Error> {
         if let Some(revocations) = &self.revocations {
             let revoked = revocations.current().map_err(|error| {
@@ -86,7 +86,7 @@ impl Requirements {
                     format!("all certificates are refused until the CRL is readable: {error}");
                 CertificateError::Other(OtherError(Arc::new(ConfigError::Invalid(text))))
             })?;
-            for der in [end].into_iter().chain(between) {
+            for der in [end].into_iter().chain(intermediates) {
                 if revoked.contains(parsed(der)?.tbs_certificate().serial_number().as_bytes()) {
                     return Err(CertificateError::Revoked.into());
                 }
@@ -126,9 +126,9 @@ mod tests {
         let names =
             Requirements { common_names: vec!["ann".to_owned()], ..Requirements::default() };
         let hostnames = vec![ServerName::try_from("ann.example").unwrap()];
-        for demands in [names, Requirements { hostnames, ..Requirements::default() }] {
-            assert_eq!(demands.check(&ann, &[]), Ok(()));
-            assert_eq!(demands.check(&bob, std::slice::from_ref(&ann)), refused);
+        for requirements in [names, Requirements { hostnames, ..Requirements::default() }] {
+            assert_eq!(requirements.check(&ann, &[]), Ok(()));
+            assert_eq!(requirements.check(&bob, std::slice::from_ref(&ann)), refused);
         }
         assert_eq!(Requirements::default().check(&bob, &[]), Ok(()));
     }
@@ -138,10 +138,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |_: &[PathBuf]| Ok(BTreeSet::from([b"bob".to_vec()]));
         let revocations = Some(Watched::load(&[file.path()], read).unwrap());
-        let demands = Requirements { revocations, ..Requirements::default() };
+        let requirements = Requirements { revocations, ..Requirements::default() };
         let [ann, bob] = ["ann", "bob"].map(certificate);
-        assert_eq!(demands.check(&ann, &[]), Ok(()));
-        assert_eq!(demands.check(&bob, &[]), Err(CertificateError::Revoked.into()));
-        assert_eq!(demands.check(&ann, &[bob]), Err(CertificateError::Revoked.into()));
+        assert_eq!(requirements.check(&ann, &[]), Ok(()));
+        assert_eq!(requirements.check(&bob, &[]), Err(CertificateError::Revoked.into()));
+        assert_eq!(requirements.check(&ann, &[bob]), Err(CertificateError::Revoked.into()));
     }
 }

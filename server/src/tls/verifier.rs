@@ -27,16 +27,11 @@ impl Verifier {
     /// Accepts certificates that `authorities` signed and that meet `requirements`.
     pub fn new(
         authorities: Authorities,
-        demands: Requirements,
+        requirements: Requirements,
         provider: &CryptoProvider,
     ) -> Verifier {
         let algorithms = provider.signature_verification_algorithms;
-        Verifier {
-            subjects: authorities.subjects(),
-            authorities,
-            requirements: demands,
-            algorithms,
-        }
+        Verifier { subjects: authorities.subjects(), authorities, requirements, algorithms }
     }
 }
 
@@ -75,11 +70,11 @@ impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
         &self,
         end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.authorities.verify((end, between), Purpose::Client, now, &self.algorithms)?;
-        self.requirements.check(end, between)?;
+        self.authorities.verify((end, intermediates), Purpose::Client, now, &self.algorithms)?;
+        self.requirements.check(end, intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -90,14 +85,14 @@ impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authorities.verify((end, between), Purpose::Server, now, &self.algorithms)?;
+        self.authorities.verify((end, intermediates), Purpose::Server, now, &self.algorithms)?;
         verify_server_name(&ParsedCertificate::try_from(end)?, name)?;
-        self.requirements.check(end, between)?;
+        self.requirements.check(end, intermediates)?;
         Ok(ServerCertVerified::assertion())
     }
 

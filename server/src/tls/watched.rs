@@ -43,8 +43,8 @@ impl<T> Watched<T> {
         let paths: Vec<_> = paths.iter().map(|path| path.to_path_buf()).collect();
         // Take the stamps first, so that a write during the load triggers another load.
         let stamps = stamps_of(&paths);
-        let known = Mutex::new(Cached { stamps, value: Arc::new(read(&paths)?) });
-        Ok(Watched { paths, read, cached: known })
+        let cached = Mutex::new(Cached { stamps, value: Arc::new(read(&paths)?) });
+        Ok(Watched { paths, read, cached })
     }
 
     /// Returns the value, reloading it if the files have changed.
@@ -52,12 +52,12 @@ impl<T> Watched<T> {
     /// # Errors
     /// A file is unusable. The error names the file and the problem.
     pub fn current(&self) -> Result<Arc<T>, ConfigError> {
-        let mut known = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps_of(&self.paths);
-        if stamps != known.stamps {
-            *known = Cached { stamps, value: Arc::new((self.read)(&self.paths)?) };
+        if stamps != cached.stamps {
+            *cached = Cached { stamps, value: Arc::new((self.read)(&self.paths)?) };
         }
-        Ok(Arc::clone(&known.value))
+        Ok(Arc::clone(&cached.value))
     }
 
     /// Returns the current value, or the last good one while the files are unusable.

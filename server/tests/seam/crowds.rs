@@ -18,21 +18,21 @@ use shard::input::{Input, ListenerKind};
 use super::running::{Driver, Running, StartOptions, TIMEOUT, echo, serve_and_stop};
 
 on_both_drivers! {
-    who_finds_no_seat_is_turned_away_and_no_peer_is
-    clients_wait_while_the_program_is_crowded_and_peers_do_not
-    few_handshakes_are_made_in_a_turn
+    clients_beyond_the_limit_are_rejected_but_peers_are_not
+    backpressure_delays_clients_but_not_peers
+    handshakes_per_turn_are_limited
 }
 
 fn start_with<F>(
     driver: Driver,
-    asked: StartOptions,
+    options: StartOptions,
     make: impl FnOnce() -> F + Send + 'static,
 ) -> Running
 where
     F: FnMut(u64, &mut Vec<Input>, &mut Effects),
 {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    Running::start_with(Arc::new(directory), driver, asked, |_| make())
+    Running::start_with(Arc::new(directory), driver, options, |_| make())
 }
 
 /// Whether the server echoes a byte, rather than closing the connection.
@@ -49,9 +49,9 @@ fn is_echoed(stream: &mut TcpStream) -> bool {
     }
 }
 
-fn who_finds_no_seat_is_turned_away_and_no_peer_is(driver: Driver) {
-    let asked = StartOptions { client_slots: Some(3), ..StartOptions::default() };
-    let running = start_with(driver, asked, || echo(Arc::new(Mutex::default())));
+fn clients_beyond_the_limit_are_rejected_but_peers_are_not(driver: Driver) {
+    let options = StartOptions { client_slots: Some(3), ..StartOptions::default() };
+    let running = start_with(driver, options, || echo(Arc::new(Mutex::default())));
     running.await_serving();
     let mut clients: Vec<_> = (0..3).map(|_| running.connect()).collect();
     assert!(clients.iter_mut().all(is_echoed));
@@ -72,10 +72,10 @@ fn who_finds_no_seat_is_turned_away_and_no_peer_is(driver: Driver) {
 
 /// Under backpressure the program receives peer input but no client input, and is stepped
 /// continuously.
-fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
-    let (seen, heard) = channel();
+fn backpressure_delays_clients_but_not_peers(driver: Driver) {
+    let (seen, received) = channel();
     let running = start_with(driver, StartOptions::default(), move || {
-        let (mut is_first, mut is_crowded) = (true, false);
+        let (mut is_first, mut has_backpressure) = (true, false);
         let mut peers = Vec::new();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             serve_and_stop(&mut is_first, inputs, effects);
@@ -87,13 +87,13 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
                     Input::Received { connection, bytes } => {
                         // The client's first message turns backpressure on, and the peer's turns it
                         // off.
-                        is_crowded = !peers.contains(&connection) && bytes == b"one";
+                        has_backpressure = !peers.contains(&connection) && bytes == b"one";
                         seen.send(String::from_utf8(bytes).unwrap()).unwrap();
                     }
                     _ => {}
                 }
             }
-            if is_crowded {
+            if has_backpressure {
                 effects.hint = shard::io_policy::IoHint::Backpressure;
             }
         }
@@ -102,19 +102,19 @@ fn clients_wait_while_the_program_is_crowded_and_peers_do_not(driver: Driver) {
     let mut client = running.connect();
     let mut peer = TcpStream::connect(running.peer_address).unwrap();
     client.write_all(b"one").unwrap();
-    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "one");
+    assert_eq!(received.recv_timeout(TIMEOUT).unwrap(), "one");
     client.write_all(b"two").unwrap();
     peer.write_all(b"peer").unwrap();
-    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "peer");
-    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), "two");
+    assert_eq!(received.recv_timeout(TIMEOUT).unwrap(), "peer");
+    assert_eq!(received.recv_timeout(TIMEOUT).unwrap(), "two");
     running.stop().unwrap();
 }
 
 /// Returns matching server and client TLS configurations.
 fn tls_configs() -> (ServerTls, Arc<ClientConfig>) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let certificate = made.cert.der().clone();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into();
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let certificate = certified.cert.der().clone();
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()).into();
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate.clone()).unwrap();
@@ -152,22 +152,22 @@ fn final_handshake_bytes(config: &Arc<ClientConfig>, stream: &mut TcpStream) -> 
         client.process_new_packets().unwrap();
     }
     client.writer().write_all(b"x").unwrap();
-    let mut words = Vec::new();
+    let mut flight = Vec::new();
     while client.wants_write() {
-        client.write_tls(&mut words).unwrap();
+        client.write_tls(&mut flight).unwrap();
     }
-    words
+    flight
 }
 
 /// Handshakes whose last flights all arrive while the program is busy complete over several turns.
-fn few_handshakes_are_made_in_a_turn(driver: Driver) {
+fn handshakes_per_turn_are_limited(driver: Driver) {
     const CLIENTS: usize = 3 * HANDSHAKES_PER_TURN_MAX + 1;
-    let (acceptance, config) = tls_configs();
+    let (server_tls, config) = tls_configs();
     let (hold, is_held) = channel();
     let (release, released) = channel::<()>();
     let (finish, finished) = channel();
-    let asked = StartOptions { tls: Some(acceptance), ..StartOptions::default() };
-    let running = start_with(driver, asked, move || {
+    let options = StartOptions { tls: Some(server_tls), ..StartOptions::default() };
+    let running = start_with(driver, options, move || {
         let mut is_first = true;
         let mut by_step = Vec::new();
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
@@ -190,13 +190,13 @@ fn few_handshakes_are_made_in_a_turn(driver: Driver) {
     });
     running.await_serving();
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| running.connect()).collect();
-    let words: Vec<_> =
+    let flight: Vec<_> =
         clients.iter_mut().map(|stream| final_handshake_bytes(&config, stream)).collect();
     let mut peer = TcpStream::connect(running.peer_address).unwrap();
     peer.write_all(b"hold").unwrap();
     is_held.recv_timeout(TIMEOUT).unwrap();
-    for (stream, words) in clients.iter_mut().zip(&words) {
-        stream.write_all(words).unwrap();
+    for (stream, flight) in clients.iter_mut().zip(&flight) {
+        stream.write_all(flight).unwrap();
     }
     release.send(()).unwrap();
     let by_step = finished.recv_timeout(TIMEOUT).unwrap();

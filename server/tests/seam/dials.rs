@@ -19,10 +19,10 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
     let (ended, outcomes) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
-        let mut asked = None;
+        let mut started = None;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             serve_and_stop(&mut is_first, inputs, effects);
-            let asked = *asked.get_or_insert_with(|| {
+            let started = *started.get_or_insert_with(|| {
                 for (n, url) in urls.iter().enumerate() {
                     effects.push(Effect::Dial { dial: DialId(n as u64), url: url.clone() });
                 }
@@ -43,7 +43,7 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
                     _ => continue,
                 };
                 // The test may already have dropped the receiver.
-                let _ = ended.send((dial, outcome, asked.elapsed()));
+                let _ = ended.send((dial, outcome, started.elapsed()));
             }
         }
     });
@@ -94,7 +94,7 @@ fn dialed_connections_carry_bytes(driver: Driver) {
 
 /// An address without a listener gives `Refused`, and an https URL without TLS settings gives
 /// `Unreachable`. Neither waits for the timeout.
-fn dials_to_nobody_are_told_apart(driver: Driver) {
+fn refused_and_unreachable_dials_are_distinguished(driver: Driver) {
     let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let urls = vec![
         format!("http://{gone}"),
@@ -117,7 +117,7 @@ fn dials_to_nobody_are_told_apart(driver: Driver) {
 }
 
 /// A dial to an unresponsive address or an unresolvable name fails by the timeout.
-fn a_dial_without_an_answer_is_given_up(driver: Driver) {
+fn an_unresponsive_dial_times_out(driver: Driver) {
     // The kernel drops connection requests to a listener whose backlog is full.
     let silent = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
@@ -148,6 +148,6 @@ fn a_dial_without_an_answer_is_given_up(driver: Driver) {
 
 on_both_drivers! {
     dialed_connections_carry_bytes
-    dials_to_nobody_are_told_apart
-    a_dial_without_an_answer_is_given_up
+    refused_and_unreachable_dials_are_distinguished
+    an_unresponsive_dial_times_out
 }

@@ -49,23 +49,23 @@ fn pages_are_written_and_read_back(driver: Driver) {
     assert_eq!(meta[1], Some(vec![0xab; PAGE_SIZE_BYTES]));
 }
 
-/// Starts a core in `directory`, emits `effects`, waits for the expected input, calls `then` and
+/// Starts a core in `directory`, emits the `pending` effects, waits for the expected input, calls `then` and
 /// stops the core.
 fn run_until(
     driver: Driver,
     directory: &Arc<tempfile::TempDir>,
-    asked: Vec<Effect>,
-    is_answer: fn(&Input) -> bool,
+    pending: Vec<Effect>,
+    is_expected: fn(&Input) -> bool,
     then: impl Fn(&PageFileMap) + Send + 'static,
 ) {
     let (done, finished) = channel();
     let running = Running::start_in(Arc::clone(directory), driver, None, move |map| {
         let mut is_first = true;
-        let mut asked = Some(asked);
+        let mut pending = Some(pending);
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             serve_and_stop(&mut is_first, inputs, effects);
-            asked.take().into_iter().flatten().for_each(|effect| effects.push(effect));
-            if inputs.drain(..).any(|input| is_answer(&input)) {
+            pending.take().into_iter().flatten().for_each(|effect| effects.push(effect));
+            if inputs.drain(..).any(|input| is_expected(&input)) {
                 then(&map);
                 done.send(()).unwrap();
             }
@@ -77,7 +77,7 @@ fn run_until(
 
 /// Restarts the core after each stage of an install. The old pages remain until the install, the
 /// install can be repeated, and the staging file is deleted afterwards.
-fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
+fn a_staging_file_survives_restarts_and_is_installed(driver: Driver) {
     let pages =
         |fill: u8, count: usize| -> PageBytes { vec![fill; count * PAGE_SIZE_BYTES].into() };
     let directory = Arc::new(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
@@ -89,13 +89,13 @@ fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
         Effect::StagingWrite { first: 30, bytes: new.clone(), is_urgent: false },
         Effect::StagingSync { number: 6 },
     ];
-    let shown = old.clone();
+    let expected = old.clone();
     let is_synced = |input: &Input| matches!(input, Input::StagingSynced { number: 6 });
     run_until(driver, &directory, written, is_synced, move |map| {
-        assert_eq!(map.pages(PageNumber(2), 8, checksum(&shown)).unwrap(), &shown[..]);
+        assert_eq!(map.pages(PageNumber(2), 8, checksum(&expected)).unwrap(), &expected[..]);
     });
-    let side = directory.path().join("default.pages.side");
-    assert!(side.exists());
+    let staging = directory.path().join("default.pages.side");
+    assert!(staging.exists());
     for _ in 0..2 {
         let install =
             vec![Effect::PagesInstall { runs: vec![(4, 4), (30, 2)], checkpoint_pages: None }];
@@ -114,17 +114,17 @@ fn a_side_file_outlives_the_process_and_is_installed(driver: Driver) {
     }
     // Page jobs run in order, so the file is gone when the following sync completes.
     let discard = vec![Effect::StagingDiscard, Effect::PageSync { interval: 2 }];
-    let gone = side.clone();
+    let gone = staging.clone();
     let is_synced = |input: &Input| matches!(input, Input::PagesSynced { interval: 2 });
     run_until(driver, &directory, discard, is_synced, move |_| assert!(!gone.exists()));
 }
 
 /// Installing from a missing staging file is a fault.
-fn an_install_without_its_side_file_is_a_fault(driver: Driver) {
+fn an_install_without_its_staging_file_is_a_fault(driver: Driver) {
     let running = Running::start(driver, |_| {
-        let mut asked = Some(Effect::PagesInstall { runs: vec![(2, 1)], checkpoint_pages: None });
+        let mut pending = Some(Effect::PagesInstall { runs: vec![(2, 1)], checkpoint_pages: None });
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
-            asked.take().into_iter().for_each(|effect| effects.push(effect));
+            pending.take().into_iter().for_each(|effect| effects.push(effect));
             assert!(!inputs.drain(..).any(|input| matches!(input, Input::PagesInstalled)));
         }
     });
@@ -134,6 +134,6 @@ fn an_install_without_its_side_file_is_a_fault(driver: Driver) {
 
 on_both_drivers! {
     pages_are_written_and_read_back
-    a_side_file_outlives_the_process_and_is_installed
-    an_install_without_its_side_file_is_a_fault
+    a_staging_file_survives_restarts_and_is_installed
+    an_install_without_its_staging_file_is_a_fault
 }

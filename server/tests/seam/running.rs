@@ -36,11 +36,11 @@ pub(super) enum Driver {
 /// Returns true, and prints the reason, if io_uring is unavailable, as in most containers.
 pub(super) fn is_uring_refused() -> bool {
     let directory = tempfile::TempDir::new().unwrap();
-    let refusal = probe(directory.path(), None).err();
-    if let Some(refusal) = &refusal {
-        println!("skipped: {refusal}");
+    let failure = probe(directory.path(), None).err();
+    if let Some(failure) = &failure {
+        println!("skipped: {failure}");
     }
-    refusal.is_some()
+    failure.is_some()
 }
 
 /// A program whose step is a closure.
@@ -52,9 +52,9 @@ pub(super) struct Script<F> {
 impl<F> Script<F> {
     /// Creates a program with one counter, set to 7.
     pub(super) fn new(step: F) -> Script<F> {
-        let cells = Counters::new(1);
-        cells.set(0, 7);
-        Script { step, counters: cells }
+        let counters = Counters::new(1);
+        counters.set(0, 7);
+        Script { step, counters }
     }
 }
 
@@ -110,24 +110,24 @@ impl Running {
     where
         F: FnMut(u64, &mut Vec<Input>, &mut Effects),
     {
-        let asked = StartOptions { wal_faults, ..StartOptions::default() };
-        Running::start_with(directory, driver, asked, make)
+        let start_options = StartOptions { wal_faults, ..StartOptions::default() };
+        Running::start_with(directory, driver, start_options, make)
     }
 
     /// Starts a core with the given options.
     pub(super) fn start_with<F>(
         directory: Arc<tempfile::TempDir>,
         driver: Driver,
-        asked: StartOptions,
+        start_options: StartOptions,
         make: impl FnOnce(PageFileMap) -> F + Send + 'static,
     ) -> Running
     where
         F: FnMut(u64, &mut Vec<Input>, &mut Effects),
     {
-        let StartOptions { wal_faults, tls, client_slots: seats } = asked;
+        let StartOptions { wal_faults, tls, client_slots } = start_options;
         let any = ListenAddress::Tcp((Ipv4Addr::LOCALHOST, 0).into());
-        let sealed = ListenAddress::Tls((Ipv4Addr::LOCALHOST, 0).into());
-        let address = if tls.is_some() { &sealed } else { &any };
+        let tls_address = ListenAddress::Tls((Ipv4Addr::LOCALHOST, 0).into());
+        let address = if tls.is_some() { &tls_address } else { &any };
         let options = ListenOptions { tls, ..ListenOptions::default() };
         let listener = ListenSocket::bind(address, ListenerKind::Client, &options).unwrap();
         let address = listener.local_address().unwrap().unwrap();
@@ -135,7 +135,7 @@ impl Running {
             ListenSocket::bind(&any, ListenerKind::Peer, &ListenOptions::default()).unwrap();
         let peer_address = peers.local_address().unwrap().unwrap();
         let wakers = vec![Waker::new().unwrap()];
-        let mesh = match seats {
+        let mesh = match client_slots {
             Some(count) => Mesh::with_client_slots(wakers, ClientSlots::new(count)),
             None => Mesh::new(wakers),
         };
@@ -158,7 +158,7 @@ impl Running {
                 token_keys: None,
                 space_reserve: None,
                 wal_faults,
-                render_metrics: Arc::new(|cells| format!("{cells:?}").into_bytes()),
+                render_metrics: Arc::new(|counters| format!("{counters:?}").into_bytes()),
                 on_serve: Box::new(move || serve.send(()).unwrap()),
                 logger: Logger::start("error", true, &["stderr".to_owned()]).unwrap(),
             };
@@ -209,23 +209,23 @@ pub(super) fn serve_and_stop(is_first: &mut bool, inputs: &[Input], effects: &mu
 
 /// A program that echoes its input and counts the bytes received and transmitted per connection.
 pub(super) fn echo(
-    told: Arc<Mutex<BTreeMap<ConnectionId, (usize, usize)>>>,
+    counts: Arc<Mutex<BTreeMap<ConnectionId, (usize, usize)>>>,
 ) -> impl FnMut(u64, &mut Vec<Input>, &mut Effects) {
     let mut is_first = true;
     move |_, inputs, effects| {
         serve_and_stop(&mut is_first, inputs, effects);
-        let mut told = told.lock().unwrap();
+        let mut counts = counts.lock().unwrap();
         for input in inputs.drain(..) {
             match input {
                 Input::Accepted { connection, .. } => {
-                    assert!(told.insert(connection, (0, 0)).is_none(), "numbers are used once");
+                    assert!(counts.insert(connection, (0, 0)).is_none(), "numbers are used once");
                 }
                 Input::Received { connection, bytes } => {
-                    told.get_mut(&connection).expect("accepted first").0 += bytes.len();
+                    counts.get_mut(&connection).expect("accepted first").0 += bytes.len();
                     effects.push(Effect::Transmit { connection, bytes });
                 }
                 Input::Transmitted { connection, size_bytes } => {
-                    told.get_mut(&connection).unwrap().1 += size_bytes;
+                    counts.get_mut(&connection).unwrap().1 += size_bytes;
                 }
                 _ => {}
             }

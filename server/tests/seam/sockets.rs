@@ -23,9 +23,9 @@ use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 use super::running::{Driver, FILES_WANTED, Running, Script, TIMEOUT, echo, run, serve_and_stop};
 
 fn many_connections_echo(driver: Driver) {
-    let told = Arc::new(Mutex::new(BTreeMap::new()));
-    let script_told = Arc::clone(&told);
-    let running = Running::start(driver, |_| echo(script_told));
+    let reported = Arc::new(Mutex::new(BTreeMap::new()));
+    let script_reported = Arc::clone(&reported);
+    let running = Running::start(driver, |_| echo(script_reported));
     running.await_serving();
     let mut streams: Vec<_> = (0..200).map(|_| running.connect()).collect();
     for round in 0..20_u8 {
@@ -40,9 +40,9 @@ fn many_connections_echo(driver: Driver) {
     }
     drop(streams);
     running.stop().unwrap();
-    let told = told.lock().unwrap();
-    assert_eq!(told.len(), 200);
-    assert!(told.values().all(|(received, _)| *received == 2000));
+    let reported = reported.lock().unwrap();
+    assert_eq!(reported.len(), 200);
+    assert!(reported.values().all(|(received, _)| *received == 2000));
 }
 
 /// The kernel accepts a large response in pieces. Every byte arrives in order and is reported as
@@ -50,7 +50,7 @@ fn many_connections_echo(driver: Driver) {
 fn partial_writes_arrive_whole(driver: Driver) {
     const PIECES: usize = 400;
     const PIECE: usize = 50_000;
-    let (told, total) = channel();
+    let (reported, total) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
         let mut transmitted = 0;
@@ -67,7 +67,7 @@ fn partial_writes_arrive_whole(driver: Driver) {
                     Input::Transmitted { size_bytes, .. } => {
                         transmitted += size_bytes;
                         if transmitted == PIECES * PIECE {
-                            told.send(transmitted).unwrap();
+                            reported.send(transmitted).unwrap();
                         }
                     }
                     _ => {}
@@ -174,26 +174,26 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
 }
 
 /// A client that shuts down its sending side still receives a delayed response.
-fn an_awaited_client_may_close_its_half(driver: Driver) {
+fn a_half_closed_client_still_gets_its_response(driver: Driver) {
     let (closed, end) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
-        let mut answer: Option<(u64, ConnectionId)> = None;
+        let mut response: Option<(u64, ConnectionId)> = None;
         move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
             serve_and_stop(&mut is_first, inputs, effects);
             for input in inputs.drain(..) {
                 match input {
                     Input::Received { connection, .. } => {
                         effects.push(Effect::PauseReceive { connection, allows_half_close: true });
-                        answer = Some((now_us + 50_000, connection));
+                        response = Some((now_us + 50_000, connection));
                     }
-                    Input::Closed { .. } => closed.send(answer.is_none()).unwrap(),
+                    Input::Closed { .. } => closed.send(response.is_none()).unwrap(),
                     _ => {}
                 }
             }
-            if let Some((at_us, connection)) = answer {
+            if let Some((at_us, connection)) = response {
                 if at_us <= now_us {
-                    answer = None;
+                    response = None;
                     effects.push(Effect::Transmit { connection, bytes: b"answer".to_vec() });
                     effects.push(Effect::ResumeReceive { connection });
                 } else {
@@ -206,15 +206,15 @@ fn an_awaited_client_may_close_its_half(driver: Driver) {
     let mut stream = running.connect();
     stream.write_all(b"question").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    let mut told = Vec::new();
-    stream.read_to_end(&mut told).unwrap();
-    assert_eq!(told, b"answer");
+    let mut reported = Vec::new();
+    stream.read_to_end(&mut reported).unwrap();
+    assert_eq!(reported, b"answer");
     assert_eq!(end.recv_timeout(TIMEOUT), Ok(true), "it ends once it was answered");
     running.stop().unwrap();
 }
 
 /// The disconnect of a paused client is detected even though its last bytes are never read.
-fn a_paused_client_that_leaves_is_missed(driver: Driver) {
+fn the_disconnect_of_a_paused_client_is_detected(driver: Driver) {
     let (closed, end) = channel();
     let (paused, is_paused) = channel();
     let running = Running::start(driver, move |_| {
@@ -286,9 +286,9 @@ fn idle_connections_do_not_matter(driver: Driver) {
     // Both ends of each connection are in this process, and so is the other driver's run of this
     // test.
     let count = usize::try_from(limit.saturating_sub(2_000) / 4).unwrap().min(10_000);
-    let told = Arc::new(Mutex::new(BTreeMap::new()));
-    let script_told = Arc::clone(&told);
-    let running = Running::start(driver, |_| echo(script_told));
+    let reported = Arc::new(Mutex::new(BTreeMap::new()));
+    let script_reported = Arc::clone(&reported);
+    let running = Running::start(driver, |_| echo(script_reported));
     running.await_serving();
     let mut idle: VecDeque<_> = (0..count).map(|_| running.connect()).collect();
     let mut live = running.connect();
@@ -303,7 +303,7 @@ fn idle_connections_do_not_matter(driver: Driver) {
     oldest.write_all(b"here").unwrap();
     oldest.read_exact(&mut bytes).unwrap();
     assert_eq!(&bytes, b"here");
-    assert_eq!(told.lock().unwrap().len(), count + 1);
+    assert_eq!(reported.lock().unwrap().len(), count + 1);
     drop(idle);
     running.stop().unwrap();
 }
@@ -350,7 +350,7 @@ fn connections_are_spread(driver: Driver) {
         let path: PathBuf = directory.path().join(format!("wal-{core}"));
         std::fs::create_dir(&path).unwrap();
         let (mesh, logger, serve) = (Arc::clone(&mesh), logger.clone(), serve.clone());
-        let told = Arc::clone(&counts[usize::from(core)]);
+        let reported = Arc::clone(&counts[usize::from(core)]);
         let acceptor = if core == 0 { acceptor.take() } else { None };
         threads.push(std::thread::spawn(move || {
             let parts = CoreParts {
@@ -370,7 +370,7 @@ fn connections_are_spread(driver: Driver) {
                 on_serve: Box::new(move || serve.send(()).unwrap()),
                 logger,
             };
-            run(driver, Script::new(echo(told)), parts)
+            run(driver, Script::new(echo(reported)), parts)
         }));
     }
     for _ in 0..2 {
@@ -393,19 +393,19 @@ fn connections_are_spread(driver: Driver) {
     for thread in threads {
         thread.join().unwrap().unwrap();
     }
-    let sizes: Vec<_> = counts.iter().map(|told| told.lock().unwrap().len()).collect();
+    let sizes: Vec<_> = counts.iter().map(|reported| reported.lock().unwrap().len()).collect();
     assert_eq!(sizes, [20, 20]);
 }
 
 /// Peers can connect from the start, and clients only after `Effect::Serve`.
-fn the_peer_door_is_open_before_the_others(driver: Driver) {
-    let (came_in, doors) = channel();
+fn peers_can_connect_before_clients(driver: Driver) {
+    let (came_in, listeners) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             for input in inputs.iter() {
                 match input {
-                    Input::Accepted { listener: door, .. } => came_in.send(*door).unwrap(),
+                    Input::Accepted { listener, .. } => came_in.send(*listener).unwrap(),
                     // The peer's message is the signal to serve.
                     Input::Received { .. } => serve_and_stop(&mut is_first, &[], effects),
                     Input::ShutdownRequested => effects.push(Effect::Stop),
@@ -423,13 +423,13 @@ fn the_peer_door_is_open_before_the_others(driver: Driver) {
             Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
         }
     };
-    assert_eq!(doors.recv_timeout(TIMEOUT), Ok(ListenerKind::Peer));
+    assert_eq!(listeners.recv_timeout(TIMEOUT), Ok(ListenerKind::Peer));
     let refused = TcpStream::connect(running.address).unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     peer.write_all(b"serve").unwrap();
     running.await_serving();
     let _client = running.connect();
-    assert_eq!(doors.recv_timeout(TIMEOUT), Ok(ListenerKind::Client));
+    assert_eq!(listeners.recv_timeout(TIMEOUT), Ok(ListenerKind::Client));
     drop(peer);
     running.stop().unwrap();
 }
@@ -439,11 +439,11 @@ on_both_drivers! {
     partial_writes_arrive_whole
     pause_resume_and_close
     a_close_does_not_wait_for_ever
-    a_paused_client_that_leaves_is_missed
-    an_awaited_client_may_close_its_half
+    the_disconnect_of_a_paused_client_is_detected
+    a_half_closed_client_still_gets_its_response
     timers_fire
     idle_connections_do_not_matter
     metrics_are_rendered_from_what_was_published
     connections_are_spread
-    the_peer_door_is_open_before_the_others
+    peers_can_connect_before_clients
 }

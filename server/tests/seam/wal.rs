@@ -107,7 +107,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
     let (ready, segment) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
-        let (mut slot, mut asker) = (0, None);
+        let (mut slot, mut requester) = (0, None);
         move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
             if is_first {
                 effects.push(Effect::WalSegmentPrepare {
@@ -121,7 +121,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                 match input {
                     Input::WalSegmentReady { .. } => ready.send(()).unwrap(),
                     Input::Received { connection, .. } => {
-                        assert!(asker.replace(connection).is_none());
+                        assert!(requester.replace(connection).is_none());
                         effects.push(Effect::WalWrite(wal_write(1, slot, slot as u8)));
                         effects.push(Effect::Transmit { connection, bytes: vec![b'?'] });
                         // The order of the write and the send must not matter.
@@ -132,7 +132,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                     }
                     Input::WalSynced { end, .. } => {
                         assert_eq!(end, wal_write(1, slot - 1, 0).end);
-                        let connection = asker.take().expect("a write was asked for");
+                        let connection = requester.take().expect("a write was asked for");
                         effects.push(Effect::Transmit { connection, bytes: vec![b'!'] });
                     }
                     _ => {}
@@ -145,9 +145,9 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
     let mut stream = running.connect();
     for _ in 0..WRITES {
         stream.write_all(b"w").unwrap();
-        let mut told = [0; 2];
-        stream.read_exact(&mut told).unwrap();
-        assert_eq!(&told, b"?!");
+        let mut reported = [0; 2];
+        stream.read_exact(&mut reported).unwrap();
+        assert_eq!(&reported, b"?!");
     }
     let directory = Arc::clone(&running.directory);
     running.stop().unwrap();
@@ -286,7 +286,7 @@ fn writer(
 }
 
 /// Injected faults delay or withhold completions, in order, while the core keeps running.
-fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
+fn injected_faults_delay_or_withhold_completions(driver: Driver) {
     let (synced, completions) = channel();
     let (ready, segment) = channel();
     let directory = Arc::new(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
@@ -297,31 +297,31 @@ fn a_slow_and_a_hanging_disk_are_played(driver: Driver) {
     running.await_serving();
     segment.recv_timeout(TIMEOUT).unwrap();
     let mut stream = running.connect();
-    let mut say = |bytes: &[u8]| {
+    let mut send = |bytes: &[u8]| {
         let began = Instant::now();
         stream.write_all(bytes).unwrap();
         let mut echo = vec![0; bytes.len()];
         stream.read_exact(&mut echo).unwrap();
         began
     };
-    let began = say(b"ww");
+    let began = send(b"ww");
     let (first, at) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(delay <= at - began, "told after {:?}", at - began);
     let (second, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(first < second);
     File::create(&hang_file).unwrap();
-    say(b"w");
+    send(b"w");
     let until = Instant::now() + 5 * delay;
     // The core keeps responding, and no write completes.
     while Instant::now() < until {
-        say(b".");
+        send(b".");
     }
     assert!(completions.try_recv().is_err());
     std::fs::remove_file(&hang_file).unwrap();
     let (third, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(second < third);
     // A stop waits for the withheld completion.
-    say(b"w");
+    send(b"w");
     running.stop().unwrap();
 }
 
@@ -331,5 +331,5 @@ on_both_drivers! {
     failed_writes_and_syncs_are_faults
     a_short_write_is_a_fault
     a_stop_waits_for_io_in_flight
-    a_slow_and_a_hanging_disk_are_played
+    injected_faults_delay_or_withhold_completions
 }

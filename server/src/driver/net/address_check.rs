@@ -47,10 +47,10 @@ pub struct AddressChecks {
 impl AddressChecks {
     /// `waker` wakes the core when a lookup finishes.
     pub fn new(waker: Waker) -> AddressChecks {
-        let (result, results) = bounded(LOOKUPS_MAX);
+        let (result_sender, results) = bounded(LOOKUPS_MAX);
         let (waiting, matched) = (BTreeMap::new(), BTreeMap::new());
         let resolve = AddressClaim::matches_by_dns;
-        AddressChecks { waiting, matched, results, result_sender: result, resolve, waker }
+        AddressChecks { waiting, matched, results, result_sender, resolve, waker }
     }
 
     /// Returns the verdict if it needs no lookup; otherwise [`AddressChecks::finished`] has it later.
@@ -69,11 +69,11 @@ impl AddressChecks {
         if let Some(is_match) = claim.matches_without_dns().or(cached) {
             return Some((check, outcome(&claim, is_match)));
         }
-        let has_room = match self.waiting.get(&claim) {
+        let has_capacity = match self.waiting.get(&claim) {
             Some(checks) => checks.len() < WAITING_PER_LOOKUP_MAX,
             None => self.waiting.len() < LOOKUPS_MAX && self.start_lookup(claim.clone()),
         };
-        if !has_room {
+        if !has_capacity {
             let reason = "too many certificate checks are waiting for DNS";
             return Some((check, Err(reason.to_owned())));
         }
@@ -82,13 +82,13 @@ impl AddressChecks {
     }
 
     fn start_lookup(&self, claim: AddressClaim) -> bool {
-        let (result, waker, resolve) =
+        let (result_sender, waker, resolve) =
             (self.result_sender.clone(), self.waker.clone(), self.resolve);
         let look_up = move || {
             let is_match = resolve(&claim);
             // The channel has capacity for every running lookup, so this fails only if the core has
             // ended.
-            if result.try_send((claim, is_match)).is_ok() {
+            if result_sender.try_send((claim, is_match)).is_ok() {
                 waker.wake();
             }
         };

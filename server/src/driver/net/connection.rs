@@ -209,15 +209,15 @@ impl Connections {
     /// # Errors
     /// The kernel's limit on epoll watches is reached, or the TLS configuration is invalid.
     pub fn accept(&mut self, epoll: &OwnedFd, arrival: Arrival) -> io::Result<()> {
-        let Arrival { socket, listener: door, is_placed, tls, client_slot: seat } = arrival;
-        let (tls, undecided) = match tls {
-            Some(TlsMode::OptionalServer(acceptance)) => (None, Some(acceptance)),
-            seal => (seal.map(TlsSession::new).transpose().map_err(io::Error::other)?, None),
+        let Arrival { socket, listener, is_placed, tls, client_slot } = arrival;
+        let (tls, optional_tls) = match tls {
+            Some(TlsMode::OptionalServer(server_tls)) => (None, Some(server_tls)),
+            mode => (mode.map(TlsSession::new).transpose().map_err(io::Error::other)?, None),
         };
-        let id = self.add(epoll, socket, Some(door), is_placed, tls, seat)?;
+        let id = self.add(epoll, socket, Some(listener), is_placed, tls, client_slot)?;
         let connection = self.find(id).expect("it was taken over");
-        connection.optional_tls = undecided;
-        self.pending.push(Input::Accepted { connection: id, listener: door });
+        connection.optional_tls = optional_tls;
+        self.pending.push(Input::Accepted { connection: id, listener });
         Ok(())
     }
 
@@ -225,7 +225,7 @@ impl Connections {
     pub fn adopt_dialed(&mut self, epoll: &OwnedFd, connected: Connected) {
         let Connected { dial, socket, tls } = connected;
         let tls = tls.map(TlsSession::new).transpose().map_err(io::Error::other);
-        let told = match tls.and_then(|tls| self.add(epoll, socket, None, false, tls, None)) {
+        let input = match tls.and_then(|tls| self.add(epoll, socket, None, false, tls, None)) {
             Ok(connection) => {
                 // Sends the ClientHello, if the connection uses TLS.
                 self.mark_dirty(connection);
@@ -233,7 +233,7 @@ impl Connections {
             }
             Err(_) => Input::DialFailed { dial, failure: DialFailure::Unreachable },
         };
-        self.pending.push(told);
+        self.pending.push(input);
     }
 
     /// Removes an accepted connection so that another core can serve it. Returns `None` if it has
@@ -247,12 +247,12 @@ impl Connections {
         self.find(id)?;
         let slot = slot_of(id);
         let mut connection = self.vacate(slot);
-        let door = connection.listener.expect("only accepted ones are handed over");
+        let listener = connection.listener.expect("only accepted ones are handed over");
         assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
         (connection.is_dirty, connection.is_unreported) = (false, false);
         // If it cannot be removed from this epoll set, no other core can use it, so it is closed.
         epoll::delete(epoll, &connection.socket).ok()?;
-        Some(MovedConnection { connection, listener: door, bytes })
+        Some(MovedConnection { connection, listener, bytes })
     }
 
     /// Adds a connection handed over by another core. The shard sees it as newly accepted.
@@ -260,10 +260,10 @@ impl Connections {
     /// # Errors
     /// The kernel's limit on epoll watches is reached. The connection is closed.
     pub fn adopt_moved(&mut self, epoll: &OwnedFd, moved: MovedConnection) -> io::Result<()> {
-        let MovedConnection { connection, listener: door, bytes } = moved;
+        let MovedConnection { connection, listener, bytes } = moved;
         let id = self.register(epoll, connection)?;
         self.mark_dirty(id);
-        self.pending.push(Input::Accepted { connection: id, listener: door });
+        self.pending.push(Input::Accepted { connection: id, listener });
         self.pending.push(Input::Received { connection: id, bytes });
         Ok(())
     }
@@ -272,16 +272,16 @@ impl Connections {
         &mut self,
         epoll: &OwnedFd,
         socket: Socket,
-        door: Option<ListenerKind>,
+        listener: Option<ListenerKind>,
         is_placed: bool,
         tls: Option<TlsSession>,
-        seat: Option<ClientSlot>,
+        client_slot: Option<ClientSlot>,
     ) -> io::Result<ConnectionId> {
         self.register(
             epoll,
             Connection {
                 socket,
-                listener: door,
+                listener,
                 tls: tls.map(Box::new),
                 optional_tls: None,
                 held: None,
@@ -298,7 +298,7 @@ impl Connections {
                 is_dirty: false,
                 is_unreported: false,
                 is_placed,
-                _client_slot: seat,
+                _client_slot: client_slot,
             },
         )
     }
@@ -423,18 +423,18 @@ impl Connections {
         &mut self,
         epoll: &OwnedFd,
         id: ConnectionId,
-        sealed: Vec<u8>,
+        ciphertext: Vec<u8>,
         inputs: &mut Vec<Input>,
     ) -> bool {
         let slot = slot_of(id) as usize;
         let connection = self.slots[slot].connection.as_mut().expect("the caller found it");
         let tls = connection.tls.as_mut().expect("the caller looked at it");
-        let mut opened = Vec::new();
+        let mut plaintext = Vec::new();
         let pool = &mut self.receive_pool;
-        let result = tls.decrypt(&sealed, || pool.pop().unwrap_or_default(), &mut opened);
-        let user = if opened.is_empty() { None } else { tls.take_user() };
-        let own_words = tls.take_ciphertext();
-        connection.unsent.extend(own_words);
+        let result = tls.decrypt(&ciphertext, || pool.pop().unwrap_or_default(), &mut plaintext);
+        let user = if plaintext.is_empty() { None } else { tls.take_user() };
+        let tls_output = tls.take_ciphertext();
+        connection.unsent.extend(tls_output);
         let mut is_open = result.is_ok();
         if let Some((policy, certificate)) = tls.take_address_check() {
             let source = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
@@ -447,7 +447,7 @@ impl Connections {
                 )
             }));
             if policy == AddressPolicy::Enforce {
-                connection.held = Some(std::mem::take(&mut opened));
+                connection.held = Some(std::mem::take(&mut plaintext));
                 connection.update_interest(epoll, id);
             }
         }
@@ -461,8 +461,8 @@ impl Connections {
         }
         inputs.extend(user.map(|user| Input::Certified { connection: id, user }));
         let received = |bytes| Input::Received { connection: id, bytes };
-        inputs.extend(opened.into_iter().map(received));
-        self.recycle_receive_buffer(sealed);
+        inputs.extend(plaintext.into_iter().map(received));
+        self.recycle_receive_buffer(ciphertext);
         is_open
     }
 
@@ -474,10 +474,10 @@ impl Connections {
         }
     }
 
-    /// Moves small, already sent buffers into `emptied`, for the shard to reuse.
-    pub fn take_sent_buffers(&mut self, emptied: &mut Vec<Vec<u8>>) {
-        let room = SENT_BUFFERS_MAX.saturating_sub(emptied.len());
-        emptied.extend(self.sent_buffers.drain(..).take(room));
+    /// Moves small, already sent buffers into `sent_buffers`, for the shard to reuse.
+    pub fn take_sent_buffers(&mut self, sent_buffers: &mut Vec<Vec<u8>>) {
+        let capacity = SENT_BUFFERS_MAX.saturating_sub(sent_buffers.len());
+        sent_buffers.extend(self.sent_buffers.drain(..).take(capacity));
     }
 
     /// Whether the connection is open and belongs to a client rather than a peer.
@@ -489,8 +489,10 @@ impl Connections {
     /// one.
     pub fn is_handshaking(&mut self, id: ConnectionId) -> bool {
         self.find(id).is_some_and(|connection| {
-            let is_sealed = connection.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
-            connection.listener.is_some() && (is_sealed || connection.optional_tls.is_some())
+            let is_tls_handshaking =
+                connection.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
+            connection.listener.is_some()
+                && (is_tls_handshaking || connection.optional_tls.is_some())
         })
     }
 
@@ -503,22 +505,22 @@ impl Connections {
             return;
         }
         assert!(connection.state == State::Open, "nothing is sent after Close");
-        let sealed = match &mut connection.tls {
+        let ciphertext = match &mut connection.tls {
             Some(tls) => tls.encrypt(&bytes),
             None => Ok(Some(bytes)),
         };
-        let Ok(sealed) = sealed else {
+        let Ok(ciphertext) = ciphertext else {
             connection.is_tls_exhausted = true;
             return self.close(epoll, id, now_us);
         };
-        connection.unsent.extend(sealed);
+        connection.unsent.extend(ciphertext);
         self.mark_dirty(id);
     }
 
     /// Stops reading from a connection. If the client may half-close, its end of input is ignored
     /// meanwhile.
-    pub fn pause(&mut self, epoll: &OwnedFd, id: ConnectionId, is_awaited: bool) {
-        self.set_paused(epoll, id, true, is_awaited);
+    pub fn pause(&mut self, epoll: &OwnedFd, id: ConnectionId, allows_half_close: bool) {
+        self.set_paused(epoll, id, true, allows_half_close);
     }
 
     /// Resumes reading from a connection.
@@ -526,9 +528,15 @@ impl Connections {
         self.set_paused(epoll, id, false, false);
     }
 
-    fn set_paused(&mut self, epoll: &OwnedFd, id: ConnectionId, is_paused: bool, is_awaited: bool) {
+    fn set_paused(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        is_paused: bool,
+        allows_half_close: bool,
+    ) {
         if let Some(connection) = self.find(id) {
-            (connection.is_paused, connection.allows_half_close) = (is_paused, is_awaited);
+            (connection.is_paused, connection.allows_half_close) = (is_paused, allows_half_close);
             connection.update_interest(epoll, id);
         }
     }
@@ -542,13 +550,13 @@ impl Connections {
         }
         connection.state = State::Closing;
         connection.is_paused = false;
-        let goodbye = connection.tls.as_mut().and_then(|tls| tls.close_notify());
-        connection.unsent.extend(goodbye);
+        let close_notify = connection.tls.as_mut().and_then(|tls| tls.close_notify());
+        connection.unsent.extend(close_notify);
         connection.update_interest(epoll, id);
-        let is_of_peers = connection.listener == Some(ListenerKind::Peer);
+        let is_from_peer = connection.listener == Some(ListenerKind::Peer);
         self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
         self.mark_dirty(id);
-        if is_of_peers {
+        if is_from_peer {
             self.limit_closing_peers(epoll, id);
         }
     }
@@ -570,8 +578,8 @@ impl Connections {
 
     /// Sends what the step queued, normally with one system call per connection.
     pub fn flush(&mut self, epoll: &OwnedFd) {
-        let mut touched = std::mem::take(&mut self.dirty);
-        for slot in touched.drain(..) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for slot in dirty.drain(..) {
             let id = id_of(slot, self.slots[slot as usize].generation);
             if self.flush_one(epoll, slot, id).is_err() {
                 let mut pending = std::mem::take(&mut self.pending);
@@ -579,14 +587,14 @@ impl Connections {
                 self.pending = pending;
             }
         }
-        self.dirty = touched;
+        self.dirty = dirty;
     }
 
     fn flush_one(&mut self, epoll: &OwnedFd, slot: u32, id: ConnectionId) -> Result<(), Errno> {
         let Some(connection) = &mut self.slots[slot as usize].connection else { return Ok(()) };
         connection.is_dirty = false;
-        let own_words = connection.tls.as_mut().and_then(|tls| tls.take_ciphertext());
-        connection.unsent.extend(own_words);
+        let tls_output = connection.tls.as_mut().and_then(|tls| tls.take_ciphertext());
+        connection.unsent.extend(tls_output);
         let was_blocked = connection.interest.contains(EventFlags::OUT);
         let sent = connection.send(&mut self.sent_buffers)?;
         connection.transmitted_bytes += sent;
@@ -670,16 +678,16 @@ impl Default for Connections {
 
 impl Connection {
     fn is_client(&self) -> bool {
-        self.listener.is_some_and(|door| door != ListenerKind::Peer)
+        self.listener.is_some_and(|listener| listener != ListenerKind::Peer)
     }
 
     /// On a listener with optional TLS, starts a TLS session if the first byte begins a handshake.
     fn detect_tls(&mut self, first: &[u8]) {
-        let Some(acceptance) = self.optional_tls.take() else { return };
+        let Some(server_tls) = self.optional_tls.take() else { return };
         if is_tls_handshake(first[0]) {
             // If the session cannot be created, the handshake bytes are treated as malformed
             // plaintext.
-            self.tls = TlsSession::new(TlsMode::Server(acceptance)).ok().map(Box::new);
+            self.tls = TlsSession::new(TlsMode::Server(server_tls)).ok().map(Box::new);
         }
     }
 
@@ -690,8 +698,8 @@ impl Connection {
     }
 
     /// Sends until the socket is full or nothing is left. Returns the number of plaintext bytes
-    /// sent. Finished buffers are moved to `emptied`.
-    fn send(&mut self, emptied: &mut Vec<Vec<u8>>) -> Result<usize, Errno> {
+    /// sent. Finished buffers are moved to `sent_buffers`.
+    fn send(&mut self, sent_buffers: &mut Vec<Vec<u8>>) -> Result<usize, Errno> {
         let mut total = 0;
         while let Some(head) = self.unsent.front() {
             // A single buffer is the common case, and `send` is cheaper than `sendmsg`.
@@ -705,7 +713,7 @@ impl Connection {
                 Err(Errno::INTR) => continue,
                 Err(error) => return Err(error),
             };
-            let plain = self.drop_sent(sent, emptied);
+            let plain = self.drop_sent(sent, sent_buffers);
             total += plain.unwrap_or(sent);
             if sent < offered {
                 break;
@@ -737,7 +745,7 @@ impl Connection {
 
     /// Removes `sent` bytes from the queue. With TLS, returns how many plaintext bytes they
     /// contained.
-    fn drop_sent(&mut self, mut sent: usize, emptied: &mut Vec<Vec<u8>>) -> Option<usize> {
+    fn drop_sent(&mut self, mut sent: usize, sent_buffers: &mut Vec<Vec<u8>>) -> Option<usize> {
         let mut plain = 0;
         while 0 < sent {
             let head = self.unsent.front().expect("no more was sent than was offered");
@@ -750,9 +758,9 @@ impl Connection {
             self.head_sent_bytes = 0;
             let mut buffer = self.unsent.pop_front().expect("it was looked at above");
             plain += self.tls.as_mut().map_or(0, |tls| tls.on_sent());
-            if buffer.capacity() <= SENT_BUFFER_BYTES_MAX && emptied.len() < SENT_BUFFERS_MAX {
+            if buffer.capacity() <= SENT_BUFFER_BYTES_MAX && sent_buffers.len() < SENT_BUFFERS_MAX {
                 buffer.clear();
-                emptied.push(buffer);
+                sent_buffers.push(buffer);
             }
         }
         self.tls.is_some().then_some(plain)
@@ -776,8 +784,8 @@ impl Connection {
 fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> ReadOutcome {
     assert!(buffer.is_empty());
     loop {
-        let room = rustix::buffer::spare_capacity(buffer);
-        return match recv(socket.as_fd(), room, RecvFlags::DONTWAIT) {
+        let capacity = rustix::buffer::spare_capacity(buffer);
+        return match recv(socket.as_fd(), capacity, RecvFlags::DONTWAIT) {
             Ok((0, _)) => ReadOutcome::Ended,
             Ok((size, _)) => ReadOutcome::Bytes(size),
             Err(Errno::INTR) => continue,

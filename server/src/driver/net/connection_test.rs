@@ -40,7 +40,7 @@ fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
 fn sent_buffers_are_recycled_within_count_and_size_limits() {
     let (epoll, mut connections, connection, mut peer) = accepted();
 
-    let mut emptied = Vec::new();
+    let mut recycled = Vec::new();
     let mut sent = Vec::new();
     for number in 0..2 * SENT_BUFFERS_MAX {
         let bytes = vec![number as u8; 10];
@@ -50,17 +50,17 @@ fn sent_buffers_are_recycled_within_count_and_size_limits() {
     let large = vec![7; SENT_BUFFER_BYTES_MAX + 1];
     sent.extend_from_slice(&large);
     connections.transmit(&epoll, connection, large, 0);
-    connections.take_sent_buffers(&mut emptied);
-    assert!(emptied.is_empty(), "nothing was sent yet");
+    connections.take_sent_buffers(&mut recycled);
+    assert!(recycled.is_empty(), "nothing was sent yet");
     connections.flush(&epoll);
     for _ in 0..2 {
-        connections.take_sent_buffers(&mut emptied);
-        assert_eq!(emptied.len(), SENT_BUFFERS_MAX);
+        connections.take_sent_buffers(&mut recycled);
+        assert_eq!(recycled.len(), SENT_BUFFERS_MAX);
     }
     let is_fit = |buffer: &Vec<u8>| {
         buffer.is_empty() && (1..=SENT_BUFFER_BYTES_MAX).contains(&buffer.capacity())
     };
-    assert!(emptied.iter().all(is_fit));
+    assert!(recycled.iter().all(is_fit));
     let mut read = vec![0; sent.len()];
     io::Read::read_exact(&mut peer, &mut read).unwrap();
     assert_eq!(read, sent);
@@ -83,9 +83,9 @@ fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection)
     let cipher_suites = vec![SupportedCipherSuite::Tls12(Box::leak(Box::new(weak)))];
     let provider = Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() });
 
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let certificate = made.cert.der().clone();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into();
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let certificate = certified.cert.der().clone();
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()).into();
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate.clone()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -100,12 +100,12 @@ fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection)
         .with_root_certificates(trusted)
         .with_no_client_auth();
     let name = "localhost".try_into().unwrap();
-    let acceptance = ServerTls {
+    let server_tls = ServerTls {
         config: Arc::new(config),
         authenticates_users: false,
         address_policy: crate::tls::AddressPolicy::Skip,
     };
-    (acceptance, ClientConnection::new(Arc::new(client), name).unwrap())
+    (server_tls, ClientConnection::new(Arc::new(client), name).unwrap())
 }
 
 /// Reads everything that has arrived. Returns whether the server has sent `close_notify`.
@@ -123,8 +123,8 @@ fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
     let mut connections = Connections::new();
     let (socket, mut peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
     peer.set_nonblocking(true).unwrap();
-    let (acceptance, mut client) = tls_pair_with_record_limit(RECORDS_MAX);
-    let tls = Some(TlsMode::Server(acceptance));
+    let (server_tls, mut client) = tls_pair_with_record_limit(RECORDS_MAX);
+    let tls = Some(TlsMode::Server(server_tls));
     let arrival = Arrival {
         socket,
         listener: ListenerKind::Client,

@@ -107,13 +107,13 @@ pub struct Connected {
 impl Dialer {
     /// `waker` wakes the core when a lookup finishes.
     pub fn new(waker: Waker, tls: Option<Arc<ClientConfig>>) -> Dialer {
-        let (answer, answers) = bounded(LOOKUPS_MAX);
+        let (lookup_sender, lookup_results) = bounded(LOOKUPS_MAX);
         Dialer {
             dials: Vec::new(),
             sockets: 0,
             lookups: BTreeSet::new(),
-            lookup_results: answers,
-            lookup_sender: answer,
+            lookup_results,
+            lookup_sender,
             waker,
             failed: Vec::new(),
             tls,
@@ -132,9 +132,8 @@ impl Dialer {
         let is_dialable = self.dials.len() < DIALS_MAX && tls.is_some() == url.starts_with(HTTPS);
         let target = target_of(url).filter(|_| is_dialable);
         let deadline_us = now_us + DIAL_TIMEOUT_US;
-        let (was_refused, was_silent) = (false, false);
-        let begun =
-            |stage| Dial { id, deadline_us, stage, tls, was_refused, was_unreachable: was_silent };
+        let (was_refused, was_unreachable) = (false, false);
+        let begun = |stage| Dial { id, deadline_us, stage, tls, was_refused, was_unreachable };
         match target {
             Some(Target::Addresses(addresses)) => {
                 let mut dial = begun(Stage::Exhausted);
@@ -190,12 +189,13 @@ impl Dialer {
         if LOOKUPS_MAX <= self.lookups.len() {
             return false;
         }
-        let (answer, waker, asked) = (self.lookup_sender.clone(), self.waker.clone(), name.clone());
+        let (lookup_sender, waker, query) =
+            (self.lookup_sender.clone(), self.waker.clone(), name.clone());
         let started = spawn_worker("lookup", move || {
-            let addresses = addresses_of(&asked.0, asked.1);
+            let addresses = addresses_of(&query.0, query.1);
             // The channel has capacity for every running lookup, so this fails only if the core has
             // ended.
-            if answer.try_send(Lookup { name: asked, addresses }).is_ok() {
+            if lookup_sender.try_send(Lookup { name: query, addresses }).is_ok() {
                 waker.wake();
             }
         });
@@ -233,11 +233,11 @@ impl Dialer {
         }
         while let Ok(lookup) = self.lookup_results.try_recv() {
             self.lookups.remove(&lookup.name);
-            for slot in (0..self.dials.len()).rev() {
-                let Stage::Resolving(name) = &self.dials[slot].stage else { continue };
+            for index in (0..self.dials.len()).rev() {
+                let Stage::Resolving(name) = &self.dials[index].stage else { continue };
                 if *name == lookup.name {
                     let addresses = lookup.addresses.iter().cloned().collect();
-                    connected.extend(self.advance(epoll, slot, addresses, now_us));
+                    connected.extend(self.advance(epoll, index, addresses, now_us));
                 }
             }
         }
@@ -250,10 +250,10 @@ impl Dialer {
 
     fn expire(&mut self, epoll: &OwnedFd, now_us: u64) -> Vec<Connected> {
         let mut connected = Vec::new();
-        for slot in (0..self.dials.len()).rev() {
-            let dial = &mut self.dials[slot];
+        for index in (0..self.dials.len()).rev() {
+            let dial = &mut self.dials[index];
             if dial.deadline_us <= now_us {
-                let mut dial = self.dials.remove(slot);
+                let mut dial = self.dials.remove(index);
                 dial.was_unreachable = true;
                 self.fail(&dial);
                 continue;
@@ -262,7 +262,7 @@ impl Dialer {
             if attempt.until_us <= now_us {
                 let rest = std::mem::take(&mut attempt.rest);
                 dial.was_unreachable = true;
-                connected.extend(self.advance(epoll, slot, rest, now_us));
+                connected.extend(self.advance(epoll, index, rest, now_us));
             }
         }
         connected
@@ -271,11 +271,11 @@ impl Dialer {
     /// Handles an epoll event for the socket with `key`, whose connection attempt has succeeded or
     /// failed.
     pub fn on_ready(&mut self, epoll: &OwnedFd, key: u64, now_us: u64) -> Option<Connected> {
-        let slot = self.dials.iter().position(|dial| match &dial.stage {
+        let index = self.dials.iter().position(|dial| match &dial.stage {
             Stage::Connecting(attempt) => attempt.key == key,
             Stage::Resolving(_) | Stage::Exhausted => false,
         })?;
-        let dial = &mut self.dials[slot];
+        let dial = &mut self.dials[index];
         let Stage::Connecting(attempt) = &mut dial.stage else { return None };
         let outcome = attempt.socket.take_error().and_then(|error| match error {
             Some(error) => Err(error),
@@ -284,7 +284,7 @@ impl Dialer {
         let rest = std::mem::take(&mut attempt.rest);
         match outcome {
             Ok(()) => {
-                let dial = self.dials.remove(slot);
+                let dial = self.dials.remove(index);
                 let Stage::Connecting(attempt) = dial.stage else { return None };
                 // The connection table registers the socket again under its connection ID.
                 let _ = epoll::delete(epoll, &attempt.socket);
@@ -292,20 +292,20 @@ impl Dialer {
             }
             Err(error) => {
                 record_failure(dial, &error);
-                self.advance(epoll, slot, rest, now_us)
+                self.advance(epoll, index, rest, now_us)
             }
         }
     }
 
-    /// Continues the dial at index `slot` with the next of `addresses`.
+    /// Continues the dial at index `index` with the next of `addresses`.
     fn advance(
         &mut self,
         epoll: &OwnedFd,
-        slot: usize,
+        index: usize,
         addresses: VecDeque<SockAddr>,
         now_us: u64,
     ) -> Option<Connected> {
-        let mut dial = self.dials.remove(slot);
+        let mut dial = self.dials.remove(index);
         // This drops the previous socket, which removes it from epoll.
         dial.stage = Stage::Exhausted;
         let connected = self.try_next(epoll, &mut dial, addresses, now_us);

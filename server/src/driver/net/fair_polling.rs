@@ -67,17 +67,17 @@ mod tests {
         let count = 3 * HANDSHAKES_PER_TURN_MAX as u64 + 5;
         let event = |id| Event { flags: EventFlags::IN, data: EventData::new_u64(id) };
         let events: Vec<_> = (0..count).map(event).collect();
-        let mut turns = FairPolling::default();
-        let mut heard = Vec::new();
+        let mut polling = FairPolling::default();
+        let mut served = Vec::new();
         for _ in 0..4 {
-            for event in turns.begin_turn(&events) {
+            for event in polling.begin_turn(&events) {
                 let id = event.data.u64();
-                if turns.admit_handshake(ConnectionId(id)) {
-                    heard.push(id);
+                if polling.admit_handshake(ConnectionId(id)) {
+                    served.push(id);
                 }
             }
         }
         let expected: Vec<_> = (0..count).chain(0..HANDSHAKES_PER_TURN_MAX as u64 - 5).collect();
-        assert_eq!(heard, expected);
+        assert_eq!(served, expected);
     }
 }

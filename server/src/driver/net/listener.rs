@@ -52,7 +52,7 @@ impl ListenSocket {
     /// Binds `address` without listening yet.
     pub fn bind(
         address: &ListenAddress,
-        door: ListenerKind,
+        kind: ListenerKind,
         options: &ListenOptions,
     ) -> io::Result<ListenSocket> {
         let (domain, target) = match address {
@@ -82,8 +82,8 @@ impl ListenSocket {
         }
         socket.bind(&target)?;
         // A port chosen by the kernel is already exclusive, and `reserve_port` would release it.
-        let is_chosen = target.as_socket().is_some_and(|address| address.port() == 0);
-        if is_tcp && !options.reuse_port && !is_chosen {
+        let is_ephemeral = target.as_socket().is_some_and(|address| address.port() == 0);
+        if is_tcp && !options.reuse_port && !is_ephemeral {
             reserve_port(&socket)?;
         }
         let tls = options.tls.as_ref().filter(|_| address.accepts_tls());
@@ -91,11 +91,11 @@ impl ListenSocket {
         // elsewhere.
         let tls =
             tls.map(
-                |tls| if door == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
+                |tls| if kind == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
             );
         assert!(!address.accepts_tls() || tls.is_some(), "https without certificates is refused");
-        let is_either = matches!(address, ListenAddress::Either(_));
-        Ok(ListenSocket { socket, kind: door, is_tcp, is_tls_optional: is_either, tls })
+        let is_tls_optional = matches!(address, ListenAddress::Either(_));
+        Ok(ListenSocket { socket, kind, is_tcp, is_tls_optional, tls })
     }
 
     /// The kind of traffic that this socket accepts.
@@ -165,11 +165,11 @@ impl Acceptor {
     pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open_to_clients, "a program serves once");
         self.is_open_to_clients = true;
-        self.open(epoll, |door| !is_open_at_start(door))
+        self.open(epoll, |kind| !is_open_at_start(kind))
     }
 
-    fn open(&self, epoll: &OwnedFd, is_meant: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
-        for listener in self.listeners.iter().filter(|listener| is_meant(listener.kind)) {
+    fn open(&self, epoll: &OwnedFd, is_selected: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
+        for listener in self.listeners.iter().filter(|listener| is_selected(listener.kind)) {
             if listener.is_tcp {
                 // `reserve_port` cleared this option. Restore it, so that the next run can bind the
                 // port.
@@ -181,7 +181,7 @@ impl Acceptor {
         if self.paused_until_us.is_some() {
             return Ok(());
         }
-        self.watch(epoll, is_meant)
+        self.watch(epoll, is_selected)
     }
 
     /// Closes all listening sockets permanently.
@@ -201,16 +201,16 @@ impl Acceptor {
             Some(at_us) if at_us <= now_us => {
                 self.paused_until_us = None;
                 let (at_start, to_clients) = (self.is_open, self.is_open_to_clients);
-                self.watch(epoll, |door| if is_open_at_start(door) { at_start } else { to_clients })
+                self.watch(epoll, |kind| if is_open_at_start(kind) { at_start } else { to_clients })
             }
             _ => Ok(()),
         }
     }
 
-    fn watch(&self, epoll: &OwnedFd, is_meant: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
+    fn watch(&self, epoll: &OwnedFd, is_selected: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
         let listeners = self.listeners.iter().enumerate();
-        for (slot, listener) in listeners.filter(|(_, listener)| is_meant(listener.kind)) {
-            let data = EventData::new_u64(KEY_FIRST + slot as u64);
+        for (index, listener) in listeners.filter(|(_, listener)| is_selected(listener.kind)) {
+            let data = EventData::new_u64(KEY_FIRST + index as u64);
             epoll::add(epoll, &listener.socket, data, EventFlags::IN)?;
         }
         Ok(())
@@ -228,10 +228,10 @@ impl Acceptor {
         logger: &Logger,
     ) -> Vec<Arrival> {
         let mut arrivals = Vec::new();
-        let slot = usize::try_from(key - KEY_FIRST).expect("a key that was given out");
+        let index = usize::try_from(key - KEY_FIRST).expect("a key that was given out");
         self.release_closed_placements(mesh);
         for _ in 0..ACCEPTS_PER_STEP_MAX {
-            let Some(listener) = self.listeners.get(slot) else { break };
+            let Some(listener) = self.listeners.get(index) else { break };
             let socket = match listener.socket.accept() {
                 Ok((socket, _)) => socket,
                 Err(error) if is_out_of_files(&error) => {
@@ -244,12 +244,12 @@ impl Acceptor {
             };
             // Close a client without a slot at once, so that it can try another member instead of
             // waiting.
-            let seat = match listener.kind {
+            let client_slot = match listener.kind {
                 ListenerKind::Peer => None,
                 ListenerKind::Metrics => mesh.client_slots().take_for_probe(),
                 ListenerKind::Client | ListenerKind::Binary => mesh.client_slots().take(),
             };
-            if listener.kind != ListenerKind::Peer && seat.is_none() {
+            if listener.kind != ListenerKind::Peer && client_slot.is_none() {
                 self.rejected_count += 1;
                 continue;
             }
@@ -269,7 +269,7 @@ impl Acceptor {
                     set_peer_timeouts(&socket);
                 }
             }
-            arrivals.extend(self.place(socket, seat, here, mesh, slot));
+            arrivals.extend(self.place(socket, client_slot, here, mesh, index));
         }
         self.log_rejected_clients(mesh.client_slots().count(), now_us, logger);
         arrivals
@@ -279,28 +279,21 @@ impl Acceptor {
     fn place(
         &mut self,
         socket: Socket,
-        seat: Option<ClientSlot>,
+        client_slot: Option<ClientSlot>,
         here: CoreId,
         mesh: &Arc<Mesh>,
-        slot: usize,
+        index: usize,
     ) -> Option<Arrival> {
-        let ListenSocket { kind: door, is_tls_optional: is_either, ref tls, .. } =
-            self.listeners[slot];
-        let seal = if is_either { TlsMode::OptionalServer } else { TlsMode::Server };
-        let tls = tls.clone().map(seal);
-        if door == ListenerKind::Peer {
+        let ListenSocket { kind, is_tls_optional, ref tls, .. } = self.listeners[index];
+        let tls_mode = if is_tls_optional { TlsMode::OptionalServer } else { TlsMode::Server };
+        let tls = tls.clone().map(tls_mode);
+        if kind == ListenerKind::Peer {
             assert!(here == PEERS_CORE, "the core that accepts is that of the peers");
-            return Some(Arrival {
-                socket,
-                listener: door,
-                is_placed: false,
-                tls,
-                client_slot: seat,
-            });
+            return Some(Arrival { socket, listener: kind, is_placed: false, tls, client_slot });
         }
         let place = self.placement.place();
         let core = self.cores[usize::from(place.0)];
-        let arrival = Arrival { socket, listener: door, is_placed: true, tls, client_slot: seat };
+        let arrival = Arrival { socket, listener: kind, is_placed: true, tls, client_slot };
         if core == here {
             return Some(arrival);
         }
@@ -323,8 +316,8 @@ impl Acceptor {
         if self.rejected_count == 0 || now_us < self.next_log_us {
             return;
         }
-        let turned_away = std::mem::take(&mut self.rejected_count);
-        let fields = [("turned-away", json!(turned_away)), ("clients-max", json!(clients_max))];
+        let rejected_count = std::mem::take(&mut self.rejected_count);
+        let fields = [("turned-away", json!(rejected_count)), ("clients-max", json!(clients_max))];
         let message = "clients are turned away: the limit of open files has no room for more";
         logger.warn(message, &fields);
         self.next_log_us = now_us + REJECTION_LOG_INTERVAL_US;
@@ -341,8 +334,8 @@ impl Acceptor {
     }
 }
 
-fn is_open_at_start(door: ListenerKind) -> bool {
-    matches!(door, ListenerKind::Peer | ListenerKind::Metrics)
+fn is_open_at_start(kind: ListenerKind) -> bool {
+    matches!(kind, ListenerKind::Peer | ListenerKind::Metrics)
 }
 
 fn is_out_of_files(error: &io::Error) -> bool {

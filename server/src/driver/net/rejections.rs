@@ -31,16 +31,16 @@ pub struct RejectionLog {
 
 impl RejectionLog {
     /// Logs a TLS failure, unless the rate limit is exceeded.
-    pub fn log_tls_failure(&mut self, rejected: &TlsFailure, now_us: u64, logger: &Logger) {
+    pub fn log_tls_failure(&mut self, failure: &TlsFailure, now_us: u64, logger: &Logger) {
         let Some(left_out) = self.budget.take(now_us) else { return };
-        let message = match rejected.listener {
+        let message = match failure.listener {
             Some(ListenerKind::Peer) => "rejected connection on peer endpoint",
             Some(_) => "rejected connection on client endpoint",
             None => "a connection to a peer failed in its TLS",
         };
-        let address = rejected.address.map(|address| address.to_string()).unwrap_or_default();
+        let address = failure.address.map(|address| address.to_string()).unwrap_or_default();
         let mut fields =
-            vec![("remote-addr", json!(address)), ("error", json!(error_text(rejected)))];
+            vec![("remote-addr", json!(address)), ("error", json!(error_text(failure)))];
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
         }
@@ -77,10 +77,10 @@ impl RejectionLog {
 }
 
 /// Describes the error in etcd's words where possible, because operators search for those.
-fn error_text(rejected: &TlsFailure) -> String {
-    let alert = match &rejected.error {
+fn error_text(failure: &TlsFailure) -> String {
+    let alert = match &failure.error {
         Error::InvalidCertificate(CertificateError::NotValidForName)
-            if rejected.listener.is_some() =>
+            if failure.listener.is_some() =>
         {
             return "client certificate authentication failed".to_owned();
         }
@@ -88,7 +88,7 @@ fn error_text(rejected: &TlsFailure) -> String {
         Error::AlertReceived(alert) => alert,
         error => return error.to_string(),
     };
-    let said = match alert {
+    let description = match alert {
         AlertDescription::AccessDenied => "access denied",
         AlertDescription::BadCertificate => "bad certificate",
         AlertDescription::CertificateExpired => "expired certificate",
@@ -97,9 +97,9 @@ fn error_text(rejected: &TlsFailure) -> String {
         AlertDescription::HandshakeFailure => "handshake failure",
         AlertDescription::ProtocolVersion => "protocol version not supported",
         AlertDescription::UnknownCA => "unknown certificate authority",
-        _ => return rejected.error.to_string(),
+        _ => return failure.error.to_string(),
     };
-    format!("remote error: tls: {said}")
+    format!("remote error: tls: {description}")
 }
 
 #[cfg(test)]
@@ -112,13 +112,13 @@ mod tests {
         let path = file.path().to_str().unwrap().to_owned();
         let logger = Logger::start("info", true, &[path]).unwrap();
         let mut rejections = RejectionLog::default();
-        let rejected = TlsFailure {
+        let failure = TlsFailure {
             listener: Some(ListenerKind::Peer),
             address: Some(([127, 0, 0, 1], 1).into()),
             error: Error::AlertReceived(AlertDescription::BadCertificate),
         };
-        (0..15).for_each(|_| rejections.log_tls_failure(&rejected, 1_900_000, &logger));
-        rejections.log_tls_failure(&rejected, 2_000_000, &logger);
+        (0..15).for_each(|_| rejections.log_tls_failure(&failure, 1_900_000, &logger));
+        rejections.log_tls_failure(&failure, 2_000_000, &logger);
         logger.flush();
         let text = std::fs::read_to_string(file.path()).unwrap();
         let lines: Vec<_> = text.lines().collect();

@@ -55,8 +55,8 @@ impl ClientSlots {
     fn take_up_to(self: &Arc<ClientSlots>, count: u64) -> Option<ClientSlot> {
         let taken = self.taken.fetch_add(1, Ordering::Relaxed);
         // If no slot is free, dropping this value undoes the increment.
-        let seat = ClientSlot(Arc::clone(self));
-        (taken < count).then_some(seat)
+        let slot = ClientSlot(Arc::clone(self));
+        (taken < count).then_some(slot)
     }
 }
 
@@ -67,9 +67,9 @@ impl Drop for ClientSlot {
 }
 
 fn slots_within(files_max: u64, cores: u64) -> u64 {
-    let own = FILES_RESERVED.max(cores * FILES_PER_CORE);
+    let reserved = FILES_RESERVED.max(cores * FILES_PER_CORE);
     // Under a very low limit, clients get half of the descriptors rather than none.
-    files_max - own.min(files_max / 2)
+    files_max - reserved.min(files_max / 2)
 }
 
 /// File descriptors that clients cannot take. etcd reserves the same number.
@@ -86,29 +86,29 @@ mod tests {
 
     #[test]
     fn dropping_a_slot_frees_it() {
-        let seats = ClientSlots::new(2);
-        let first = seats.take().unwrap();
-        let _second = seats.take().unwrap();
+        let slots = ClientSlots::new(2);
+        let first = slots.take().unwrap();
+        let _second = slots.take().unwrap();
         for _ in 0..3 {
-            assert!(seats.take().is_none());
+            assert!(slots.take().is_none());
         }
         drop(first);
-        let third = seats.take();
-        assert!(third.is_some() && seats.take().is_none());
-        let probes: Vec<_> = (0..PROBES_MAX).map(|_| seats.take_for_probe()).collect();
-        assert!(probes.iter().all(Option::is_some) && seats.take_for_probe().is_none());
+        let third = slots.take();
+        assert!(third.is_some() && slots.take().is_none());
+        let probes: Vec<_> = (0..PROBES_MAX).map(|_| slots.take_for_probe()).collect();
+        assert!(probes.iter().all(Option::is_some) && slots.take_for_probe().is_none());
     }
 
     #[test]
     fn file_descriptors_are_reserved_for_the_process() {
-        for (files_max, cores, seats) in [
+        for (files_max, cores, slots) in [
             (1024, 4, 874),
             (1024, 10, 704),
             (200, 4, 100),
             (1, 1, 1),
             (u64::MAX, 1, u64::MAX - 150),
         ] {
-            assert_eq!(slots_within(files_max, cores), seats);
+            assert_eq!(slots_within(files_max, cores), slots);
         }
     }
 }

@@ -51,7 +51,7 @@ impl ServerTls {
     /// # Errors
     /// A file is unusable. The error names the file and the problem.
     pub fn load(files: &TlsFiles, identity: &Identity) -> Result<ServerTls, ConfigError> {
-        let of_cluster = if identity.checks_peer_addresses {
+        let cluster_policy = if identity.checks_peer_addresses {
             AddressPolicy::Enforce
         } else {
             AddressPolicy::Warn
@@ -59,7 +59,7 @@ impl ServerTls {
         Ok(ServerTls {
             config: files.load()?,
             authenticates_users: files.authenticates_users,
-            address_policy: files.address_policy.unwrap_or(of_cluster),
+            address_policy: files.address_policy.unwrap_or(cluster_policy),
         })
     }
 
@@ -96,13 +96,13 @@ impl TlsSession {
     ///
     /// # Errors
     /// rustls rejects the configuration.
-    pub fn new(seal: TlsMode) -> Result<TlsSession, rustls::Error> {
-        let is_user_awaited = matches!(&seal, TlsMode::Server(it) if it.authenticates_users);
-        let address_policy = match &seal {
-            TlsMode::Server(acceptance) => acceptance.address_policy,
+    pub fn new(mode: TlsMode) -> Result<TlsSession, rustls::Error> {
+        let is_user_pending = matches!(&mode, TlsMode::Server(it) if it.authenticates_users);
+        let address_policy = match &mode {
+            TlsMode::Server(server_tls) => server_tls.address_policy,
             TlsMode::OptionalServer(_) | TlsMode::Client(..) => AddressPolicy::Skip,
         };
-        let mut session = match seal {
+        let mut session = match mode {
             TlsMode::Server(ServerTls { config, .. }) => {
                 Connection::Server(ServerConnection::new(config)?)
             }
@@ -116,7 +116,7 @@ impl TlsSession {
         let plain_sizes = VecDeque::new();
         Ok(TlsSession {
             session,
-            is_user_pending: is_user_awaited,
+            is_user_pending,
             address_policy,
             plain_sizes,
             queued_plain_bytes: 0,
@@ -148,13 +148,13 @@ impl TlsSession {
     /// the pending alert.
     pub fn decrypt(
         &mut self,
-        mut sealed: &[u8],
+        mut ciphertext: &[u8],
         mut take_buffer: impl FnMut() -> Vec<u8>,
-        opened: &mut Vec<Vec<u8>>,
+        plaintext: &mut Vec<Vec<u8>>,
     ) -> Result<(), rustls::Error> {
-        while !sealed.is_empty() {
-            let before = sealed.len();
-            let taken = self.session.read_tls(&mut sealed);
+        while !ciphertext.is_empty() {
+            let before = ciphertext.len();
+            let taken = self.session.read_tls(&mut ciphertext);
             taken.map_err(|error| rustls::Error::General(error.to_string()))?;
             let state = self.session.process_new_packets()?;
             let size_bytes = state.plaintext_bytes_to_read();
@@ -164,9 +164,9 @@ impl TlsSession {
                 buffer.resize(size_bytes, 0);
                 let read = self.session.reader().read_exact(&mut buffer);
                 assert!(read.is_ok(), "as much is there as was said: {read:?}");
-                opened.push(buffer);
+                plaintext.push(buffer);
             }
-            if sealed.len() == before {
+            if ciphertext.len() == before {
                 // rustls accepts no more input after `close_notify`.
                 break;
             }
@@ -211,14 +211,14 @@ impl TlsSession {
         let is_early = self.session.is_handshaking();
         let plain_size_bytes =
             if is_early { 0 } else { std::mem::take(&mut self.queued_plain_bytes) };
-        let mut sealed = Vec::with_capacity(plain_size_bytes + RECORD_SLACK_BYTES);
+        let mut ciphertext = Vec::with_capacity(plain_size_bytes + RECORD_SLACK_BYTES);
         while self.session.wants_write() {
-            let written = self.session.write_tls(&mut sealed);
+            let written = self.session.write_tls(&mut ciphertext);
             assert!(written.is_ok(), "a Vec grows as it is written to: {written:?}");
         }
-        assert!(!sealed.is_empty(), "it wanted to write");
+        assert!(!ciphertext.is_empty(), "it wanted to write");
         self.plain_sizes.push_back(plain_size_bytes);
-        Some(sealed)
+        Some(ciphertext)
     }
 }
 

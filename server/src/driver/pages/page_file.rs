@@ -412,9 +412,9 @@ impl PageWorker {
         self.file.sync_data().map_err(|error| Fault::Pages { what: "sync", first, error })
     }
 
-    fn install(&mut self, received: StagedPages<'_>) -> Result<(), Fault> {
-        match self.staging.install(&self.file, received)? {
-            InstallOutcome::Copied { end } if received.runs.is_empty() => assert!(end == 2),
+    fn install(&mut self, staged: StagedPages<'_>) -> Result<(), Fault> {
+        match self.staging.install(&self.file, staged)? {
+            InstallOutcome::Copied { end } if staged.runs.is_empty() => assert!(end == 2),
             InstallOutcome::Copied { end } => {
                 self.length_pages.fetch_max(end, Ordering::Release);
             }
@@ -490,8 +490,8 @@ impl Worker for PageWorker {
         }
     }
 
-    fn work(&mut self, order: PageJob) -> Result<Option<PageReport>, Fault> {
-        Ok(match order {
+    fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
+        Ok(match job {
             PageJob::Write { pages } => {
                 self.write_runs(&pages)?;
                 None
@@ -523,15 +523,13 @@ impl Worker for PageWorker {
                 true => PageReport::StagingSynced { number },
                 false => PageReport::StagingOutOfSpace { number },
             }),
-            PageJob::CheckSpace { runs, snapshot_pages: whole_pages } => {
-                self.staging.check_space(
-                    &self.file,
-                    StagedPages { runs: &runs, snapshot_pages: whole_pages },
-                )?;
+            PageJob::CheckSpace { runs, snapshot_pages } => {
+                self.staging
+                    .check_space(&self.file, StagedPages { runs: &runs, snapshot_pages })?;
                 None
             }
-            PageJob::Install { runs, snapshot_pages: whole_pages } => {
-                self.install(StagedPages { runs: &runs, snapshot_pages: whole_pages })?;
+            PageJob::Install { runs, snapshot_pages } => {
+                self.install(StagedPages { runs: &runs, snapshot_pages })?;
                 Some(PageReport::Installed)
             }
             PageJob::StagingDiscard => {

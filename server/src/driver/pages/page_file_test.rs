@@ -27,8 +27,8 @@ fn written_pages_are_verified_and_read_through_the_map() {
     let mut file = opened();
     assert_eq!(file.meta, [Some(Vec::new()), Some(Vec::new())]);
     let bytes = page(7, 3);
-    let order = PageJob::Write { pages: vec![(10, bytes.clone())] };
-    assert_eq!(file.worker.work(order).unwrap(), None);
+    let job = PageJob::Write { pages: vec![(10, bytes.clone())] };
+    assert_eq!(file.worker.work(job).unwrap(), None);
     let synced = file.worker.work(PageJob::Sync { interval: 4 }).unwrap();
     assert_eq!(synced, Some(PageReport::Synced { interval: 4 }));
     let read = file.map.pages(PageNumber(10), 3, checksum(&bytes)).unwrap();
@@ -85,8 +85,8 @@ fn copying_pages_for_a_peer_does_not_mark_them_verified() {
     // Simulates a lost write: `new` never reaches the file.
     let (old, new) = (page(1, 2), page(2, 2));
     file.worker.work(PageJob::Write { pages: vec![(2, old.clone())] }).unwrap();
-    let asked = file.map.read_copy(PageNumber(2), 2, checksum(&old)).unwrap();
-    assert_eq!(asked, &old[..]);
+    let copied = file.map.read_copy(PageNumber(2), 2, checksum(&old)).unwrap();
+    assert_eq!(copied, &old[..]);
     let error = file.map.pages(PageNumber(2), 2, checksum(&new)).unwrap_err();
     assert_eq!(error.found, Some(checksum(&old)));
     // A page verified for the local tree must still match the checksum that a peer requests.
@@ -108,8 +108,8 @@ fn reading_beyond_the_file_is_an_error_not_a_signal() {
 #[test]
 fn meta_pages_are_found_again() {
     let mut file = opened();
-    let order = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
-    assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::MetaSynced { interval: 9 }));
+    let job = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
+    assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::MetaSynced { interval: 9 }));
     let (_, _, meta) = open(&file.path, None).unwrap();
     assert_eq!(meta[0].as_deref(), Some(&page(0, 1)[..]));
     assert_eq!(meta[1].as_deref(), Some(&page(5, 1)[..]));
@@ -134,8 +134,8 @@ fn a_failed_hole_punch_is_reported_once_and_is_not_fatal() {
     // A read-only descriptor makes the hole punch fail, as a full disk can.
     file.worker.file = File::open(&file.path).unwrap();
     let punch = || PageJob::Punch { runs: vec![(16, 32), (64, 32)] };
-    let told = file.worker.work(punch()).unwrap();
-    assert!(matches!(told, Some(PageReport::PunchFailed { .. })), "{told:?}");
+    let report = file.worker.work(punch()).unwrap();
+    assert!(matches!(report, Some(PageReport::PunchFailed { .. })), "{report:?}");
     assert_eq!(file.worker.work(punch()).unwrap(), None);
 }
 
@@ -157,8 +157,8 @@ fn installed_pages_are_visible_and_verified_again() {
     assert_eq!(synced, Some(PageReport::StagingSynced { number: 8 }));
     // The old pages remain readable until the install.
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
-    let order = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };
-    assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
+    let job = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };
+    assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::Installed));
     let error = file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap_err();
     assert_eq!(error.found, Some(checksum(&new)));
     for first in [2, 20] {
@@ -166,9 +166,9 @@ fn installed_pages_are_visible_and_verified_again() {
         assert_eq!(read, &new[..]);
     }
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
-    let mut side = file.path.clone().into_os_string();
-    side.push(".side");
-    assert!(!std::path::Path::new(&side).exists());
+    let mut staging = file.path.clone().into_os_string();
+    staging.push(".side");
+    assert!(!std::path::Path::new(&staging).exists());
 }
 
 #[test]
@@ -182,8 +182,8 @@ fn a_repaired_page_is_read_again() {
     file.worker
         .work(PageJob::StagingWrite { first: 9, bytes: lost.clone(), is_urgent: false })
         .unwrap();
-    let order = PageJob::Install { runs: vec![(9, 1)], snapshot_pages: None };
-    assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
+    let job = PageJob::Install { runs: vec![(9, 1)], snapshot_pages: None };
+    assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::Installed));
     assert_eq!(file.map.pages(PageNumber(9), 1, checksum(&lost)).unwrap(), &lost[..]);
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&whole)).unwrap(), &whole[..]);
 }
@@ -198,8 +198,8 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
         file.worker.work(PageJob::StagingWrite { first, bytes, is_urgent: false }).unwrap();
     }
     file.worker.work(PageJob::StagingSync { number: 1 }).unwrap();
-    let order = PageJob::Install { runs: vec![(2, 20)], snapshot_pages: Some(22) };
-    assert_eq!(file.worker.work(order).unwrap(), Some(PageReport::Installed));
+    let job = PageJob::Install { runs: vec![(2, 20)], snapshot_pages: Some(22) };
+    assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::Installed));
     let meta = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
     file.worker.work(meta).unwrap();
     // Discarding must not drop the new mapping before the map has taken it.

@@ -88,8 +88,8 @@ impl SpaceReserve {
         };
         let found = reserve.file.metadata()?;
         // A sparse file, as copying the directory can produce, reserves nothing.
-        let is_whole = found.len() <= found.blocks() * BLOCK_SIZE_BYTES;
-        let held_bytes = if is_whole { found.len().min(reserve.size_bytes) } else { 0 };
+        let is_allocated = found.len() <= found.blocks() * BLOCK_SIZE_BYTES;
+        let held_bytes = if is_allocated { found.len().min(reserve.size_bytes) } else { 0 };
         reserve.file.set_len(held_bytes)?;
         match reserve.extend(held_bytes) {
             Ok(()) => *reserve.held() = reserve.size_bytes,
@@ -126,9 +126,9 @@ impl SpaceReserve {
     /// The error of the last attempt. It is a full disk only if the reserve is used up.
     pub fn retry_if_full<T>(&self, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
-            let given_count = self.released_count.load(Ordering::Acquire);
+            let released_count = self.released_count.load(Ordering::Acquire);
             match work() {
-                Err(error) if is_disk_full(&error) && self.release_piece(given_count) => {}
+                Err(error) if is_disk_full(&error) && self.release_piece(released_count) => {}
                 outcome => return outcome,
             }
         }
@@ -161,9 +161,9 @@ impl SpaceReserve {
     ///
     /// `released_count` is the value that the caller read before it found the disk full. If another
     /// thread has released a piece since, the caller retries without releasing one more.
-    fn release_piece(&self, given_count: u64) -> bool {
+    fn release_piece(&self, released_count: u64) -> bool {
         let mut held_bytes = self.held();
-        if self.released_count.load(Ordering::Acquire) != given_count {
+        if self.released_count.load(Ordering::Acquire) != released_count {
             return true;
         }
         if *held_bytes == 0 {
@@ -171,13 +171,13 @@ impl SpaceReserve {
         }
         let left_bytes = held_bytes.saturating_sub(PIECE_SIZE_BYTES);
         // Sync, because freed blocks can be reused only once the truncation is durable.
-        let given = self.file.set_len(left_bytes).and_then(|()| self.file.sync_all());
-        if given.is_ok() {
+        let released = self.file.set_len(left_bytes).and_then(|()| self.file.sync_all());
+        if released.is_ok() {
             *held_bytes = left_bytes;
             self.released_count.fetch_add(1, Ordering::Release);
             self.is_depleted.store(true, Ordering::Release);
         }
-        given.is_ok()
+        released.is_ok()
     }
 
     /// Allocates the missing part of the reserve, either completely or not at all.
@@ -222,12 +222,12 @@ impl ReserveMonitor {
     /// Returns an input for the program if the reserve was depleted or restored since the last
     /// call.
     pub fn take_change(&mut self) -> Option<Input> {
-        let is_short = self.reserve.as_ref().is_some_and(|reserve| reserve.is_depleted());
-        if is_short == self.is_reported_depleted {
+        let is_depleted = self.reserve.as_ref().is_some_and(|reserve| reserve.is_depleted());
+        if is_depleted == self.is_reported_depleted {
             return None;
         }
-        self.is_reported_depleted = is_short;
-        Some(Input::DiskSpaceLow { is_low: is_short })
+        self.is_reported_depleted = is_depleted;
+        Some(Input::DiskSpaceLow { is_low: is_depleted })
     }
 
     /// Whether an attempt to restore the reserve is due.

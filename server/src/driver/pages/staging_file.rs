@@ -100,10 +100,10 @@ impl StagingFile {
         self.path.exists()
     }
 
-    fn open(&mut self, is_made: bool) -> io::Result<&File> {
+    fn open(&mut self, may_create: bool) -> io::Result<&File> {
         if self.file.is_none() {
             let mut options = OpenOptions::new();
-            options.read(true).write(true).create(is_made).truncate(false).mode(0o600);
+            options.read(true).write(true).create(may_create).truncate(false).mode(0o600);
             self.file = Some(options.open(&self.path)?);
         }
         Ok(self.file.as_ref().expect("opened above"))
@@ -117,11 +117,11 @@ impl StagingFile {
             return Ok(());
         }
         let offset = first * PAGE_SIZE_BYTES as u64;
-        let write = |side: &mut StagingFile| {
-            let reserve = side.reserve.clone().filter(|_| is_urgent);
-            retry_if_full(reserve.as_ref(), || side.open(true)?.write_all_at(bytes, offset))?;
-            let file = side.file.as_ref().expect("just written");
-            side.write_back.wrote(file, bytes.len()).map(|_| ())
+        let write = |staging: &mut StagingFile| {
+            let reserve = staging.reserve.clone().filter(|_| is_urgent);
+            retry_if_full(reserve.as_ref(), || staging.open(true)?.write_all_at(bytes, offset))?;
+            let file = staging.file.as_ref().expect("just written");
+            staging.write_back.wrote(file, bytes.len()).map(|_| ())
         };
         match write(self) {
             Err(error) if is_disk_full(&error) && !is_urgent => self.is_out_of_space = true,
@@ -139,11 +139,11 @@ impl StagingFile {
         if self.is_out_of_space {
             return Ok(false);
         }
-        let sync = |side: &mut StagingFile| {
-            side.open(true)?.sync_data()?;
-            if !side.is_name_synced {
-                sync_directory(side.path.parent().expect("it lies in the data directory"))?;
-                side.is_name_synced = true;
+        let sync = |staging: &mut StagingFile| {
+            staging.open(true)?.sync_data()?;
+            if !staging.is_name_synced {
+                sync_directory(staging.path.parent().expect("it lies in the data directory"))?;
+                staging.is_name_synced = true;
             }
             Ok(())
         };
@@ -159,36 +159,36 @@ impl StagingFile {
 
     /// Checks that the disk has space for an install, before the shard commits to it.
     /// [`StagingFile::sync`] reports the result.
-    pub fn check_space(&mut self, pages: &File, received: StagedPages<'_>) -> Result<(), Fault> {
+    pub fn check_space(&mut self, pages: &File, staged: StagedPages<'_>) -> Result<(), Fault> {
         if self.is_out_of_space {
             return Ok(());
         }
-        let way = self.plan_install(pages, received);
-        let way = way.map_err(|error| Fault::Pages { what: "look for room", first: 2, error })?;
-        self.is_out_of_space = !way.fits;
+        let plan = self.plan_install(pages, staged);
+        let plan = plan.map_err(|error| Fault::Pages { what: "look for room", first: 2, error })?;
+        self.is_out_of_space = !plan.fits;
         Ok(())
     }
 
     /// Chooses the method that writes less or, if that one does not fit on the disk, the one that
     /// needs less space.
-    fn plan_install(&mut self, pages: &File, received: StagedPages<'_>) -> io::Result<InstallPlan> {
-        let StagedPages { runs, snapshot_pages: whole_pages } = received;
-        let side = self.open(false)?;
-        let disk = fstatvfs(side)?;
+    fn plan_install(&mut self, pages: &File, staged: StagedPages<'_>) -> io::Result<InstallPlan> {
+        let StagedPages { runs, snapshot_pages } = staged;
+        let staging = self.open(false)?;
+        let disk = fstatvfs(staging)?;
         let free_pages = disk.f_bavail * disk.f_frsize / PAGE_SIZE_BYTES as u64;
         let runs = runs.iter().map(|(first, count)| *first..first + count);
         let copied: u64 = runs.clone().map(|run| holes_in(pages, run)).sum();
         let length = pages.metadata()?.len() / PAGE_SIZE_BYTES as u64;
-        let Some(whole_pages) = whole_pages else {
+        let Some(snapshot_pages) = snapshot_pages else {
             return Ok(InstallPlan { is_rename: false, fits: copied <= free_pages });
         };
-        let kept = gaps_of(received.runs, length.min(whole_pages));
+        let kept = gaps_of(staged.runs, length.min(snapshot_pages));
         let old = kept.iter().flat_map(|gap| data_in(pages, gap.clone()));
-        let added: u64 = old.map(|data| holes_in(side, data)).sum();
+        let added: u64 = old.map(|data| holes_in(staging, data)).sum();
         let count = |pages: Range<u64>| pages.end - pages.start;
         let is_less = kept.into_iter().map(count).sum::<u64>() <= runs.map(count).sum();
-        let has_room = if is_less { added } else { copied } <= free_pages;
-        let is_rename = if has_room { is_less } else { added <= copied };
+        let fits = if is_less { added } else { copied } <= free_pages;
+        let is_rename = if fits { is_less } else { added <= copied };
         Ok(InstallPlan { is_rename, fits: added.min(copied) <= free_pages })
     }
 
@@ -196,11 +196,11 @@ impl StagingFile {
     pub fn install(
         &mut self,
         pages: &File,
-        received: StagedPages<'_>,
+        staged: StagedPages<'_>,
     ) -> Result<InstallOutcome, Fault> {
-        let StagedPages { runs, snapshot_pages: whole_pages } = received;
-        if let Some(whole_pages) = whole_pages
-            && let Some(file) = self.try_install_by_rename(pages, runs, whole_pages)?
+        let StagedPages { runs, snapshot_pages } = staged;
+        if let Some(snapshot_pages) = snapshot_pages
+            && let Some(file) = self.try_install_by_rename(pages, runs, snapshot_pages)?
         {
             return Ok(InstallOutcome::Renamed(file));
         }
@@ -221,8 +221,8 @@ impl StagingFile {
             end = first.checked_add(count).expect("page numbers are far below 2^64");
             let mut chunk = std::mem::take(&mut self.chunk);
             let copied = match self.open(false) {
-                Ok(side) => {
-                    copy_pages(side, pages, first..end, &mut chunk, &mut write_back, reserve)
+                Ok(staging) => {
+                    copy_pages(staging, pages, first..end, &mut chunk, &mut write_back, reserve)
                 }
                 Err(error) => Err(CopyError::Read(error)),
             };
@@ -243,29 +243,29 @@ impl StagingFile {
         &mut self,
         pages: &File,
         runs: &[(u64, u64)],
-        whole_pages: u64,
+        snapshot_pages: u64,
     ) -> Result<Option<File>, Fault> {
         let fault = |what: &'static str| move |error| Fault::Pages { what, first: 2, error };
         let length = pages.metadata().map_err(fault("length"))?.len() / PAGE_SIZE_BYTES as u64;
-        let received = StagedPages { runs, snapshot_pages: Some(whole_pages) };
-        if !self.plan_install(pages, received).map_err(fault("look for room"))?.is_rename {
+        let staged = StagedPages { runs, snapshot_pages: Some(snapshot_pages) };
+        if !self.plan_install(pages, staged).map_err(fault("look for room"))?.is_rename {
             return Ok(None);
         }
         // Check that the received pages are present before giving up the old file.
         let end = runs.last().map_or(2, |(first, count)| first + count);
-        let side = self.open(false).map_err(fault("open of the side file"))?;
-        let side_length = side.metadata().map_err(fault("length of the side file"))?.len();
-        if side_length < end.max(whole_pages + 1) * PAGE_SIZE_BYTES as u64 {
+        let staging = self.open(false).map_err(fault("open of the side file"))?;
+        let staging_length = staging.metadata().map_err(fault("length of the side file"))?.len();
+        if staging_length < end.max(snapshot_pages + 1) * PAGE_SIZE_BYTES as u64 {
             let error = io::ErrorKind::UnexpectedEof.into();
             return Err(fault("length of the side file")(error));
         }
         let mut chunk = std::mem::take(&mut self.chunk);
         let reserve = self.reserve.clone();
-        let side = self.open(false).map_err(fault("open of the side file"))?;
+        let staging = self.open(false).map_err(fault("open of the side file"))?;
         let mut write_back = WriteBack::default();
-        for gap in gaps_of(runs, length.min(whole_pages)) {
+        for gap in gaps_of(runs, length.min(snapshot_pages)) {
             let first = gap.start;
-            match copy_sparse(pages, side, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
+            match copy_sparse(pages, staging, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
                 Ok(()) => {}
                 // The unreadable page may be unused. Fall back to copying, which does not read it.
                 Err(CopyError::Read(_)) => return Ok(None),
@@ -274,7 +274,7 @@ impl StagingFile {
                 }
             }
         }
-        side.sync_data().map_err(fault("sync of the side file"))?;
+        staging.sync_data().map_err(fault("sync of the side file"))?;
         retry_if_full(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
             .map_err(fault("rename of the side file"))?;
         let parent = self.path.parent().expect("it lies in the data directory");
@@ -295,10 +295,10 @@ impl StagingFile {
         install: Option<Install>,
     ) -> Result<bool, Fault> {
         let Some(install) = install else { return self.discard().map(|()| false) };
-        let Ok(side) = self.open(false) else { return Ok(false) };
+        let Ok(staging) = self.open(false) else { return Ok(false) };
         let mut read = |first: u64, bytes: &mut [u8]| {
             let offset = first.checked_mul(PAGE_SIZE_BYTES as u64);
-            offset.is_some_and(|offset| side.read_exact_at(bytes, offset).is_ok())
+            offset.is_some_and(|offset| staging.read_exact_at(bytes, offset).is_ok())
         };
         let Some(directory) = Manifest::decode(install, &mut read) else {
             // The file does not match the WAL's record. Keep it for inspection; recovery will
@@ -306,8 +306,8 @@ impl StagingFile {
             return Ok(false);
         };
         let meta = directory.meta();
-        let received = StagedPages { runs: &directory.runs, snapshot_pages: Some(meta.page_count) };
-        match self.install(pages, received) {
+        let staged = StagedPages { runs: &directory.runs, snapshot_pages: Some(meta.page_count) };
+        match self.install(pages, staged) {
             Ok(InstallOutcome::Renamed(_)) => return Ok(true),
             Ok(InstallOutcome::Copied { .. }) => {}
             // A retry could not read it either, so continue as if the file were missing.

@@ -14,14 +14,14 @@ fn page(fill: u8, count: usize) -> Vec<u8> {
 
 fn opened() -> (StagingFile, File, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let side = StagingFile::for_page_file(&directory.path().join("default.pages"));
+    let staging = StagingFile::for_page_file(&directory.path().join("default.pages"));
     let pages = OpenOptions::new()
         .read(true)
         .write(true)
         .create_new(true)
         .open(directory.path().join("default.pages"))
         .unwrap();
-    (side, pages, directory)
+    (staging, pages, directory)
 }
 
 fn fill_of(pages: &File, page: u64) -> Option<u8> {
@@ -33,36 +33,36 @@ fn fill_of(pages: &File, page: u64) -> Option<u8> {
 
 #[test]
 fn only_the_runs_named_are_copied_and_again_after_a_crash() {
-    let (mut side, pages, directory) = opened();
+    let (mut staging, pages, directory) = opened();
     pages.write_all_at(&page(1, 400), 0).unwrap();
-    side.write(10, &page(2, 300), false).unwrap();
-    side.write(500, &page(3, 2), false).unwrap();
-    assert!(side.sync().unwrap());
+    staging.write(10, &page(2, 300), false).unwrap();
+    staging.write(500, &page(3, 2), false).unwrap();
+    assert!(staging.sync().unwrap());
     for _ in 0..2 {
         let runs = [(10, 3), (14, 200), (500, 2)];
-        assert_eq!(side.copy_to(&pages, &runs).unwrap(), 502);
+        assert_eq!(staging.copy_to(&pages, &runs).unwrap(), 502);
         let fills: Vec<_> =
             [9, 10, 12, 13, 14, 213, 214, 500, 501].map(|n| fill_of(&pages, n)).into();
         assert_eq!(fills, [1, 2, 2, 1, 2, 2, 1, 3, 3].map(Some));
         assert_eq!(fill_of(&pages, 502), None);
         // Simulates a restart.
-        side = StagingFile::for_page_file(&directory.path().join("default.pages"));
+        staging = StagingFile::for_page_file(&directory.path().join("default.pages"));
     }
-    side.discard().unwrap();
-    side.discard().unwrap();
+    staging.discard().unwrap();
+    staging.discard().unwrap();
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
 #[test]
 fn copying_an_unwritten_page_is_a_fault() {
-    let (mut side, pages, _directory) = opened();
-    let fault = side.copy_to(&pages, &[(2, 1)]).unwrap_err();
+    let (mut staging, pages, _directory) = opened();
+    let fault = staging.copy_to(&pages, &[(2, 1)]).unwrap_err();
     assert!(fault.to_string().contains("side file: page 2"), "{fault}");
-    side.write(2, &page(1, 1), false).unwrap();
-    assert!(side.copy_to(&pages, &[(2, 2)]).is_err());
+    staging.write(2, &page(1, 1), false).unwrap();
+    assert!(staging.copy_to(&pages, &[(2, 2)]).is_err());
     // An empty copy does not need the file.
-    side.discard().unwrap();
-    assert_eq!(side.copy_to(&pages, &[]).unwrap(), 2);
+    staging.discard().unwrap();
+    assert_eq!(staging.copy_to(&pages, &[]).unwrap(), 2);
 }
 
 /// The directory of a 40-page snapshot of which `runs` were received.
@@ -82,14 +82,14 @@ fn directory_of(runs: &[(u64, u64)]) -> Manifest {
     Manifest { last, meta_page: meta.encode(), runs: runs.to_vec() }
 }
 
-fn receive(side: &mut StagingFile, directory: &Manifest) {
+fn receive(staging: &mut StagingFile, directory: &Manifest) {
     for (n, (first, count)) in directory.runs.iter().enumerate() {
-        side.write(*first, &page(2 + n as u8, *count as usize), false).unwrap();
+        staging.write(*first, &page(2 + n as u8, *count as usize), false).unwrap();
     }
     for (first, bytes) in directory.encode() {
-        side.write(first, &bytes, false).unwrap();
+        staging.write(first, &bytes, false).unwrap();
     }
-    assert!(side.sync().unwrap());
+    assert!(staging.sync().unwrap());
 }
 
 fn meta_of(pages: &File) -> Option<Meta> {
@@ -102,13 +102,13 @@ fn meta_of(pages: &File) -> Option<Meta> {
 fn an_unreadable_staging_file_is_not_installed() {
     // The last run lies beyond the end of the file.
     let directory = directory_of(&[(4, 2), (50, 2)]);
-    let (mut side, pages, opened) = opened();
+    let (mut staging, pages, opened) = opened();
     pages.write_all_at(&page(1, 40), 0).unwrap();
-    side.write(4, &page(2, 2), false).unwrap();
+    staging.write(4, &page(2, 2), false).unwrap();
     for (first, bytes) in directory.encode() {
-        side.write(first, &bytes, false).unwrap();
+        staging.write(first, &bytes, false).unwrap();
     }
-    assert!(side.sync().unwrap());
+    assert!(staging.sync().unwrap());
     for _ in 0..2 {
         let mut next = StagingFile::for_page_file(&opened.path().join("default.pages"));
         assert!(!next.resume_install(&pages, Some(directory.install())).unwrap());
@@ -117,40 +117,40 @@ fn an_unreadable_staging_file_is_not_installed() {
     // An unwritable page file, in contrast, is a fault.
     let path = opened.path().join("default.pages");
     let read_only = File::open(&path).unwrap();
-    let fault = side.resume_install(&read_only, Some(directory.install())).unwrap_err();
+    let fault = staging.resume_install(&read_only, Some(directory.install())).unwrap_err();
     assert!(matches!(fault, Fault::Pages { .. }), "{fault}");
 }
 
 #[test]
 fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
     let directory = directory_of(&[(4, 2), (30, 9)]);
-    let (mut side, pages, opened) = opened();
+    let (mut staging, pages, opened) = opened();
     let path = opened.path().join("default.pages");
-    let side_path = side.path.clone();
+    let staging_path = staging.path.clone();
     pages.write_all_at(&page(1, 40), 0).unwrap();
-    receive(&mut side, &directory);
+    receive(&mut staging, &directory);
     // Simulates a crash after 0, 1 or 2 runs were copied.
     for copied in [0, 1, 2] {
-        side.copy_to(&pages, &directory.runs[..copied]).unwrap();
+        staging.copy_to(&pages, &directory.runs[..copied]).unwrap();
         let mut next = StagingFile::for_page_file(&path);
-        let kept = std::fs::read(&side_path).unwrap();
+        let kept = std::fs::read(&staging_path).unwrap();
         assert!(next.resume_install(&pages, Some(directory.install())).unwrap());
         let fills = [3, 4, 5, 6, 30, 38, 39].map(|number| fill_of(&pages, number));
         assert_eq!(fills, [1, 2, 2, 1, 3, 3, 1].map(Some));
         assert_eq!(meta_of(&pages), Some(directory.meta()));
         assert!(!next.exists(), "nothing is left to do");
-        std::fs::write(&side_path, kept).unwrap();
+        std::fs::write(&staging_path, kept).unwrap();
         pages.write_all_at(&page(1, 40), 0).unwrap();
-        side = StagingFile::for_page_file(&path);
+        staging = StagingFile::for_page_file(&path);
     }
     // The WAL records a different snapshot: nothing is changed, and recovery fails later.
     let install = directory.install();
     let other = Install { checksum: install.checksum ^ 1, ..install };
     assert!(!StagingFile::for_page_file(&path).resume_install(&pages, Some(other)).unwrap());
-    assert!(side.exists() && fill_of(&pages, 4) == Some(1));
+    assert!(staging.exists() && fill_of(&pages, 4) == Some(1));
     // The download never reached its install.
     assert!(!StagingFile::for_page_file(&path).resume_install(&pages, None).unwrap());
-    assert!(!side.exists() && fill_of(&pages, 4) == Some(1));
+    assert!(!staging.exists() && fill_of(&pages, 4) == Some(1));
 }
 
 #[test]
@@ -160,29 +160,29 @@ fn a_mostly_complete_snapshot_is_installed_by_rename() {
     // Simulates a crash after this many gaps were filled.
     for added in 0..=3 {
         for is_start in [false, true] {
-            let (mut side, pages, opened) = opened();
+            let (mut staging, pages, opened) = opened();
             let path = opened.path().join("default.pages");
             pages.write_all_at(&page(1, 50), 0).unwrap();
-            receive(&mut side, &directory);
+            receive(&mut staging, &directory);
             for (first, count) in [(2, 2), (6, 4), (38, 2)].into_iter().take(added) {
-                side.write(first, &page(1, count), false).unwrap();
+                staging.write(first, &page(1, count), false).unwrap();
             }
-            let mut side = StagingFile::for_page_file(&path);
+            let mut staging = StagingFile::for_page_file(&path);
             if is_start {
-                assert!(side.resume_install(&pages, Some(directory.install())).unwrap());
+                assert!(staging.resume_install(&pages, Some(directory.install())).unwrap());
             } else {
                 let runs = &directory.runs;
-                let received = StagedPages { runs, snapshot_pages: Some(40) };
-                let placed = side.install(&pages, received).unwrap();
-                assert!(matches!(placed, InstallOutcome::Renamed(_)), "{placed:?}");
+                let staged = StagedPages { runs, snapshot_pages: Some(40) };
+                let outcome = staging.install(&pages, staged).unwrap();
+                assert!(matches!(outcome, InstallOutcome::Renamed(_)), "{outcome:?}");
             }
-            assert!(!side.exists());
+            assert!(!staging.exists());
             let pages = File::open(&path).unwrap();
             let fills = expected.map(|number| fill_of(&pages, number));
             assert_eq!(fills, [1, 1, 2, 2, 1, 1, 3, 3, 1, 1].map(Some));
             assert_eq!(meta_of(&pages), Some(directory.meta()));
             assert_eq!(fill_of(&pages, 0), Some(0), "the other slot leads nowhere");
-            side.discard().unwrap();
+            staging.discard().unwrap();
             assert!(path.exists(), "its name is another one now");
         }
     }
@@ -192,17 +192,17 @@ fn a_mostly_complete_snapshot_is_installed_by_rename() {
 fn an_install_by_rename_preserves_holes() {
     use std::os::unix::fs::MetadataExt;
     let directory = directory_of(&[(2, 10), (25, 15)]);
-    let (mut side, pages, opened) = opened();
+    let (mut staging, pages, opened) = opened();
     // Pages 14 to 21 are free.
     pages.write_all_at(&page(1, 14), 0).unwrap();
     pages.write_all_at(&page(1, 18), 22 * PAGE_SIZE_BYTES as u64).unwrap();
     // An earlier snapshot left pages in the free range.
-    side.write(16, &page(9, 2), false).unwrap();
-    receive(&mut side, &directory);
-    let blocks_before = side.open(false).unwrap().metadata().unwrap().blocks();
-    let received = StagedPages { runs: &directory.runs, snapshot_pages: Some(40) };
-    let placed = side.install(&pages, received).unwrap();
-    assert!(matches!(placed, InstallOutcome::Renamed(_)), "{placed:?}");
+    staging.write(16, &page(9, 2), false).unwrap();
+    receive(&mut staging, &directory);
+    let blocks_before = staging.open(false).unwrap().metadata().unwrap().blocks();
+    let staged = StagedPages { runs: &directory.runs, snapshot_pages: Some(40) };
+    let outcome = staging.install(&pages, staged).unwrap();
+    assert!(matches!(outcome, InstallOutcome::Renamed(_)), "{outcome:?}");
     let pages = File::open(opened.path().join("default.pages")).unwrap();
     let fills = [11, 12, 13, 14, 16, 21, 22, 24, 25].map(|number| fill_of(&pages, number));
     assert_eq!(fills, [2, 1, 1, 0, 0, 0, 1, 1, 3].map(Some));
@@ -213,22 +213,23 @@ fn an_install_by_rename_preserves_holes() {
 
 #[test]
 fn a_truncated_staging_file_is_not_renamed() {
-    let (mut side, pages, _directory) = opened();
+    let (mut staging, pages, _directory) = opened();
     pages.write_all_at(&page(1, 4), 0).unwrap();
-    side.write(4, &page(2, 36), false).unwrap();
+    staging.write(4, &page(2, 36), false).unwrap();
     let runs = &[(4, 36)];
-    let fault = side.install(&pages, StagedPages { runs, snapshot_pages: Some(40) }).unwrap_err();
+    let fault =
+        staging.install(&pages, StagedPages { runs, snapshot_pages: Some(40) }).unwrap_err();
     assert!(fault.to_string().contains("length of the side file"), "{fault}");
     // Without a directory the pages are copied.
-    let placed = side.install(&pages, StagedPages { runs, snapshot_pages: None }).unwrap();
-    assert!(matches!(placed, InstallOutcome::Copied { end: 40 }), "{placed:?}");
+    let outcome = staging.install(&pages, StagedPages { runs, snapshot_pages: None }).unwrap();
+    assert!(matches!(outcome, InstallOutcome::Copied { end: 40 }), "{outcome:?}");
     assert_eq!(fill_of(&pages, 39), Some(2));
 }
 
 #[test]
 fn a_discarded_staging_file_leaves_nothing_for_the_next_snapshot() {
-    let (mut side, pages, directory) = opened();
-    side.write(2, &page(9, 5), false).unwrap();
+    let (mut staging, pages, directory) = opened();
+    staging.write(2, &page(9, 5), false).unwrap();
     let mut next = StagingFile::for_page_file(&directory.path().join("default.pages"));
     next.discard().unwrap();
     next.write(3, &page(7, 1), false).unwrap();
@@ -240,21 +241,21 @@ fn a_discarded_staging_file_leaves_nothing_for_the_next_snapshot() {
 
 #[test]
 fn sync_reports_lack_of_space_until_the_file_is_discarded() {
-    let (mut side, pages, _directory) = opened();
-    let look = |side: &mut StagingFile, runs, whole_pages| {
-        side.check_space(&pages, StagedPages { runs, snapshot_pages: whole_pages }).unwrap();
-        side.sync().unwrap()
+    let (mut staging, pages, _directory) = opened();
+    let check_space = |staging: &mut StagingFile, runs, snapshot_pages| {
+        staging.check_space(&pages, StagedPages { runs, snapshot_pages }).unwrap();
+        staging.sync().unwrap()
     };
     pages.write_all_at(&page(1, 4), 0).unwrap();
-    side.write(2, &page(2, 2), false).unwrap();
+    staging.write(2, &page(2, 2), false).unwrap();
     // Too large to copy on any disk, but a rename needs no space.
     let large = &[(2, 1 << 40)];
-    assert!(look(&mut side, large, Some(4)));
-    assert!(!look(&mut side, large, None));
-    side.write(9, &page(3, 1), false).unwrap();
-    assert!(!side.sync().unwrap());
-    assert_eq!(fill_of(side.open(false).unwrap(), 9), None, "it would be of no use");
-    side.discard().unwrap();
-    side.write(9, &page(3, 1), false).unwrap();
-    assert!(look(&mut side, &[(9, 1)], None));
+    assert!(check_space(&mut staging, large, Some(4)));
+    assert!(!check_space(&mut staging, large, None));
+    staging.write(9, &page(3, 1), false).unwrap();
+    assert!(!staging.sync().unwrap());
+    assert_eq!(fill_of(staging.open(false).unwrap(), 9), None, "it would be of no use");
+    staging.discard().unwrap();
+    staging.write(9, &page(3, 1), false).unwrap();
+    assert!(check_space(&mut staging, &[(9, 1)], None));
 }

@@ -139,8 +139,8 @@ mod tests {
     fn a_probe_leaves_nothing_behind() {
         let directory = tempfile::tempdir().unwrap();
         // Whether io_uring works depends on the host. No file may remain in either case.
-        if let Err(refusal) = probe(directory.path(), None) {
-            assert!(!refusal.remedy().is_empty());
+        if let Err(failure) = probe(directory.path(), None) {
+            assert!(!failure.remedy().is_empty());
         }
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
@@ -170,9 +170,9 @@ mod tests {
             (libc::ENOMEM, "memlock"),
         ] {
             let error = io::Error::from_raw_os_error(errno);
-            let refusal = ProbeError { what: "a ring", error };
-            assert!(refusal.remedy().contains(part));
-            assert!(refusal.to_string().starts_with("a ring: "));
+            let failure = ProbeError { what: "a ring", error };
+            assert!(failure.remedy().contains(part));
+            assert!(failure.to_string().starts_with("a ring: "));
         }
     }
 

@@ -254,12 +254,13 @@ mod tests {
     /// Submits more writes than fit the ring, and checks their order and contents.
     #[test]
     fn writes_complete_in_order_in_both_sync_modes() {
-        for way in [SyncMode::Dsync, SyncMode::Fdatasync] {
+        for sync_mode in [SyncMode::Dsync, SyncMode::Fdatasync] {
             let Ok(mut writer) = RingWalWriter::new() else {
                 return println!("skipped: io_uring is refused here");
             };
             let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
-            writer.attach(segment, OpenSegment::with_sync_mode(file.try_clone().unwrap(), way));
+            writer
+                .attach(segment, OpenSegment::with_sync_mode(file.try_clone().unwrap(), sync_mode));
             let count = 2 * u64::from(CHAINS_MAX);
             let block = BLOCK_SIZE_BYTES as u64;
             for slot in 0..count {

@@ -191,8 +191,8 @@ impl Worker for SegmentWorker {
     type Report = SegmentReady;
     const NAME: &'static str = "wal-segments";
 
-    fn work(&mut self, order: SegmentJob) -> Result<Option<SegmentReady>, Fault> {
-        match order {
+    fn work(&mut self, job: SegmentJob) -> Result<Option<SegmentReady>, Fault> {
+        match job {
             SegmentJob::Prepare { segment, size_bytes, origin } => {
                 match self.prepare(segment, size_bytes, origin) {
                     Ok(file) => {
@@ -322,8 +322,8 @@ mod tests {
         origin: SegmentOrigin,
     ) -> Result<SegmentReady, Fault> {
         let segment = SegmentId(segment);
-        let order = SegmentJob::Prepare { segment, size_bytes, origin };
-        directory.worker(None).work(order).map(|ready| ready.unwrap())
+        let job = SegmentJob::Prepare { segment, size_bytes, origin };
+        directory.worker(None).work(job).map(|ready| ready.unwrap())
     }
 
     #[test]
@@ -374,8 +374,8 @@ mod tests {
         let directory = WalDirectory::open(base.path(), None).unwrap();
         prepare(&directory, 2, 4096, SegmentOrigin::Fresh).unwrap();
         for _ in 0..2 {
-            let order = SegmentJob::Delete { segment: SegmentId(2) };
-            assert!(directory.worker(None).work(order).unwrap().is_none());
+            let job = SegmentJob::Delete { segment: SegmentId(2) };
+            assert!(directory.worker(None).work(job).unwrap().is_none());
         }
         assert!(names(base.path()).is_empty());
     }

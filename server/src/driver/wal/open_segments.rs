@@ -88,8 +88,8 @@ impl OpenSegment {
 
     /// Wraps `file` with a fixed sync mode, regardless of its file system.
     #[cfg(test)]
-    pub fn with_sync_mode(file: File, way: SyncMode) -> OpenSegment {
-        OpenSegment { file, sync_mode: way, reserve: None }
+    pub fn with_sync_mode(file: File, sync_mode: SyncMode) -> OpenSegment {
+        OpenSegment { file, sync_mode, reserve: None }
     }
 
     /// How writes become durable.
@@ -202,7 +202,7 @@ mod tests {
         let device = tempfile::tempdir().unwrap();
         std::fs::create_dir(device.path().join("queue")).unwrap();
         std::fs::write(device.path().join("queue/fua"), "1\n").unwrap();
-        for (name, magic, way) in [
+        for (name, magic, sync_mode) in [
             ("ext4", 0xef53, SyncMode::Dsync),
             ("XFS", 0x5846_5342, SyncMode::Dsync),
             ("FUSE", 0x6573_5546, SyncMode::Fdatasync),
@@ -211,7 +211,7 @@ mod tests {
             ("tmpfs", 0x0102_1994, SyncMode::Fdatasync),
             ("unknown", 0x1234, SyncMode::Fdatasync),
         ] {
-            assert_eq!(SyncMode::choose(OFlags::DIRECT, magic, device.path()), way, "{name}");
+            assert_eq!(SyncMode::choose(OFlags::DIRECT, magic, device.path()), sync_mode, "{name}");
             assert_eq!(SyncMode::choose(OFlags::RDWR, magic, device.path()), SyncMode::Fdatasync);
         }
     }

@@ -65,8 +65,8 @@ impl Worker for WalWorker {
     const NAME: &'static str = "wal";
     const YIELDS: u32 = 2;
 
-    fn work(&mut self, order: WalJob) -> Result<Option<WalWrite>, Fault> {
-        let WalJob { open, write } = order;
+    fn work(&mut self, job: WalJob) -> Result<Option<WalWrite>, Fault> {
+        let WalJob { open, write } = job;
         open.write_and_sync(&write)?;
         Ok(Some(write))
     }

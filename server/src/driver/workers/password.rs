@@ -31,9 +31,9 @@ impl Worker for PasswordWorker {
 
     fn work(
         &mut self,
-        (number, order): (u64, PasswordJob),
+        (number, job): (u64, PasswordJob),
     ) -> Result<Option<(u64, PasswordOutcome)>, Fault> {
-        let outcome = match order {
+        let outcome = match job {
             PasswordJob::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
                 PasswordOutcome::TooLong
             }
@@ -66,8 +66,8 @@ fn secret() -> Result<[u8; 16], Fault> {
 mod tests {
     use super::*;
 
-    fn done(order: PasswordJob) -> PasswordOutcome {
-        let (number, outcome) = PasswordWorker::new(4).work((7, order)).unwrap().unwrap();
+    fn done(job: PasswordJob) -> PasswordOutcome {
+        let (number, outcome) = PasswordWorker::new(4).work((7, job)).unwrap().unwrap();
         assert_eq!(number, 7);
         outcome
     }

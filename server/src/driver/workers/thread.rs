@@ -37,7 +37,7 @@ pub trait Worker: Send + 'static {
     const YIELDS: u32 = 0;
 
     /// Runs one job.
-    fn work(&mut self, order: Self::Job) -> Result<Option<Self::Report>, Fault>;
+    fn work(&mut self, job: Self::Job) -> Result<Option<Self::Report>, Fault>;
 
     /// Merges `next` into the last job of the backlog, or returns it if the two cannot be merged.
     fn merge(_waiting: &mut Self::Job, next: Self::Job) -> Option<Self::Job> {
@@ -64,12 +64,12 @@ pub struct WorkerThread<W: Worker> {
 /// Waits for the next job. Returns `None` when the core has closed the queue. Parks the thread
 /// instead of blocking on the channel, which would spin first.
 fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Job> {
-    let mut rest_at = None;
-    let mut has_rested = false;
+    let mut idle_at = None;
+    let mut was_idle = false;
     let mut yields = 0;
     loop {
         match queue.try_recv() {
-            Ok(order) => return Some(order),
+            Ok(job) => return Some(job),
             Err(TryRecvError::Disconnected) => return None,
             Err(TryRecvError::Empty) if yields < W::YIELDS => {
                 yields += 1;
@@ -77,15 +77,15 @@ fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Jo
             }
             // A job or a disconnect after this point unparks the thread, or makes `park` return at
             // once.
-            Err(TryRecvError::Empty) if has_rested => std::thread::park(),
+            Err(TryRecvError::Empty) if was_idle => std::thread::park(),
             Err(TryRecvError::Empty) => {
                 let now = Instant::now();
-                let rest_at = *rest_at.get_or_insert(now + W::IDLE_AFTER);
-                if now < rest_at {
-                    std::thread::park_timeout(rest_at - now);
+                let idle_at = *idle_at.get_or_insert(now + W::IDLE_AFTER);
+                if now < idle_at {
+                    std::thread::park_timeout(idle_at - now);
                 } else {
                     worker.on_idle();
-                    has_rested = true;
+                    was_idle = true;
                 }
             }
         }
@@ -95,29 +95,29 @@ fn next_job<W: Worker>(queue: &Receiver<W::Job>, worker: &mut W) -> Option<W::Jo
 impl<W: Worker> WorkerThread<W> {
     /// Starts the thread.
     pub fn start(mut worker: W, waker: Waker) -> io::Result<WorkerThread<W>> {
-        let (orders, queue) = bounded::<W::Job>(QUEUED_JOBS_MAX);
+        let (jobs, queue) = bounded::<W::Job>(QUEUED_JOBS_MAX);
         let (report, reports) = bounded(QUEUED_JOBS_MAX);
         let pending = Arc::new(AtomicUsize::new(0));
         let done = Arc::clone(&pending);
-        let is_end_awaited = Arc::new(AtomicBool::new(false));
-        let is_asked = Arc::clone(&is_end_awaited);
+        let wakes_when_idle = Arc::new(AtomicBool::new(false));
+        let wants_idle_wake = Arc::clone(&wakes_when_idle);
         let thread = spawn_worker(W::NAME, move || {
-            while let Some(order) = next_job(&queue, &mut worker) {
-                let outcome = worker.work(order);
+            while let Some(job) = next_job(&queue, &mut worker) {
+                let outcome = worker.work(job);
                 let failed = outcome.is_err();
-                let mut has_news = false;
+                let mut has_report = false;
                 if let Some(outcome) = outcome.transpose() {
-                    has_news = true;
+                    has_report = true;
                     if report.send(outcome).is_err() {
                         return;
                     }
                 }
-                let is_awaited = match done.fetch_sub(1, Ordering::SeqCst) {
-                    1 => is_asked.load(Ordering::SeqCst),
+                let is_core_waiting = match done.fetch_sub(1, Ordering::SeqCst) {
+                    1 => wants_idle_wake.load(Ordering::SeqCst),
                     // If jobs are pending but the queue is empty, they are in the core's backlog.
                     _ => queue.is_empty(),
                 };
-                if has_news || is_awaited {
+                if has_report || is_core_waiting {
                     waker.wake();
                 }
                 if failed {
@@ -126,35 +126,35 @@ impl<W: Worker> WorkerThread<W> {
             }
         })?;
         Ok(WorkerThread {
-            jobs: Some(orders),
+            jobs: Some(jobs),
             backlog: VecDeque::new(),
             reports,
             pending,
-            wakes_when_idle: is_end_awaited,
+            wakes_when_idle,
             thread: Some(thread),
         })
     }
 
     /// Submits a job. It waits in the backlog while the queue is full.
-    pub fn submit(&mut self, order: W::Job) {
-        let order = match self.backlog.back_mut() {
-            Some(waiting) => W::merge(waiting, order),
-            None => Some(order),
+    pub fn submit(&mut self, job: W::Job) {
+        let job = match self.backlog.back_mut() {
+            Some(waiting) => W::merge(waiting, job),
+            None => Some(job),
         };
-        let Some(order) = order else { return self.send_backlog() };
+        let Some(job) = job else { return self.send_backlog() };
         assert!(self.backlog.len() < BACKLOG_MAX);
         self.pending.fetch_add(1, Ordering::SeqCst);
-        self.backlog.push_back(order);
+        self.backlog.push_back(job);
         self.send_backlog();
     }
 
     fn send_backlog(&mut self) {
-        let orders = self.jobs.as_ref().expect("taken only when the thread is stopped");
-        while let Some(order) = self.backlog.pop_front() {
-            match orders.try_send(order) {
+        let jobs = self.jobs.as_ref().expect("taken only when the thread is stopped");
+        while let Some(job) = self.backlog.pop_front() {
+            match jobs.try_send(job) {
                 Ok(()) => {}
-                Err(TrySendError::Full(order)) => {
-                    self.backlog.push_front(order);
+                Err(TrySendError::Full(job)) => {
+                    self.backlog.push_front(job);
                     break;
                 }
                 // The thread has ended. `report` returns the reason.
@@ -242,8 +242,8 @@ mod tests {
         type Report = u64;
         const NAME: &'static str = "echo";
 
-        fn work(&mut self, order: u64) -> Result<Option<u64>, Fault> {
-            match order {
+        fn work(&mut self, job: u64) -> Result<Option<u64>, Fault> {
+            match job {
                 u64::MAX => Err(Fault::ThreadEnded("test")),
                 odd if odd % 2 == 1 => Ok(None),
                 even => Ok(Some(even)),
@@ -262,10 +262,10 @@ mod tests {
         type Report = ();
         const NAME: &'static str = "adder";
 
-        fn work(&mut self, order: u64) -> Result<Option<()>, Fault> {
+        fn work(&mut self, job: u64) -> Result<Option<()>, Fault> {
             // Dropping the sender opens the gate permanently.
             let _ = self.gate.recv();
-            self.sums.send(order).expect("the test waits for it");
+            self.sums.send(job).expect("the test waits for it");
             Ok(None)
         }
 
@@ -328,16 +328,16 @@ mod tests {
 
     #[test]
     fn a_job_without_a_report_wakes_only_a_core_that_waits_for_idleness() {
-        for is_awaited in [false, true] {
+        for is_core_waiting in [false, true] {
             let (open, gate) = bounded(0);
             let (sums, _summed) = bounded(1);
             let waker = Waker::new().unwrap();
             let mut thread = WorkerThread::start(Adder { gate, sums }, waker.clone()).unwrap();
             thread.submit(1);
-            assert!(!is_awaited || !thread.is_idle());
+            assert!(!is_core_waiting || !thread.is_idle());
             drop(open);
             thread.stop();
-            assert_eq!(waker.has_work(), is_awaited);
+            assert_eq!(waker.has_work(), is_core_waiting);
         }
     }
 
@@ -359,8 +359,8 @@ mod tests {
         const NAME: &'static str = "idler";
         const IDLE_AFTER: Duration = Duration::from_millis(1);
 
-        fn work(&mut self, order: u64) -> Result<Option<u64>, Fault> {
-            Ok(Some(order))
+        fn work(&mut self, job: u64) -> Result<Option<u64>, Fault> {
+            Ok(Some(job))
         }
 
         fn on_idle(&mut self) {
@@ -370,11 +370,11 @@ mod tests {
 
     #[test]
     fn an_idle_thread_is_woken_by_a_job_and_by_stop() {
-        let (rests, rested) = bounded(1);
-        let mut thread = WorkerThread::start(Idler(rests), Waker::new().unwrap()).unwrap();
+        let (idle_sender, idle_calls) = bounded(1);
+        let mut thread = WorkerThread::start(Idler(idle_sender), Waker::new().unwrap()).unwrap();
         for n in 0..20 {
-            rested.recv().expect("it has nothing to do");
-            assert!(rested.is_empty(), "once is enough");
+            idle_calls.recv().expect("it has nothing to do");
+            assert!(idle_calls.is_empty(), "once is enough");
             thread.submit(n);
             let report = loop {
                 if let Some(report) = thread.report().unwrap() {
@@ -384,9 +384,9 @@ mod tests {
             };
             assert_eq!(report, n);
         }
-        rested.recv().expect("it has nothing to do");
+        idle_calls.recv().expect("it has nothing to do");
         thread.stop();
-        assert!(rested.recv().is_err(), "it is gone");
+        assert!(idle_calls.recv().is_err(), "it is gone");
     }
 
     #[test]

@@ -97,8 +97,8 @@ impl TokenKeys {
         validation.required_spec_claims.clear();
         let read = jsonwebtoken::decode::<Claims>(token, &self.verifying, &validation).ok()?;
         let Claims { username, revision, exp } = read.claims;
-        let good_for_s = exp.map_or(u64::MAX, |exp| exp.saturating_sub(now_s()));
-        Some(VerifiedToken { user: username, revision, valid_for_s: good_for_s })
+        let valid_for_s = exp.map_or(u64::MAX, |exp| exp.saturating_sub(now_s()));
+        Some(VerifiedToken { user: username, revision, valid_for_s })
     }
 }
 
@@ -168,17 +168,17 @@ impl Worker for TokenWorker {
 
     fn work(
         &mut self,
-        (number, order): (u64, TokenJob),
+        (number, job): (u64, TokenJob),
     ) -> Result<Option<(u64, TokenOutcome)>, Fault> {
-        let outcome = match order {
+        let outcome = match job {
             TokenJob::Sign { user, revision } => self
                 .0
                 .issue(&user, revision)
                 .map_or(TokenOutcome::NoSigningKey, TokenOutcome::Signed),
             TokenJob::Verify { token } => match self.0.verify(&token) {
-                Some(VerifiedToken { user, revision, valid_for_s: good_for_s }) => {
-                    let good_for_us = good_for_s.saturating_mul(1_000_000);
-                    TokenOutcome::Valid { user, revision, valid_for_us: good_for_us }
+                Some(VerifiedToken { user, revision, valid_for_s }) => {
+                    let valid_for_us = valid_for_s.saturating_mul(1_000_000);
+                    TokenOutcome::Valid { user, revision, valid_for_us }
                 }
                 None => TokenOutcome::Invalid,
             },
@@ -200,9 +200,9 @@ mod tests {
         let files = TokenFiles::check(&flag).unwrap().unwrap();
         let keys = TokenKeys::load(&files).unwrap();
         let token = keys.issue("ann", 7).unwrap();
-        let bearer = keys.verify(token.as_bytes()).unwrap();
-        assert_eq!((bearer.user.as_str(), bearer.revision), ("ann", 7));
-        assert!((118..=120).contains(&bearer.valid_for_s));
+        let verified = keys.verify(token.as_bytes()).unwrap();
+        assert_eq!((verified.user.as_str(), verified.revision), ("ann", 7));
+        assert!((118..=120).contains(&verified.valid_for_s));
         std::fs::write(&path, "another secret, and not a shorter one").unwrap();
         assert_eq!(TokenKeys::load(&files).unwrap().verify(token.as_bytes()), None);
         assert_eq!(keys.verify(b"nonsense"), None);
@@ -221,7 +221,7 @@ mod tests {
             let claims: serde_json::Value = serde_json::from_str(&claims).unwrap();
             let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
             let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key);
-            keys.verify(token.unwrap().as_bytes()).map(|bearer| bearer.valid_for_s)
+            keys.verify(token.unwrap().as_bytes()).map(|verified| verified.valid_for_s)
         };
         assert_eq!(read(""), Some(u64::MAX));
         assert_eq!(read(",\"exp\":1000"), None);
