@@ -94,7 +94,7 @@ fn main() {
     latencies.sort_unstable();
     println!(
         "{mode:9} {connections:4} connections: {:8.0}/s  p50 {:5} us  p99 {:5} us  server CPU \
-         {:.2} us an answer",
+         {:.2} us per response",
         count as f64 / seconds as f64,
         latencies[latencies.len() / 2],
         latencies[latencies.len() * 99 / 100],
@@ -117,7 +117,7 @@ fn load(address: SocketAddr, connections: usize, time: Duration) -> (u64, Vec<u6
     let (mut count, mut latencies) = (0, Vec::new());
     for (stream, sent) in &mut streams {
         *sent = Instant::now();
-        stream.write_all(&bytes).expect("the server lives");
+        stream.write_all(&bytes).expect("the server is running");
     }
     while began.elapsed() < time {
         let ready: Vec<usize> = {
@@ -128,11 +128,11 @@ fn load(address: SocketAddr, connections: usize, time: Duration) -> (u64, Vec<u6
         };
         for slot in ready {
             let (stream, sent) = &mut streams[slot];
-            stream.read_exact(&mut bytes).expect("the server answers");
+            stream.read_exact(&mut bytes).expect("the server responds");
             latencies.push(sent.elapsed().as_micros() as u64);
             count += 1;
             *sent = Instant::now();
-            stream.write_all(&bytes).expect("the server lives");
+            stream.write_all(&bytes).expect("the server is running");
         }
     }
     (count, latencies)

@@ -32,10 +32,9 @@ use crate::driver::wal::faults::WalFaults;
 use crate::driver::wal::files::{Access, WalDirectory};
 use crate::driver::workers::token::TokenKeys;
 use crate::driver::{CoreParts, Program, RenderMetrics, portable};
-use crate::error::{Fault, StartError};
+use crate::error::{Fault, StartError, system};
 use crate::log::Logger;
 use crate::machine;
-use crate::member::{ETCD_VERSION, system};
 use crate::rendezvous::Rendezvous;
 
 /// Why a core ended without being stopped.
@@ -137,7 +136,7 @@ pub fn run_core(
         peer_tls: plan.peer_tls.clone(),
         password_cost: plan.password_cost,
         token_keys: plan.token_keys.clone().filter(|_| own.is_some()),
-        render_metrics: metrics_renderer(config.member_id),
+        render_metrics: metrics_renderer(config.member_id, config.server_version.clone()),
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
                 rendezvous.wait_until_all_ready();
@@ -179,7 +178,8 @@ fn maybe_make_rings(
             // of the user.
             let remedy = "raise the memlock limit (ulimit -l), or use fewer cores";
             let fields = [("refused", json!(error.to_string())), ("remedy", json!(remedy))];
-            logger.warn("io_uring is refused to a core: it runs on the portable driver", &fields);
+            logger
+                .warn("io_uring is unavailable for this core; using the portable driver", &fields);
             Ok(None)
         }
     }
@@ -198,7 +198,8 @@ fn open_owner(
         .map_err(system("open the WAL directory"))?;
     if wal.access() == Access::Buffered {
         parts.logger.warn(
-            "the file system refuses direct I/O: the WAL goes through the page cache",
+            "the file system does not support direct I/O; writing the WAL through the page cache, \
+                 which is safe but may be slower",
             &[("wal-dir", json!(wal_path.display().to_string()))],
         );
     }
@@ -209,7 +210,7 @@ fn open_owner(
         let is_finished = page_file::finish_install(page_path, install, reserve)
             .map_err(|fault| StartError::Shard(fault.to_string()))?;
         if is_finished {
-            let message = "finished the install of a state that an earlier start had begun";
+            let message = "completed a snapshot install that an earlier run had started";
             parts.logger.log(LogLevel::Info, message, &[]);
         }
     }
@@ -231,19 +232,23 @@ fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     rendezvous.wait_until_all_opened()?;
     if is_default && plan.config.raft.is_force_new_cluster {
         let fields = [("epoch", json!(plan.config.epoch))];
-        plan.logger.warn("forcing a new cluster: all other members are left behind", &fields);
+        plan.logger.warn(
+            "forcing a new cluster: removing all other members; restart without \
+                 --force-new-cluster once this member is ready",
+            &fields,
+        );
     }
     Ok(())
 }
 
-fn metrics_renderer(member_id: u64) -> Arc<RenderMetrics> {
+fn metrics_renderer(member_id: u64, server_version: String) -> Arc<RenderMetrics> {
     let methods = method_labels();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     Arc::new(move |cores| {
         let process = machine::process_metrics(began);
         let identity = MetricsIdentity {
             member_id,
-            server_version: ETCD_VERSION,
+            server_version: &server_version,
             methods: &methods,
             process: &process,
         };
@@ -259,6 +264,6 @@ fn announce_ready(logger: &Logger, is_default: bool) {
     logger.log(LogLevel::Info, "ready to serve client requests", &[]);
     if let Err(error) = machine::notify_ready() {
         let fields = [("error", json!(error.to_string()))];
-        logger.warn("the service manager could not be told", &fields);
+        logger.warn("cannot notify systemd of readiness; check NOTIFY_SOCKET", &fields);
     }
 }

@@ -186,7 +186,7 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed(path, "make the data directory"))?;
+        .map_err(failed(path, "create the directory"))?;
     missing.into_iter().try_for_each(|made| {
         let parent = match made.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -231,7 +231,7 @@ pub(crate) fn take_lock(path: &Path, what: &'static str) -> Result<File, Directo
         .truncate(false)
         .mode(0o600)
         .open(&lock_path)
-        .map_err(failed(&lock_path, "write to the data directory"))?;
+        .map_err(failed(&lock_path, "open the lock file"))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -281,7 +281,7 @@ pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(&temporary, path)?;
-    sync_directory(path.parent().expect("a file stands in a directory"))
+    sync_directory(path.parent().expect("a file path has a parent"))
 }
 
 /// Returns 64 random bits from the operating system.
@@ -351,7 +351,8 @@ mod tests {
         assert!(first.is_new);
         assert_eq!(listing(&path), ["corestone.json", "lock"]);
         drop(first);
-        let never_called = || -> Result<Identity, DirectoryError> { panic!("born once") };
+        let never_called =
+            || -> Result<Identity, DirectoryError> { panic!("the identity already exists") };
         let again = DataDirectory::open(&path, None, never_called).unwrap();
         assert!(!again.is_new);
         assert_eq!(again.identity, identity());

@@ -1,251 +1,211 @@
-//! Why the process does not start, or ends.
+//! The errors that prevent a member from starting, and the faults that end a running one.
+//!
+//! Operators read these texts in the last line of the log, so each says what failed and, where
+//! there is a remedy, what to do.
 
+use std::io;
 use std::path::PathBuf;
-use std::{fmt, io};
+
+use thiserror::Error;
 
 use crate::config::ConfigError;
 
-/// Why a member cannot be started.
-#[derive(Debug)]
+/// Why a member cannot start.
+#[derive(Debug, Error)]
 pub enum StartError {
-    /// Flags, environment or configuration file.
-    Config(ConfigError),
-    /// The data directory.
-    Directory(DirectoryError),
-    /// A listener.
+    /// A flag, an environment variable or the configuration file is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory or the WAL directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// A listener cannot be bound. The text starts like etcd's.
+    #[error("listen tcp {address}: {error}")]
     Listen {
-        /// Its URL's address.
+        /// The address from the listen URL.
         address: String,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The driver that was asked for cannot run here.
+    /// `--io-driver=uring` is set, but io_uring is unavailable.
+    #[error("the io_uring driver cannot run: {0}; use --io-driver=auto or --io-driver=portable")]
     Driver(String),
-    /// Something of the system.
+    /// A system call failed.
+    #[error("cannot {what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation, as a verb phrase.
         what: &'static str,
-        /// Why it failed.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// What the shard found in its files.
+    /// The shard cannot recover from its files.
+    #[error("{0}")]
     Shard(String),
-    /// What the other members said, or that they said nothing.
+    /// The other members refused this one, or could not be reached.
+    #[error("{0}")]
     Bootstrap(String),
 }
 
-impl From<DirectoryError> for StartError {
-    fn from(error: DirectoryError) -> StartError {
-        StartError::Directory(error)
-    }
-}
-
-impl From<ConfigError> for StartError {
-    fn from(error: ConfigError) -> StartError {
-        StartError::Config(error)
-    }
-}
-
-/// Why a data directory is not used.
-#[derive(Debug)]
+/// Why a data directory or a WAL directory cannot be used.
+#[derive(Debug, Error)]
 pub enum DirectoryError {
-    /// It is etcd's.
+    /// The directory belongs to etcd.
+    #[error(
+        "data directory {} belongs to etcd (it contains member/); corestone cannot open it and \
+         has not changed it. To migrate, run `etcdctl snapshot save FILE` against etcd, then \
+         `corestone snapshot restore FILE` with a new --data-dir",
+        .0.display()
+    )]
     Etcd(PathBuf),
-    /// It holds files that are not ours.
+    /// The directory has no identity file but is not empty.
+    #[error(
+        "data directory {} is not empty and does not belong to corestone (it contains {entry:?} \
+         but no corestone.json); nothing was changed. Set --data-dir to an empty or new directory",
+        path.display()
+    )]
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// One of the files.
+        /// The name of one unexpected entry.
         entry: String,
     },
-    /// Another process has it.
+    /// Another process holds the directory's lock.
+    #[error(
+        "{what} {} is in use by {}; stop that process or use another directory",
+        path.display(),
+        lock_holder(*pid)
+    )]
     Locked {
-        /// What the directory is for.
+        /// "data directory" or "WAL directory".
         what: &'static str,
         /// The directory.
         path: PathBuf,
-        /// The process, when it is known.
+        /// The process that holds the lock, if known.
         pid: Option<u32>,
     },
-    /// The directory for the WAL is another member's.
+    /// The WAL directory belongs to another member.
+    #[error(
+        "WAL directory {} holds the log of another member; nothing was changed. Set --wal-dir to \
+         an empty or new directory, or empty this one if that member no longer exists",
+        .0.display()
+    )]
     WalTaken(PathBuf),
-    /// A directory with a log of this member is not there.
+    /// A keyspace has a page file but no WAL.
+    #[error(
+        "the log of this member is missing: {} contains no WAL; nothing was changed. Mount the \
+         WAL's disk or correct --wal-dir (omit it if the WAL is in the data directory). If the WAL \
+         is lost, remove this member from the cluster and add a new one",
+        .0.display()
+    )]
     WalMissing(PathBuf),
-    /// The identity file cannot be understood.
+    /// The identity file cannot be parsed.
+    #[error("identity file {} cannot be used: {reason}", path.display())]
     Identity {
-        /// The file.
+        /// The identity file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with it.
         reason: String,
     },
     /// A file operation failed.
+    #[error("cannot {what} {}: {error}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation, as a verb phrase that takes the path as its object.
         what: &'static str,
-        /// Why it failed.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// What ends a running member: nothing of it is ever tried again, because after a failed write or
-/// sync nobody knows what the disk holds.
-#[derive(Debug)]
+/// A fatal error in a running member.
+///
+/// The operation is never retried, because the disk's contents are unknown after a failed write or
+/// sync. The process exits, and the next start recovers from what is durable.
+#[derive(Debug, Error)]
 pub enum Fault {
-    /// A write of the WAL failed or was short.
+    /// A WAL write failed or was short.
+    #[error(
+        "WAL write of {size_bytes} bytes at offset {offset_bytes} of segment {segment} failed: \
+         {error}; {}",
+        disk_remedy(error)
+    )]
     WalWrite {
-        /// The segment's number.
+        /// The segment's ID.
         segment: u64,
-        /// Offset in the segment.
+        /// The offset in the segment.
         offset_bytes: u64,
-        /// Bytes to write.
+        /// The size of the write.
         size_bytes: usize,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The sync of the WAL failed.
+    /// A WAL sync failed.
+    #[error("WAL sync of segment {segment} failed: {error}; {}", disk_remedy(error))]
     WalSync {
-        /// The segment's number.
+        /// The segment's ID.
         segment: u64,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// A segment could not be made.
+    /// A WAL segment could not be created, recycled or deleted.
+    #[error("cannot create or delete WAL segment {segment}: {error}; {}", disk_remedy(error))]
     WalSegment {
-        /// The segment's number.
+        /// The segment's ID.
         segment: u64,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// Pages could not be written or synced.
+    /// An operation on the page file or its staging file failed.
+    #[error("page file: cannot {what} (from page {first}): {error}; {}", disk_remedy(error))]
     Pages {
-        /// What was tried.
+        /// The operation, as a verb phrase.
         what: &'static str,
-        /// First page.
+        /// The first page affected.
         first: u64,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// What was received of another member's state cannot be read any more.
+    /// Pages received from a peer cannot be read back from the staging file.
+    #[error("cannot read the staging file from page {first}: {error}; {}", disk_remedy(error))]
     StagingFile {
-        /// First page of those that were read at once.
+        /// The first page of the run that was being read.
         first: u64,
-        /// Why.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The wait for events failed.
+    /// A system call of the event loop failed, such as epoll, listen or starting a thread.
+    #[error("a system call of the event loop failed: {0}")]
     EventLoop(io::Error),
-    /// The shard may not go on.
+    /// The shard cannot continue safely.
+    #[error("{0}")]
     Shard(String),
-    /// No hash could be made of a password.
+    /// bcrypt or the random number source failed.
+    #[error("cannot hash or verify a password: {0}")]
     Password(String),
-    /// A thread of this core ended.
+    /// The named thread exited.
+    #[error("the {0} thread exited unexpectedly")]
     ThreadEnded(&'static str),
 }
 
-impl std::error::Error for StartError {}
-impl std::error::Error for DirectoryError {}
-impl std::error::Error for Fault {}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Config(error) => error.fmt(f),
-            StartError::Directory(error) => error.fmt(f),
-            StartError::Listen { address, error } => {
-                write!(f, "listen tcp {address}: {error}")
-            }
-            StartError::Driver(reason) => write!(f, "the driver cannot run: {reason}"),
-            StartError::System { what, error } => write!(f, "{what}: {error}"),
-            StartError::Shard(reason) | StartError::Bootstrap(reason) => f.write_str(reason),
-        }
-    }
+/// Returns a function that wraps the error of the system call described by `what`.
+pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
+    move |error| StartError::System { what, error }
 }
 
-impl fmt::Display for DirectoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DirectoryError::Etcd(path) => write!(
-                f,
-                "data directory {path} is one of etcd (it holds member/); corestone does not \
-                 open it and has changed nothing in it. To take its content over: save it with \
-                 `etcdctl snapshot save FILE` and make another --data-dir of that with \
-                 `corestone snapshot restore FILE`",
-                path = path.display()
-            ),
-            DirectoryError::Foreign { path, entry } => write!(
-                f,
-                "data directory {} is not empty and not one of corestone (it holds {entry:?} but \
-                 no corestone.json); nothing in it was changed. Name an empty or new directory \
-                 with --data-dir",
-                path.display()
-            ),
-            DirectoryError::Locked { what, path, pid: Some(pid) } => {
-                write!(f, "{what} {} is in use by the process with pid {pid}", path.display())
-            }
-            DirectoryError::Locked { what, path, pid: None } => {
-                write!(f, "{what} {} is in use by another process", path.display())
-            }
-            DirectoryError::WalTaken(path) => write!(
-                f,
-                "WAL directory {} holds the log of another member; nothing in it was changed. Name an \
-                 empty or new directory with --wal-dir, or empty this one if that member is no more",
-                path.display()
-            ),
-            DirectoryError::WalMissing(path) => write!(
-                f,
-                "the log of this member is missing: there is none in {}; nothing was changed. Mount its disk, or \
-                 name the directory where it lies with --wal-dir, or none where that is the data directory. \
-                 If it is lost, remove this member from its cluster and add a new one in its place",
-                path.display()
-            ),
-            DirectoryError::Identity { path, reason } => {
-                write!(f, "identity file {} cannot be used: {reason}", path.display())
-            }
-            DirectoryError::Io { path, what, error } => {
-                write!(f, "cannot {what} {}: {error}", path.display())
-            }
-        }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::WalWrite { segment, offset_bytes, size_bytes, error } => write!(
-                f,
-                "WAL write of {size_bytes} bytes at offset {offset_bytes} of segment {segment} \
-                 failed: {error}; the process ends, what was acknowledged is durable"
-            ),
-            Fault::WalSync { segment, error } => write!(
-                f,
-                "WAL sync of segment {segment} failed: {error}; it is not tried again, the \
-                 process ends, what was acknowledged is durable"
-            ),
-            Fault::WalSegment { segment, error } if is_disk_full(error) => write!(
-                f,
-                "no space left to make WAL segment {segment}: {error}; free space on the disk of \
-                 the data directory and start again, nothing is lost"
-            ),
-            Fault::WalSegment { segment, error } => {
-                write!(f, "WAL segment {segment} could not be made: {error}")
-            }
-            Fault::StagingFile { first, error } => {
-                write!(f, "side file: page {first} and behind cannot be read: {error}")
-            }
-            Fault::Pages { what, first, error } => {
-                write!(f, "page file: {what} from page {first} failed: {error}")
-            }
-            Fault::EventLoop(error) => write!(f, "the wait for events failed: {error}"),
-            Fault::Shard(reason) => f.write_str(reason),
-            Fault::Password(reason) => write!(f, "a password was not hashed: {reason}"),
-            Fault::ThreadEnded(name) => write!(f, "the {name} thread ended"),
-        }
-    }
-}
-
-/// Whether an error says that the disk or a disk quota is full.
+/// Whether an error means that the disk or a disk quota is full.
 pub fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn disk_remedy(error: &io::Error) -> &'static str {
+    if is_disk_full(error) {
+        "free disk space and restart the member; acknowledged writes are durable"
+    } else {
+        "check the disk and restart the member; acknowledged writes are durable"
+    }
+}
+
+fn lock_holder(pid: Option<u32>) -> String {
+    pid.map_or_else(|| "another process".to_owned(), |pid| format!("the process with pid {pid}"))
 }

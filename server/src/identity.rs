@@ -85,7 +85,7 @@ impl Identity {
             Some(version) if version == u64::from(FORMAT_VERSION) => {}
             Some(version) => {
                 return Err(format!(
-                    "it has format version {version}, this version of corestone knows \
+                    "it has format version {version}, but this release of corestone supports \
                      {FORMAT_VERSION}"
                 ));
             }
@@ -208,7 +208,9 @@ mod tests {
         assert!(!identity.checks_peer_addresses);
         assert!(!identity.render().contains("checks_peer"), "the older release refuses the field");
         let urls = ["http://localhost:2380".to_owned()];
-        let MemberOrigin::Initial { members } = identity.origin(&urls) else { panic!("a founder") };
+        let MemberOrigin::Initial { members } = identity.origin(&urls) else {
+            panic!("expected an initial member")
+        };
         assert_eq!(members.len(), 1);
         assert_eq!(members[0].id, 0x8e9e_05c5_2164_694d);
         assert_eq!(members[0].peer_urls, urls);
@@ -218,10 +220,14 @@ mod tests {
     fn the_origin_keeps_the_stored_member_list() {
         let urls = ["http://elsewhere:1".to_owned()];
         let joiner = identity(Some(StoredOrigin::Joiner(vec![known(1, "a")])));
-        let MemberOrigin::Joined { members } = joiner.origin(&urls) else { panic!("a joiner") };
+        let MemberOrigin::Joined { members } = joiner.origin(&urls) else {
+            panic!("expected a joined member")
+        };
         assert_eq!(members[0].peer_urls, ["http://a:2380"]);
         let founder = identity(Some(StoredOrigin::Founder(vec![known(1, "a"), known(2, "m")])));
-        let MemberOrigin::Initial { members } = founder.origin(&urls) else { panic!("a founder") };
+        let MemberOrigin::Initial { members } = founder.origin(&urls) else {
+            panic!("expected an initial member")
+        };
         assert_eq!(members.len(), 2);
     }
 

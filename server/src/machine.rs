@@ -136,15 +136,35 @@ pub fn process_metrics(start_time_s: f64) -> String {
     let cpu_s = usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9;
     let mut text = String::new();
     for (name, kind, help, value) in [
-        ("process_cpu_seconds_total", "counter", "CPU time of the process.", cpu_s),
+        (
+            "process_cpu_seconds_total",
+            "counter",
+            "Total user and system CPU time, in seconds.",
+            cpu_s,
+        ),
         ("process_open_fds", "gauge", "Open file descriptors.", open as f64),
-        ("process_max_fds", "gauge", "Limit of file descriptors.", files_max as f64),
+        ("process_max_fds", "gauge", "Maximum number of open file descriptors.", files_max as f64),
         // etcd also exports these two under its own names.
         ("os_fd_used", "gauge", "Open file descriptors.", open as f64),
-        ("os_fd_limit", "gauge", "Limit of file descriptors.", files_max as f64),
-        ("process_virtual_memory_bytes", "gauge", "Address space.", virtual_bytes as f64),
-        ("process_resident_memory_bytes", "gauge", "Resident memory.", resident_bytes as f64),
-        ("process_start_time_seconds", "gauge", "Start since the epoch.", start_time_s),
+        ("os_fd_limit", "gauge", "Maximum number of open file descriptors.", files_max as f64),
+        (
+            "process_virtual_memory_bytes",
+            "gauge",
+            "Virtual memory size, in bytes.",
+            virtual_bytes as f64,
+        ),
+        (
+            "process_resident_memory_bytes",
+            "gauge",
+            "Resident memory size, in bytes.",
+            resident_bytes as f64,
+        ),
+        (
+            "process_start_time_seconds",
+            "gauge",
+            "Start time of the process, in seconds since the Unix epoch.",
+            start_time_s,
+        ),
     ] {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
     }

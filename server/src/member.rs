@@ -39,7 +39,7 @@ use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::uring;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
-use crate::error::{Fault, StartError};
+use crate::error::{Fault, StartError, system};
 use crate::identity::{Identity, StoredOrigin};
 use crate::log::Logger;
 use crate::machine::{self, Cpus};
@@ -134,7 +134,7 @@ impl Member {
         let io_driver = choose_driver(settings.io_driver, wal_path, &space_reserve, logger)?;
         log_start(settings, &directory, &cpus, cores, io_driver, files, logger);
         let wakers: io::Result<Vec<_>> = (0..cores).map(|_| Waker::new()).collect();
-        let wakers = wakers.map_err(system("make an eventfd"))?;
+        let wakers = wakers.map_err(system("create an eventfd"))?;
         let mesh = Mesh::new(wakers);
         let (event_sender, events) = channel();
         watch_signals(event_sender.clone(), Arc::clone(&mesh), logger.clone())?;
@@ -204,7 +204,8 @@ impl Member {
                     return Ended::Start(error);
                 }
                 (None, Some((number, _))) => {
-                    self.logger.warn("the stop took longer than five seconds", &[]);
+                    self.logger.warn("shutdown did not finish within five seconds; exiting anyway, and the next start \
+                 recovers from the WAL", &[]);
                     return Ended::Signal(number);
                 }
                 (None, None) => return Ended::Fault(Fault::ThreadEnded("signal")),
@@ -230,10 +231,6 @@ fn start_core(
     thread.map(drop).map_err(system("start a thread"))
 }
 
-pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
-    move |error| StartError::System { what, error }
-}
-
 /// Opens the data directory, bootstrapping an identity if it has none. New and changed identities
 /// are written later.
 fn open_directory(
@@ -247,7 +244,10 @@ fn open_directory(
         bootstrap::create_identity(settings, cores, logger)
     })?;
     if settings.bootstrap_refusal.is_some() {
-        logger.warn("discovery is ignored: this member knows its cluster", &[]);
+        logger.warn(
+            "discovery is ignored: this member is already bootstrapped; remove the discovery flags",
+            &[],
+        );
     }
     directory.add_keyspaces(settings.keyspaces.iter().map(|keyspace| keyspace.name.as_str()));
     check_keyspaces(settings, &directory.identity)?;
@@ -310,10 +310,10 @@ fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), Start
     let Some(new) = settings.keyspaces.iter().find(|named| !known.contains(&named.name)) else {
         return Ok(());
     };
-    let known = if known.is_empty() { "none besides the default".into() } else { known.join(", ") };
+    let known = if known.is_empty() { "only the default".into() } else { known.join(", ") };
     Err(ConfigError::Invalid(format!(
-        "--listen-keyspace-urls names {}, but a cluster of several founders has the keyspaces that it began \
-         with: {known}",
+        "--listen-keyspace-urls names {}, but a cluster bootstrapped with several members cannot add \
+         keyspaces; remove it from the flag (existing keyspaces: {known})",
         new.name
     ))
     .into())
@@ -338,7 +338,7 @@ fn keyspace_plans(
     for name in &directory.identity.keyspaces {
         let Some(named) = settings.keyspaces.iter().find(|named| named.name == *name) else {
             let fields = [("keyspace", json!(name))];
-            logger.warn("no client finds a keyspace here: it has no URL to listen on", &fields);
+            logger.warn("keyspace has no listen URL; set --listen-keyspace-urls", &fields);
             plans.push(plan(name, &[], &[])?);
             continue;
         };
@@ -376,10 +376,10 @@ fn open_reserve(
 ) -> Result<Arc<SpaceReserve>, StartError> {
     let path = directory.path();
     let reserve = SpaceReserve::open(path, settings.space_reserve_bytes)
-        .map_err(system("make the space reserve"))?;
+        .map_err(system("create the space reserve"))?;
     if reserve.is_depleted() {
         logger.warn(
-            "the disk of the data directory is nearly full: no room for the space reserve",
+            "the data directory's disk is too full to allocate the space reserve; free disk space",
             &[("data-dir", json!(path.display().to_string()))],
         );
     }
@@ -398,8 +398,14 @@ fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
 
 fn port_taken_warning(kind: ListenerKind) -> &'static str {
     match kind {
-        ListenerKind::Peer => "no member can join this one: its peer port is taken",
-        _ => "the binary protocol is not served: its port is taken",
+        ListenerKind::Peer => {
+            "cannot bind the default peer port, so no member can join this one; set \
+                 --listen-peer-urls to a free port"
+        }
+        _ => {
+            "the binary protocol is not served: cannot bind its default port; set \
+                 --listen-binary-urls to a free port"
+        }
     }
 }
 
@@ -421,10 +427,10 @@ fn choose_driver(
         Err(failure) => {
             let fields = [
                 ("refused", json!(failure.to_string())),
-                ("cost", json!("a commit takes about a quarter longer and more CPU")),
+                ("cost", json!("commits take about 25% longer and use more CPU")),
                 ("remedy", json!(failure.remedy())),
             ];
-            logger.warn("io_uring cannot be used: the portable driver runs instead", &fields);
+            logger.warn("io_uring is unavailable; using the portable driver", &fields);
             Ok(IoDriver::Portable)
         }
     }
@@ -445,7 +451,8 @@ fn log_start(
     let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
     if !is_joiner && identity.member_id != id_from_flags {
         logger.warn(
-            "the ids of the data directory count, not those of the flags",
+            "the member ID in the data directory differs from the one that the flags imply; using \
+                 the stored ID",
             &[
                 ("member-id", json!(format!("{:x}", identity.member_id))),
                 ("of-flags", json!(format!("{id_from_flags:x}"))),

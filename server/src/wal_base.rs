@@ -49,7 +49,7 @@ pub(crate) fn check_logs<'a>(
 ) -> Result<(), DirectoryError> {
     keyspaces.try_for_each(|keyspace| {
         let (log, pages) = (base.join(wal_name(keyspace)), data.join(page_file_name(keyspace)));
-        if pages.try_exists().map_err(failed(&pages, "look for"))? && !is_begun(&log)? {
+        if pages.try_exists().map_err(failed(&pages, "check for"))? && !is_begun(&log)? {
             return Err(DirectoryError::WalMissing(log));
         }
         Ok(())
@@ -140,7 +140,7 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         check_unused(&wal, &data).unwrap();
-        assert!(!wal.exists(), "looking makes nothing");
+        assert!(!wal.exists(), "checking creates nothing");
         let lock = take(&wal, &data, 7).unwrap();
         for birth_id in [7, 8] {
             let error = take(&wal, &data, birth_id).unwrap_err().to_string();
@@ -175,7 +175,7 @@ mod tests {
         assert!(
             matches!(check(&wal), Err(DirectoryError::WalMissing(path)) if path == wal.join("wal-0"))
         );
-        assert!(!wal.exists(), "looking makes nothing");
+        assert!(!wal.exists(), "checking creates nothing");
         // An empty file system mounted at the WAL's own directory.
         std::fs::create_dir_all(wal.join("wal-0/lost+found")).unwrap();
         assert!(matches!(check(&wal), Err(DirectoryError::WalMissing(_))));
@@ -204,7 +204,7 @@ mod tests {
         let data = base.path().join("data");
         std::fs::create_dir(base.path().join("wal-0")).unwrap();
         assert!(matches!(check_unused(base.path(), &data), Err(DirectoryError::WalTaken(_))));
-        assert!(take(base.path(), &data, 7).unwrap().is_some(), "its own takes it on");
+        assert!(take(base.path(), &data, 7).unwrap().is_some(), "an existing member claims it");
         assert!(take(base.path(), &data, 8).is_err());
     }
 }

@@ -87,7 +87,7 @@ impl Mesh {
 
     /// The number of cores.
     pub fn core_count(&self) -> u16 {
-        u16::try_from(self.cores.len()).expect("made from a u16 of cores")
+        u16::try_from(self.cores.len()).expect("the core count fits a u16")
     }
 
     /// The client connection slots that all cores share.
@@ -129,7 +129,7 @@ impl Mesh {
     pub fn receive(&self, core: CoreId, inputs: &mut Vec<Input>) {
         let mailbox = self.mailbox(core);
         for (from, queue) in mailbox.messages.iter().enumerate() {
-            let from = CoreId(u16::try_from(from).expect("made from a u16 of cores"));
+            let from = CoreId(u16::try_from(from).expect("the core count fits a u16"));
             for _ in 0..MESSAGES_PER_STEP_MAX {
                 let Some(message) = queue.pop() else { break };
                 inputs.push(Input::Forwarded { from, message });
@@ -171,7 +171,10 @@ impl Mesh {
 
     /// Makes a core's metrics readable by all cores.
     pub fn publish_counters(&self, core: CoreId, counters: Counters) {
-        assert!(self.mailbox(core).counters.set(counters).is_ok(), "a core begins once");
+        assert!(
+            self.mailbox(core).counters.set(counters).is_ok(),
+            "a core publishes its counters only once"
+        );
     }
 
     /// Copies the metrics of those of `cores` that have started.

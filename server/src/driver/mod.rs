@@ -336,7 +336,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     PageReport::Installed => Input::PagesInstalled,
                     PageReport::PunchFailed { error } => {
                         let fields = [("error", json!(error))];
-                        let message = "free pages keep their space on the disk for now";
+                        let message = "cannot return the disk space of free pages to the file system; no data is affected, \
+                 and the pages will be reused";
                         self.parts.logger.warn(message, &fields);
                         continue;
                     }
@@ -392,7 +393,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     /// Logs a connection that was closed because it could not be added to this core.
     fn log_dropped_connection(&self, error: &io::Error) {
         let fields = [("error", json!(error.to_string()))];
-        self.parts.logger.warn("a connection was not taken", &fields);
+        self.parts.logger.warn("dropped a new connection that could not be set up; if this repeats, check the error and \
+                 fs.epoll.max_user_watches", &fields);
     }
 
     fn gather_ready(&mut self) {
@@ -515,7 +517,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     fn submit_rare(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
         match effect {
             Effect::Transmit { .. } | Effect::WalWrite(_) | Effect::Forward { .. } => {
-                unreachable!("the caller does these")
+                unreachable!("submit_one handles these effects")
             }
             Effect::PauseReceive { connection, allows_half_close } => {
                 self.connections.pause(&self.epoll, connection, allows_half_close);
@@ -603,7 +605,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     }
 
     fn order_token(&mut self, number: u64, job: TokenJob) {
-        let tokens = self.tokens.as_mut().expect("only who has keys has signed tokens");
+        let tokens = self.tokens.as_mut().expect("token jobs require signing keys");
         tokens.submit((number, job));
     }
 

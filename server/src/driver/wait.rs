@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A core announces that it will sleep and then checks once more for work from other threads, so
 //!   no wake-up is lost.
-//! - A core never sleeps past the time that its program asked for.
+//! - A core never sleeps past the time that its program requested.
 
 use std::time::Duration;
 

@@ -65,7 +65,7 @@ impl Authorities {
         let certificates = certificates_of(path)?;
         let authorities = Authorities::of_roots(&certificates);
         if !authorities.limits.iter().any(|limits| limits.check_dates(UnixTime::now()).is_ok()) {
-            return Err(unusable(path, "no certificate in it is an authority's and good today"));
+            return Err(unusable(path, "it contains no CA certificate that is currently valid"));
         }
         Ok(Authorities { certificates, ..authorities })
     }
@@ -80,7 +80,10 @@ impl Authorities {
         }
         let authorities = Authorities::of_roots(&rustls_native_certs::load_native_certs().certs);
         if authorities.roots.is_empty() {
-            return Err(unusable(Path::new("the system's certificates"), "there are none"));
+            return Err(unusable(
+                Path::new("the system's certificate store"),
+                "it is empty; set a CA file",
+            ));
         }
         Ok(authorities)
     }

@@ -38,7 +38,7 @@ impl Certificate {
 }
 
 fn read(paths: &[PathBuf]) -> Result<CertifiedKey, ConfigError> {
-    let [certificates, key] = paths else { unreachable!("it is made of two files") };
+    let [certificates, key] = paths else { unreachable!("a certificate has two files") };
     let der = PrivateKeyDer::from_pem_file(key);
     let der = der.map_err(|error| unusable_pem(key, &error))?;
     let provider = aws_lc_rs::default_provider();
@@ -70,7 +70,7 @@ pub(super) fn certificates_of(path: &Path) -> Result<Vec<CertificateDer<'static>
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<_, _>>);
     let found: Vec<_> = found.map_err(|error| unusable_pem(path, &error))?;
     if found.is_empty() {
-        return Err(unusable(path, "there is no certificate in it"));
+        return Err(unusable(path, "it contains no certificate"));
     }
     Ok(found)
 }

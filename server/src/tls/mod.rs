@@ -172,7 +172,11 @@ fn build_client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     own: Option<&KeyFiles>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
-    let unusable = |error| ConfigError::Invalid(format!("no TLS can be spoken: {error}"));
+    let unusable = |error| {
+        ConfigError::Invalid(format!(
+            "the TLS versions and cipher suites cannot be used together: {error}"
+        ))
+    };
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&protocols.versions())
         .map_err(unusable)?

@@ -62,13 +62,13 @@ impl Protocols {
         }
         if known.is_empty() && !other.is_empty() {
             return invalid(format!(
-                "--cipher-suites: corestone speaks none of {}; it knows ECDHE with AES-GCM or \
+                "--cipher-suites: corestone supports none of {}; use ECDHE with AES-GCM or \
                  CHACHA20-POLY1305",
                 other.join(", ")
             ));
         }
         if !other.is_empty() {
-            warnings.push(format!("cipher suites that are not spoken: {}", other.join(", ")));
+            warnings.push(format!("ignoring unsupported cipher suites: {}", other.join(", ")));
         }
         Ok(Protocols {
             suites: known.iter().map(|name| canonical_name(name)).collect(),
@@ -153,7 +153,7 @@ mod tests {
             (["TLS1.1", ""], &[], "unexpected TLS version \"TLS1.1\""),
             (["TLS1.3", ""], &[GOOD], "when only TLS1.3 is enabled"),
             (["", ""], &[GOOD, "TLS_ECDHE_RSA_WITH_AES_128_GMC_SHA256"], "unexpected TLS cipher"),
-            (["", ""], &[UNSUPPORTED_SUITES[0]], "speaks none of"),
+            (["", ""], &[UNSUPPORTED_SUITES[0]], "supports none of"),
         ] {
             let error = protocols(versions, suites).unwrap_err();
             assert!(error.contains(part), "{versions:?} {suites:?}: {error}");

@@ -59,12 +59,12 @@ impl RequirementFlags {
 }
 
 fn read_revocations(paths: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, ConfigError> {
-    let [path] = paths else { unreachable!("it is one file") };
+    let [path] = paths else { unreachable!("a CRL is one file") };
     let bytes = std::fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
     let list = CertificateList::<Rfc5280>::from_der(&bytes);
     let list = list.map_err(|error| {
         let remedy = "convert a PEM file with `openssl crl -outform DER`";
-        unusable(path, &format!("no list of revocations in DER ({error}); {remedy}"))
+        unusable(path, &format!("it is not a CRL in DER format ({error}); {remedy}"))
     })?;
     let revoked = list.tbs_cert_list.revoked_certificates.unwrap_or_default();
     Ok(revoked.iter().map(|revoked| revoked.serial_number.as_bytes().to_vec()).collect())

@@ -42,7 +42,7 @@ impl SelfSigned {
         }
         let (certificate, key) =
             self.generate().map_err(|error| unusable(&files.certificates, &error.to_string()))?;
-        let directory = files.certificates.parent().expect("they have a directory of their own");
+        let directory = files.certificates.parent().expect("the certificate path has a parent");
         std::fs::create_dir_all(directory)
             .map_err(|error| unusable(directory, &error.to_string()))?;
         write(&files.key, &key)?;

@@ -65,7 +65,7 @@ fn clients_beyond_the_limit_are_rejected_but_peers_are_not(driver: Driver) {
     clients.pop();
     let began = Instant::now();
     while !is_echoed(&mut running.connect()) {
-        assert!(began.elapsed() < TIMEOUT, "a seat that was left is free");
+        assert!(began.elapsed() < TIMEOUT, "closing a connection frees its slot");
     }
     running.stop().unwrap();
 }

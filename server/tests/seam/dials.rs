@@ -84,11 +84,11 @@ fn dialed_connections_carry_bytes(driver: Driver) {
     check(unix.accept().unwrap().0);
     six.iter().for_each(|listener| check(listener.accept().unwrap().0));
     let mut connections: Vec<_> = (0..count)
-        .map(|_| outcomes.recv_timeout(TIMEOUT).unwrap().1.expect("somebody listens there"))
+        .map(|_| outcomes.recv_timeout(TIMEOUT).unwrap().1.expect("the address has a listener"))
         .collect();
     connections.sort();
     connections.dedup();
-    assert_eq!(connections.len(), count, "numbers are used once");
+    assert_eq!(connections.len(), count, "connection IDs are unique");
     running.stop().unwrap();
 }
 
@@ -107,7 +107,7 @@ fn refused_and_unreachable_dials_are_distinguished(driver: Driver) {
         .map(|_| {
             let (dial, outcome, took) = outcomes.recv_timeout(TIMEOUT).unwrap();
             assert!(took < Duration::from_micros(DIAL_TIMEOUT_US), "{dial:?} took {took:?}");
-            (dial.0, outcome.expect_err("nobody listens there"))
+            (dial.0, outcome.expect_err("the address has no listener"))
         })
         .collect();
     failures.sort_by_key(|(dial, _)| *dial);
@@ -135,7 +135,7 @@ fn an_unresponsive_dial_times_out(driver: Driver) {
         })
         .collect();
     let url = format!("http://{}", address.as_socket().unwrap());
-    let (running, outcomes) = dial(driver, vec![url, "http://nobody.invalid:1".to_owned()]);
+    let (running, outcomes) = dial(driver, vec![url, "http://missing.invalid:1".to_owned()]);
     for _ in 0..2 {
         let (dial, outcome, took) = outcomes.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(outcome, Err(DialFailure::Unreachable));

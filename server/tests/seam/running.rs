@@ -218,7 +218,10 @@ pub(super) fn echo(
         for input in inputs.drain(..) {
             match input {
                 Input::Accepted { connection, .. } => {
-                    assert!(counts.insert(connection, (0, 0)).is_none(), "numbers are used once");
+                    assert!(
+                        counts.insert(connection, (0, 0)).is_none(),
+                        "connection IDs are unique"
+                    );
                 }
                 Input::Received { connection, bytes } => {
                     counts.get_mut(&connection).expect("accepted first").0 += bytes.len();

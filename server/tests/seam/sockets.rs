@@ -194,7 +194,7 @@ fn a_half_closed_client_still_gets_its_response(driver: Driver) {
             if let Some((at_us, connection)) = response {
                 if at_us <= now_us {
                     response = None;
-                    effects.push(Effect::Transmit { connection, bytes: b"answer".to_vec() });
+                    effects.push(Effect::Transmit { connection, bytes: b"response".to_vec() });
                     effects.push(Effect::ResumeReceive { connection });
                 } else {
                     effects.wake_at(at_us);
@@ -204,12 +204,12 @@ fn a_half_closed_client_still_gets_its_response(driver: Driver) {
     });
     running.await_serving();
     let mut stream = running.connect();
-    stream.write_all(b"question").unwrap();
+    stream.write_all(b"request").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     let mut reported = Vec::new();
     stream.read_to_end(&mut reported).unwrap();
-    assert_eq!(reported, b"answer");
-    assert_eq!(end.recv_timeout(TIMEOUT), Ok(true), "it ends once it was answered");
+    assert_eq!(reported, b"response");
+    assert_eq!(end.recv_timeout(TIMEOUT), Ok(true), "the connection closes after the response");
     running.stop().unwrap();
 }
 

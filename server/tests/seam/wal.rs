@@ -132,7 +132,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                     }
                     Input::WalSynced { end, .. } => {
                         assert_eq!(end, wal_write(1, slot - 1, 0).end);
-                        let connection = requester.take().expect("a write was asked for");
+                        let connection = requester.take().expect("a write was requested");
                         effects.push(Effect::Transmit { connection, bytes: vec![b'!'] });
                     }
                     _ => {}
@@ -175,7 +175,7 @@ fn faulty_write(driver: Driver, file: File) -> Fault {
             if let Err(fault) = writer.completed(&mut inputs) {
                 return fault;
             }
-            assert!(inputs.is_empty(), "a failed write must never be told durable");
+            assert!(inputs.is_empty(), "a failed write must never be reported durable");
             assert!(began.elapsed() < TIMEOUT);
             std::thread::yield_now();
         }
@@ -306,7 +306,7 @@ fn injected_faults_delay_or_withhold_completions(driver: Driver) {
     };
     let began = send(b"ww");
     let (first, at) = completions.recv_timeout(TIMEOUT).unwrap();
-    assert!(delay <= at - began, "told after {:?}", at - began);
+    assert!(delay <= at - began, "reported after {:?}", at - began);
     let (second, _) = completions.recv_timeout(TIMEOUT).unwrap();
     assert!(first < second);
     File::create(&hang_file).unwrap();

@@ -215,7 +215,7 @@ impl Connections {
             mode => (mode.map(TlsSession::new).transpose().map_err(io::Error::other)?, None),
         };
         let id = self.add(epoll, socket, Some(listener), is_placed, tls, client_slot)?;
-        let connection = self.find(id).expect("it was taken over");
+        let connection = self.find(id).expect("the connection was just added");
         connection.optional_tls = optional_tls;
         self.pending.push(Input::Accepted { connection: id, listener });
         Ok(())
@@ -247,7 +247,7 @@ impl Connections {
         self.find(id)?;
         let slot = slot_of(id);
         let mut connection = self.vacate(slot);
-        let listener = connection.listener.expect("only accepted ones are handed over");
+        let listener = connection.listener.expect("only accepted connections are handed over");
         assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
         (connection.is_dirty, connection.is_unreported) = (false, false);
         // If it cannot be removed from this epoll set, no other core can use it, so it is closed.
@@ -427,8 +427,11 @@ impl Connections {
         inputs: &mut Vec<Input>,
     ) -> bool {
         let slot = slot_of(id) as usize;
-        let connection = self.slots[slot].connection.as_mut().expect("the caller found it");
-        let tls = connection.tls.as_mut().expect("the caller looked at it");
+        let connection = self.slots[slot]
+            .connection
+            .as_mut()
+            .expect("the caller checked that the slot is in use");
+        let tls = connection.tls.as_mut().expect("the caller checked for TLS");
         let mut plaintext = Vec::new();
         let pool = &mut self.receive_pool;
         let result = tls.decrypt(&ciphertext, || pool.pop().unwrap_or_default(), &mut plaintext);
@@ -647,7 +650,10 @@ impl Connections {
 
     /// Removes the connection from its slot and frees the slot.
     fn vacate(&mut self, slot: u32) -> Connection {
-        let connection = self.slots[slot as usize].connection.take().expect("the caller found it");
+        let connection = self.slots[slot as usize]
+            .connection
+            .take()
+            .expect("the caller checked that the slot is in use");
         self.free.push(slot);
         self.count -= 1;
         connection
@@ -756,7 +762,7 @@ impl Connection {
             }
             sent -= left;
             self.head_sent_bytes = 0;
-            let mut buffer = self.unsent.pop_front().expect("it was looked at above");
+            let mut buffer = self.unsent.pop_front().expect("checked above");
             plain += self.tls.as_mut().map_or(0, |tls| tls.on_sent());
             if buffer.capacity() <= SENT_BUFFER_BYTES_MAX && sent_buffers.len() < SENT_BUFFERS_MAX {
                 buffer.clear();
@@ -776,7 +782,7 @@ impl Connection {
             self.interest = interest;
             let data = EventData::new_u64(id.0);
             let modified = epoll::modify(epoll, &self.socket, data, interest);
-            assert!(modified.is_ok(), "a registered socket can be changed: {modified:?}");
+            assert!(modified.is_ok(), "cannot modify a registered socket: {modified:?}");
         }
     }
 }

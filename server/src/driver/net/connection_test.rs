@@ -51,7 +51,7 @@ fn sent_buffers_are_recycled_within_count_and_size_limits() {
     sent.extend_from_slice(&large);
     connections.transmit(&epoll, connection, large, 0);
     connections.take_sent_buffers(&mut recycled);
-    assert!(recycled.is_empty(), "nothing was sent yet");
+    assert!(recycled.is_empty(), "nothing has been sent yet");
     connections.flush(&epoll);
     for _ in 0..2 {
         connections.take_sent_buffers(&mut recycled);
@@ -70,7 +70,7 @@ fn sent_buffers_are_recycled_within_count_and_size_limits() {
 /// of the usual sixteen million.
 fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection) {
     let SupportedCipherSuite::Tls12(strong) = TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256 else {
-        panic!("it is a suite of TLS 1.2");
+        panic!("the suite is for TLS 1.2");
     };
     let common = CipherSuiteCommon {
         suite: strong.common.suite,
@@ -152,7 +152,7 @@ fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
         connections.transmit(&epoll, connection, vec![number], 0);
         connections.flush(&epoll);
     }
-    assert!(read_close_notify(&mut client, &mut peer), "it has said goodbye");
+    assert!(read_close_notify(&mut client, &mut peer), "the server sent close_notify");
     let mut read = Vec::new();
     client.reader().read_to_end(&mut read).unwrap();
     assert_eq!(read, [0, 1, 2, 3, 4, 5, 6]);
@@ -169,10 +169,10 @@ fn a_closing_connection_lingers_while_the_remote_end_keeps_sending() {
 
     connections.close(&epoll, connection, 0);
     connections.flush(&epoll);
-    io::Write::write_all(&mut peer, b"more room").unwrap();
+    io::Write::write_all(&mut peer, b"more input").unwrap();
     connections.on_ready(&epoll, connection, EventFlags::IN, &mut inputs);
     connections.on_deadline(&epoll, CLOSE_WAIT_US_MAX, &mut inputs);
-    assert!(inputs.is_empty(), "it was cut off while it read: {inputs:?}");
+    assert!(inputs.is_empty(), "closed while the client was still active: {inputs:?}");
     connections.on_deadline(&epoll, 2 * CLOSE_WAIT_US_MAX, &mut inputs);
     assert!(matches!(inputs[..], [Input::Closed { .. }]), "{inputs:?}");
 }

@@ -93,7 +93,10 @@ impl ListenSocket {
             tls.map(
                 |tls| if kind == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
             );
-        assert!(!address.accepts_tls() || tls.is_some(), "https without certificates is refused");
+        assert!(
+            !address.accepts_tls() || tls.is_some(),
+            "the configuration rejects https without certificates"
+        );
         let is_tls_optional = matches!(address, ListenAddress::Either(_));
         Ok(ListenSocket { socket, kind, is_tcp, is_tls_optional, tls })
     }
@@ -140,7 +143,7 @@ impl Acceptor {
     /// Creates an acceptor whose sockets do not listen yet. `cores` starts with the keyspace's
     /// owner.
     pub fn new(listeners: Vec<ListenSocket>, cores: Vec<CoreId>) -> Acceptor {
-        let count = u16::try_from(cores.len()).expect("there are few cores");
+        let count = u16::try_from(cores.len()).expect("the core count fits a u16");
         let placement = Placement::new(count);
         Acceptor {
             listeners,
@@ -163,7 +166,7 @@ impl Acceptor {
 
     /// Starts listening for clients.
     pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
-        assert!(!self.is_open_to_clients, "a program serves once");
+        assert!(!self.is_open_to_clients, "a program emits Serve only once");
         self.is_open_to_clients = true;
         self.open(epoll, |kind| !is_open_at_start(kind))
     }
@@ -228,7 +231,7 @@ impl Acceptor {
         logger: &Logger,
     ) -> Vec<Arrival> {
         let mut arrivals = Vec::new();
-        let index = usize::try_from(key - KEY_FIRST).expect("a key that was given out");
+        let index = usize::try_from(key - KEY_FIRST).expect("the key belongs to a listener");
         self.release_closed_placements(mesh);
         for _ in 0..ACCEPTS_PER_STEP_MAX {
             let Some(listener) = self.listeners.get(index) else { break };
@@ -288,7 +291,7 @@ impl Acceptor {
         let tls_mode = if is_tls_optional { TlsMode::OptionalServer } else { TlsMode::Server };
         let tls = tls.clone().map(tls_mode);
         if kind == ListenerKind::Peer {
-            assert!(here == PEERS_CORE, "the core that accepts is that of the peers");
+            assert!(here == PEERS_CORE, "only the peers' core has a peer listener");
             return Some(Arrival { socket, listener: kind, is_placed: false, tls, client_slot });
         }
         let place = self.placement.place();
@@ -318,14 +321,18 @@ impl Acceptor {
         }
         let rejected_count = std::mem::take(&mut self.rejected_count);
         let fields = [("turned-away", json!(rejected_count)), ("clients-max", json!(clients_max))];
-        let message = "clients are turned away: the limit of open files has no room for more";
+        let message = "rejecting clients: the open-file limit allows no more connections; raise it (ulimit -n)";
         logger.warn(message, &fields);
         self.next_log_us = now_us + REJECTION_LOG_INTERVAL_US;
     }
 
     fn pause(&mut self, epoll: &OwnedFd, now_us: u64, error: &io::Error, logger: &Logger) {
         let fields = [("error", json!(error.to_string())), ("pause_us", json!(ACCEPT_PAUSE_US))];
-        logger.warn("accepting pauses: the process has no file descriptors left", &fields);
+        logger.warn(
+            "out of file descriptors; not accepting connections for one second; raise the \
+                 open-file limit (ulimit -n)",
+            &fields,
+        );
         for listener in &self.listeners {
             // An error means that the socket was not being polled, which is the goal.
             let _ = epoll::delete(epoll, &listener.socket);

@@ -36,7 +36,9 @@ impl RejectionLog {
         let message = match failure.listener {
             Some(ListenerKind::Peer) => "rejected connection on peer endpoint",
             Some(_) => "rejected connection on client endpoint",
-            None => "a connection to a peer failed in its TLS",
+            None => {
+                "TLS failed on a connection to a peer; check both members' peer certificates and CAs"
+            }
         };
         let address = failure.address.map(|address| address.to_string()).unwrap_or_default();
         let mut fields =
@@ -59,7 +61,7 @@ impl RejectionLog {
         } else {
             (
                 "a peer's certificate does not match its address; it is accepted because this \
-                 cluster was founded without that check",
+                 cluster was bootstrapped without that check",
                 "add the peer's address to its certificate and set \
                  --peer-enforce-client-san-verification, or set --peer-skip-client-san-verification",
             )

@@ -106,7 +106,7 @@ impl TlsSession {
             TlsMode::Server(ServerTls { config, .. }) => {
                 Connection::Server(ServerConnection::new(config)?)
             }
-            TlsMode::OptionalServer(_) => unreachable!("its first byte is looked at before"),
+            TlsMode::OptionalServer(_) => unreachable!("the caller resolves optional TLS first"),
             TlsMode::Client(config, name) => {
                 Connection::Client(ClientConnection::new(config, name)?)
             }
@@ -163,7 +163,7 @@ impl TlsSession {
                 assert!(buffer.is_empty());
                 buffer.resize(size_bytes, 0);
                 let read = self.session.reader().read_exact(&mut buffer);
-                assert!(read.is_ok(), "as much is there as was said: {read:?}");
+                assert!(read.is_ok(), "rustls returns the plaintext that it announced: {read:?}");
                 plaintext.push(buffer);
             }
             if ciphertext.len() == before {
@@ -216,7 +216,7 @@ impl TlsSession {
             let written = self.session.write_tls(&mut ciphertext);
             assert!(written.is_ok(), "a Vec grows as it is written to: {written:?}");
         }
-        assert!(!ciphertext.is_empty(), "it wanted to write");
+        assert!(!ciphertext.is_empty(), "rustls announced output");
         self.plain_sizes.push_back(plain_size_bytes);
         Some(ciphertext)
     }

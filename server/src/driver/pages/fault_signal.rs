@@ -86,7 +86,7 @@ fn render_fault(line: &mut [u8; 128], page: Option<usize>) -> usize {
             put(&digits[start..]);
             put(b"}\n");
         }
-        None => put(b"{\"level\":\"fatal\",\"msg\":\"SIGBUS outside of the page file\"}\n"),
+        None => put(b"{\"level\":\"fatal\",\"msg\":\"SIGBUS outside the page file\"}\n"),
     }
     size
 }

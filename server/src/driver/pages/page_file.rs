@@ -91,7 +91,7 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
     let [slot_0, slot_1] = [0, 1].map(|slot| meta[slot].as_deref().unwrap_or_default());
     // If neither meta page is valid, the engine reports that later.
     if let Ok(Some(newest)) = choose_meta(slot_0, slot_1) {
-        let bytes = meta[newest.slot() as usize].as_ref().expect("it is valid");
+        let bytes = meta[newest.slot() as usize].as_ref().expect("the chosen meta page was read");
         let offset = newest.slot() * PAGE_SIZE_BYTES as u64;
         retry_if_full(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
     }
@@ -377,7 +377,7 @@ impl PageWorker {
             rest = behind;
         }
         let begun = self.write_back.start_remainder(&self.file);
-        begun.map_err(|error| Fault::Pages { what: "write back", first: 2, error })
+        begun.map_err(|error| Fault::Pages { what: "start write-back", first: 2, error })
     }
 
     fn write_group(&mut self, first: u64, group: &[(u64, PageBytes)]) -> Result<(), Fault> {
@@ -405,7 +405,7 @@ impl PageWorker {
         let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
         self.length_pages.fetch_max(end, Ordering::Release);
         let begun = self.write_back.wrote(&self.file, size_bytes);
-        begun.map(drop).map_err(|error| Fault::Pages { what: "write back", first, error })
+        begun.map(drop).map_err(|error| Fault::Pages { what: "start write-back", first, error })
     }
 
     fn sync(&self, first: u64) -> Result<(), Fault> {
@@ -421,7 +421,7 @@ impl PageWorker {
             InstallOutcome::Renamed(file) => {
                 let mapped = file.try_clone().and_then(MappedFile::new);
                 let mapped = mapped.map_err(|error| {
-                    let what = "map of what was received";
+                    let what = "map the installed snapshot";
                     Fault::Pages { what, first: 2, error }
                 })?;
                 self.file = file;
@@ -510,7 +510,8 @@ impl Worker for PageWorker {
             PageJob::Punch { runs } => self.punch(&runs),
             PageJob::RestoreReserve => {
                 if let Some(reserve) = &self.reserve {
-                    let fault = |error| Fault::Pages { what: "reserve", first: 0, error };
+                    let fault =
+                        |error| Fault::Pages { what: "restore the space reserve", first: 0, error };
                     reserve.restore().map_err(fault)?;
                 }
                 None

@@ -204,12 +204,12 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     file.worker.work(meta).unwrap();
     // Discarding must not drop the new mapping before the map has taken it.
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
-    assert!(file.map.is_within(2, 30), "the old one is still there, and its length");
+    assert!(file.map.is_within(2, 30), "the old file is still mapped");
     file.map.refresh();
     assert_eq!(file.map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);
     assert!(!file.map.is_within(2, 30));
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
-    assert!(matches!(*file.worker.exchange(), Exchange::None), "the old one has ended");
+    assert!(matches!(*file.worker.exchange(), Exchange::None), "the old file was dropped");
     // The new file grows like any page file, and is found after a restart.
     file.worker.work(PageJob::Write { pages: vec![(22, old.clone())] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(22), 30, checksum(&old)).unwrap(), &old[..]);

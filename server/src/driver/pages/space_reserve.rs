@@ -273,7 +273,7 @@ mod tests {
             tries += 1;
             full()
         });
-        assert_eq!(tries, 2, "one for the last piece, one without");
+        assert_eq!(tries, 2, "one attempt before the last piece is released, one after");
         assert!(is_disk_full(&outcome.unwrap_err()));
         assert_eq!(allocated_bytes(directory.path()), 0);
         reserve.restore().unwrap();
@@ -302,7 +302,7 @@ mod tests {
             }
             full_once(tries)
         });
-        assert!(outcome.is_ok(), "there is room now");
+        assert!(outcome.is_ok(), "the other thread released space");
         assert_eq!((tries, other_tries), (2, 2));
     }
 

@@ -126,7 +126,7 @@ impl StagingFile {
         match write(self) {
             Err(error) if is_disk_full(&error) && !is_urgent => self.is_out_of_space = true,
             written => written.map_err(|error| {
-                let what = "write into the side file";
+                let what = "write to the staging file";
                 Fault::Pages { what, first, error }
             })?,
         }
@@ -142,7 +142,7 @@ impl StagingFile {
         let sync = |staging: &mut StagingFile| {
             staging.open(true)?.sync_data()?;
             if !staging.is_name_synced {
-                sync_directory(staging.path.parent().expect("it lies in the data directory"))?;
+                sync_directory(staging.path.parent().expect("the file is in the data directory"))?;
                 staging.is_name_synced = true;
             }
             Ok(())
@@ -150,7 +150,7 @@ impl StagingFile {
         match sync(self) {
             Err(error) if is_disk_full(&error) => self.is_out_of_space = true,
             synced => synced.map_err(|error| {
-                let what = "sync of the side file";
+                let what = "sync the staging file";
                 Fault::Pages { what, first: 2, error }
             })?,
         }
@@ -164,7 +164,11 @@ impl StagingFile {
             return Ok(());
         }
         let plan = self.plan_install(pages, staged);
-        let plan = plan.map_err(|error| Fault::Pages { what: "look for room", first: 2, error })?;
+        let plan = plan.map_err(|error| Fault::Pages {
+            what: "check the free disk space",
+            first: 2,
+            error,
+        })?;
         self.is_out_of_space = !plan.fits;
         Ok(())
     }
@@ -230,7 +234,7 @@ impl StagingFile {
             copied.map_err(|failed| match failed {
                 CopyError::Read(error) => Fault::StagingFile { first, error },
                 CopyError::Write(error) => {
-                    Fault::Pages { what: "copy from the side file", first, error }
+                    Fault::Pages { what: "copy from the staging file", first, error }
                 }
             })?;
         }
@@ -246,22 +250,25 @@ impl StagingFile {
         snapshot_pages: u64,
     ) -> Result<Option<File>, Fault> {
         let fault = |what: &'static str| move |error| Fault::Pages { what, first: 2, error };
-        let length = pages.metadata().map_err(fault("length"))?.len() / PAGE_SIZE_BYTES as u64;
+        let length = pages.metadata().map_err(fault("read the file's length"))?.len()
+            / PAGE_SIZE_BYTES as u64;
         let staged = StagedPages { runs, snapshot_pages: Some(snapshot_pages) };
-        if !self.plan_install(pages, staged).map_err(fault("look for room"))?.is_rename {
+        if !self.plan_install(pages, staged).map_err(fault("check the free disk space"))?.is_rename
+        {
             return Ok(None);
         }
         // Check that the received pages are present before giving up the old file.
         let end = runs.last().map_or(2, |(first, count)| first + count);
-        let staging = self.open(false).map_err(fault("open of the side file"))?;
-        let staging_length = staging.metadata().map_err(fault("length of the side file"))?.len();
+        let staging = self.open(false).map_err(fault("open the staging file"))?;
+        let staging_length =
+            staging.metadata().map_err(fault("read the staging file's length"))?.len();
         if staging_length < end.max(snapshot_pages + 1) * PAGE_SIZE_BYTES as u64 {
             let error = io::ErrorKind::UnexpectedEof.into();
-            return Err(fault("length of the side file")(error));
+            return Err(fault("install a truncated staging file")(error));
         }
         let mut chunk = std::mem::take(&mut self.chunk);
         let reserve = self.reserve.clone();
-        let staging = self.open(false).map_err(fault("open of the side file"))?;
+        let staging = self.open(false).map_err(fault("open the staging file"))?;
         let mut write_back = WriteBack::default();
         for gap in gaps_of(runs, length.min(snapshot_pages)) {
             let first = gap.start;
@@ -270,18 +277,18 @@ impl StagingFile {
                 // The unreadable page may be unused. Fall back to copying, which does not read it.
                 Err(CopyError::Read(_)) => return Ok(None),
                 Err(CopyError::Write(error)) => {
-                    return Err(Fault::Pages { what: "copy into the side file", first, error });
+                    return Err(Fault::Pages { what: "copy to the staging file", first, error });
                 }
             }
         }
-        staging.sync_data().map_err(fault("sync of the side file"))?;
+        staging.sync_data().map_err(fault("sync the staging file"))?;
         retry_if_full(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
-            .map_err(fault("rename of the side file"))?;
-        let parent = self.path.parent().expect("it lies in the data directory");
-        sync_directory(parent).map_err(fault("sync of the directory"))?;
+            .map_err(fault("rename the staging file"))?;
+        let parent = self.path.parent().expect("the file is in the data directory");
+        sync_directory(parent).map_err(fault("sync the data directory"))?;
         let file = self.file.take();
         self.reset();
-        Ok(Some(file.expect("it was open")))
+        Ok(Some(file.expect("opened above")))
     }
 
     /// Handles a staging file left by an earlier process. Returns whether an install was completed.
@@ -323,7 +330,11 @@ impl StagingFile {
             pages.sync_data()
         };
         let written = write_meta();
-        written.map_err(|error| Fault::Pages { what: "install", first: slot, error })?;
+        written.map_err(|error| Fault::Pages {
+            what: "write the installed meta page",
+            first: slot,
+            error,
+        })?;
         self.discard().map(|()| true)
     }
 
@@ -332,7 +343,7 @@ impl StagingFile {
         self.reset();
         match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Fault::Pages { what: "removal of the side file", first: 2, error })
+                Err(Fault::Pages { what: "delete the staging file", first: 2, error })
             }
             _ => Ok(()),
         }

@@ -27,7 +27,7 @@ fn opened() -> (StagingFile, File, tempfile::TempDir) {
 fn fill_of(pages: &File, page: u64) -> Option<u8> {
     let mut bytes = vec![0; PAGE_SIZE_BYTES];
     pages.read_exact_at(&mut bytes, page * PAGE_SIZE_BYTES as u64).ok()?;
-    assert!(bytes.iter().all(|byte| *byte == bytes[0]), "page {page} is of one write");
+    assert!(bytes.iter().all(|byte| *byte == bytes[0]), "page {page} is uniform");
     Some(bytes[0])
 }
 
@@ -57,7 +57,7 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
 fn copying_an_unwritten_page_is_a_fault() {
     let (mut staging, pages, _directory) = opened();
     let fault = staging.copy_to(&pages, &[(2, 1)]).unwrap_err();
-    assert!(fault.to_string().contains("side file: page 2"), "{fault}");
+    assert!(fault.to_string().contains("staging file from page 2"), "{fault}");
     staging.write(2, &page(1, 1), false).unwrap();
     assert!(staging.copy_to(&pages, &[(2, 2)]).is_err());
     // An empty copy does not need the file.
@@ -112,7 +112,7 @@ fn an_unreadable_staging_file_is_not_installed() {
     for _ in 0..2 {
         let mut next = StagingFile::for_page_file(&opened.path().join("default.pages"));
         assert!(!next.resume_install(&pages, Some(directory.install())).unwrap());
-        assert!(next.exists() && meta_of(&pages).is_none(), "nothing counts of it");
+        assert!(next.exists() && meta_of(&pages).is_none(), "nothing was installed");
     }
     // An unwritable page file, in contrast, is a fault.
     let path = opened.path().join("default.pages");
@@ -138,7 +138,7 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
         let fills = [3, 4, 5, 6, 30, 38, 39].map(|number| fill_of(&pages, number));
         assert_eq!(fills, [1, 2, 2, 1, 3, 3, 1].map(Some));
         assert_eq!(meta_of(&pages), Some(directory.meta()));
-        assert!(!next.exists(), "nothing is left to do");
+        assert!(!next.exists(), "the staging file was removed");
         std::fs::write(&staging_path, kept).unwrap();
         pages.write_all_at(&page(1, 40), 0).unwrap();
         staging = StagingFile::for_page_file(&path);
@@ -181,9 +181,9 @@ fn a_mostly_complete_snapshot_is_installed_by_rename() {
             let fills = expected.map(|number| fill_of(&pages, number));
             assert_eq!(fills, [1, 1, 2, 2, 1, 1, 3, 3, 1, 1].map(Some));
             assert_eq!(meta_of(&pages), Some(directory.meta()));
-            assert_eq!(fill_of(&pages, 0), Some(0), "the other slot leads nowhere");
+            assert_eq!(fill_of(&pages, 0), Some(0), "the other meta slot is empty");
             staging.discard().unwrap();
-            assert!(path.exists(), "its name is another one now");
+            assert!(path.exists(), "discarding keeps the renamed file");
         }
     }
 }
@@ -219,7 +219,7 @@ fn a_truncated_staging_file_is_not_renamed() {
     let runs = &[(4, 36)];
     let fault =
         staging.install(&pages, StagedPages { runs, snapshot_pages: Some(40) }).unwrap_err();
-    assert!(fault.to_string().contains("length of the side file"), "{fault}");
+    assert!(fault.to_string().contains("truncated staging file"), "{fault}");
     // Without a directory the pages are copied.
     let outcome = staging.install(&pages, StagedPages { runs, snapshot_pages: None }).unwrap();
     assert!(matches!(outcome, InstallOutcome::Copied { end: 40 }), "{outcome:?}");
@@ -236,7 +236,7 @@ fn a_discarded_staging_file_leaves_nothing_for_the_next_snapshot() {
     assert!(next.sync().unwrap());
     next.copy_to(&pages, &[(3, 1)]).unwrap();
     assert_eq!(fill_of(&pages, 3), Some(7));
-    assert!(next.copy_to(&pages, &[(4, 1)]).is_err(), "gone with the transfer before");
+    assert!(next.copy_to(&pages, &[(4, 1)]).is_err(), "the old pages were discarded");
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn sync_reports_lack_of_space_until_the_file_is_discarded() {
     assert!(!check_space(&mut staging, large, None));
     staging.write(9, &page(3, 1), false).unwrap();
     assert!(!staging.sync().unwrap());
-    assert_eq!(fill_of(staging.open(false).unwrap(), 9), None, "it would be of no use");
+    assert_eq!(fill_of(staging.open(false).unwrap(), 9), None, "the write was skipped");
     staging.discard().unwrap();
     staging.write(9, &page(3, 1), false).unwrap();
     assert!(check_space(&mut staging, &[(9, 1)], None));

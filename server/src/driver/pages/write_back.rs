@@ -87,7 +87,10 @@ mod tests {
             })
             .count();
         assert_eq!(pieces, 200 * 4096 / BATCH_SIZE_BYTES);
-        assert!(write_back.wrote(&file, BATCH_SIZE_BYTES).unwrap(), "more than a piece at once");
+        assert!(
+            write_back.wrote(&file, BATCH_SIZE_BYTES).unwrap(),
+            "one large write fills a batch"
+        );
     }
 
     #[test]
@@ -98,7 +101,10 @@ mod tests {
         assert!(!write_back.wrote(&file, 4096).unwrap());
         write_back.start_remainder(&file).unwrap();
         assert_eq!(write_back.dirty_bytes, 0);
-        assert!(!write_back.wrote(&file, BATCH_SIZE_BYTES - 4096).unwrap(), "it was counted twice");
+        assert!(
+            !write_back.wrote(&file, BATCH_SIZE_BYTES - 4096).unwrap(),
+            "the partial batch is not counted again"
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use engine::wal::buffer::WalBuffer;
 use engine::wal::limits::BLOCK_SIZE_BYTES;
@@ -22,7 +22,8 @@ use crate::driver::wal::open_segments::OpenSegment;
 use crate::driver::wal::writer::WalWriter;
 
 /// The step of the probe that failed, and its error.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {error}")]
 pub struct ProbeError {
     what: &'static str,
     error: io::Error,
@@ -33,20 +34,14 @@ impl ProbeError {
     pub fn remedy(&self) -> &'static str {
         match self.error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => {
-                "allow the io_uring system calls: a seccomp profile that has them, and \
+                "allow the io_uring system calls in the seccomp profile, and set \
                  kernel.io_uring_disabled=0"
             }
             Some(libc::EINVAL) => "run on Linux 6.1 or later",
             Some(libc::ENOSYS | libc::EOPNOTSUPP) => "run on a kernel with io_uring",
             Some(libc::ENOMEM) => "raise the memlock limit (ulimit -l) to 8 MiB or more",
-            _ => "none is known; --io-driver=portable silences this line",
+            _ => "set --io-driver=portable to skip io_uring and silence this warning",
         }
-    }
-}
-
-impl fmt::Display for ProbeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.error)
     }
 }
 
@@ -69,24 +64,25 @@ fn probe_on_thread(open: OpenSegment) -> Result<(), ProbeError> {
     let thread = std::thread::Builder::new()
         .name("uring-probe".to_owned())
         .spawn(move || probe_here(open))
-        .map_err(failed("a thread"))?;
+        .map_err(failed("cannot start a thread"))?;
     thread.join().expect("a panic ends the process")
 }
 
-const FILE: &str = "a file in the WAL's directory";
+const FILE: &str = "cannot create a test file in the WAL directory";
 
 fn failed(what: &'static str) -> impl FnOnce(io::Error) -> ProbeError {
     move |error| ProbeError { what, error }
 }
 
 fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
-    probe_bare_ring().map_err(failed("io_uring"))?;
-    let executor = executor().map_err(failed("an executor on io_uring"))?;
+    probe_bare_ring().map_err(failed("cannot create an io_uring"))?;
+    let executor = executor().map_err(failed("cannot create an io_uring executor"))?;
     executor.run(async {
-        let mut writer = RingWalWriter::new().map_err(failed("a ring for the WAL"))?;
+        let mut writer =
+            RingWalWriter::new().map_err(failed("cannot create an io_uring for the WAL"))?;
         let segment = SegmentId(1);
         writer.attach(segment, open);
-        write_once(&mut writer, segment).map_err(failed("a linked write and sync"))
+        write_once(&mut writer, segment).map_err(failed("cannot write and sync through io_uring"))
     })
 }
 
@@ -149,7 +145,7 @@ mod tests {
     #[test]
     fn the_probe_does_not_sleep_through_a_completion() {
         let Ok(mut writer) = RingWalWriter::new() else {
-            return println!("skipped: io_uring is refused here");
+            return println!("skipped: io_uring is unavailable");
         };
         let in_memory = tempfile::tempfile_in("/dev/shm");
         let file = in_memory.or_else(|_| tempfile::tempfile()).unwrap();
@@ -157,7 +153,10 @@ mod tests {
         for _ in 0..200 {
             let began = Instant::now();
             write_once(&mut writer, SegmentId(1)).unwrap();
-            assert!(began.elapsed() < Duration::from_secs(1), "it slept over its event");
+            assert!(
+                began.elapsed() < Duration::from_secs(1),
+                "the probe slept through a completion"
+            );
         }
     }
 

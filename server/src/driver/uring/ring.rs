@@ -109,7 +109,7 @@ impl RingWalWriter {
             let mut ring = self.ring.submission();
             ring.push(&first).and_then(|()| second.map_or(Ok(()), |second| ring.push(&second)))
         };
-        assert!(pushed.is_ok(), "the ring has room for all chains");
+        assert!(pushed.is_ok(), "the ring has capacity for all chains");
         self.chains.push_back(Chain { write, open, written: None, synced });
     }
 
@@ -141,7 +141,7 @@ impl RingWalWriter {
     fn reap(&mut self) {
         for completion in self.ring.completion() {
             let number = completion.user_data() >> 1;
-            let slot = usize::try_from(number - self.first_number).expect("a chain under way");
+            let slot = usize::try_from(number - self.first_number).expect("the chain is in flight");
             let chain = &mut self.chains[slot];
             let outcome = if completion.user_data() & 1 == 0 {
                 &mut chain.written
@@ -196,7 +196,7 @@ impl WalWriter for RingWalWriter {
             self.chains.front()
         {
             let (written, synced) = (to_io_result(*written), to_io_result(*synced));
-            let chain = self.chains.pop_front().expect("looked at above");
+            let chain = self.chains.pop_front().expect("checked above");
             self.first_number += 1;
             chain.open.finish(&chain.write, written, || synced.map(drop))?;
             inputs.push(Input::WalSynced { end: chain.write.end, buffer: chain.write.buffer });
@@ -256,7 +256,7 @@ mod tests {
     fn writes_complete_in_order_in_both_sync_modes() {
         for sync_mode in [SyncMode::Dsync, SyncMode::Fdatasync] {
             let Ok(mut writer) = RingWalWriter::new() else {
-                return println!("skipped: io_uring is refused here");
+                return println!("skipped: io_uring is unavailable");
             };
             let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
             writer

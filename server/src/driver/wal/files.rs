@@ -225,7 +225,7 @@ impl SegmentWorker {
             self.directory.clear_leftovers()?;
         }
         let path = self.directory.files.path_of(segment);
-        assert!(!path.exists(), "a segment's number is used once");
+        assert!(!path.exists(), "segment IDs are never reused");
         let file = match origin {
             SegmentOrigin::Fresh => {
                 let name = format!("{PREPARING_PREFIX}{:016x}", segment.0);

@@ -147,7 +147,7 @@ impl OpenSegment {
             Some(reserve) => reserve.retry_if_full(|| {
                 self.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes)
             }),
-            None => Err(io::Error::other(format!("only {} bytes were taken", failed?))),
+            None => Err(io::Error::other(format!("short write of {} bytes", failed?))),
         }
     }
 }
@@ -173,7 +173,7 @@ impl OpenSegments {
 
     /// Returns an attached segment. Panics if it is not attached.
     pub fn get(&self, segment: SegmentId) -> &Arc<OpenSegment> {
-        self.files.get(&segment).expect("a segment is written when it is ready")
+        self.files.get(&segment).expect("only attached segments are written")
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
             ("0\n", "write through\n", true),
         ] {
             let queue = tempfile::tempdir().unwrap();
-            assert!(!needs_no_flush(queue.path()), "nothing is known");
+            assert!(!needs_no_flush(queue.path()), "without sysfs files a flush is needed");
             std::fs::write(queue.path().join("fua"), fua).unwrap();
             std::fs::write(queue.path().join("write_cache"), cache).unwrap();
             assert_eq!(needs_no_flush(queue.path()), needs_none);

@@ -83,7 +83,7 @@ mod tests {
         };
         let same = [compare(&password), compare(&password)];
         assert!(same.iter().all(|outcome| matches!(outcome, PasswordOutcome::Match { .. })));
-        assert_ne!(same[0], same[1], "tokens are not to be guessed");
+        assert_ne!(same[0], same[1], "token secrets are random");
         assert_eq!(compare("another"), PasswordOutcome::Mismatch);
         let long = PasswordJob::Hash { password: "x".repeat(73) };
         assert_eq!(done(long), PasswordOutcome::TooLong);

@@ -317,7 +317,7 @@ mod tests {
             if !waker.take_work() {
                 let mut ready = [PollFd::new(&waker, PollFlags::IN)];
                 let limit = Timespec { tv_sec: 20, tv_nsec: 0 };
-                assert_eq!(poll(&mut ready, Some(&limit)), Ok(1), "it would sleep for ever");
+                assert_eq!(poll(&mut ready, Some(&limit)), Ok(1), "the core was not woken");
                 waker.drain();
             }
             waker.mark_awake();
@@ -373,8 +373,8 @@ mod tests {
         let (idle_sender, idle_calls) = bounded(1);
         let mut thread = WorkerThread::start(Idler(idle_sender), Waker::new().unwrap()).unwrap();
         for n in 0..20 {
-            idle_calls.recv().expect("it has nothing to do");
-            assert!(idle_calls.is_empty(), "once is enough");
+            idle_calls.recv().expect("the thread becomes idle");
+            assert!(idle_calls.is_empty(), "on_idle is called once per idle period");
             thread.submit(n);
             let report = loop {
                 if let Some(report) = thread.report().unwrap() {
@@ -384,9 +384,9 @@ mod tests {
             };
             assert_eq!(report, n);
         }
-        idle_calls.recv().expect("it has nothing to do");
+        idle_calls.recv().expect("the thread becomes idle");
         thread.stop();
-        assert!(idle_calls.recv().is_err(), "it is gone");
+        assert!(idle_calls.recv().is_err(), "the worker was dropped");
     }
 
     #[test]

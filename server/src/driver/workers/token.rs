@@ -135,7 +135,7 @@ fn verifying_key(
         };
         return key.map_err(|error| unusable("pub-key", &error));
     }
-    let key = signing.expect("one of the two keys is there");
+    let key = signing.expect("the flag names at least one key");
     let public = Jwk::from_encoding_key(key, files.method);
     let public = public.and_then(|public| DecodingKey::from_jwk(&public));
     public.map_err(|error| unusable("priv-key", &error))
