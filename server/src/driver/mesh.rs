@@ -13,29 +13,12 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
 use shard::call::Message;
-use shard::input::{CoreId, Input, ListenerKind};
+use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
-use socket2::Socket;
 
-use super::net::connection::MovedConnection;
-use super::net::slots::{ClientSlot, ClientSlots};
-use super::net::tls::TlsMode;
+use super::net::connection::{Arrival, MovedConnection};
+use super::net::slots::ClientSlots;
 use super::waker::Waker;
-
-/// A newly accepted connection on its way to the core that will serve it.
-#[derive(Debug)]
-pub struct Arrival {
-    /// The non-blocking socket.
-    pub socket: Socket,
-    /// The listener that accepted it.
-    pub listener: ListenerKind,
-    /// `shard::placement` counts this connection, so its departure must be recorded.
-    pub is_placed: bool,
-    /// The TLS settings, if the listener uses TLS.
-    pub tls: Option<TlsMode>,
-    /// The connection slot. Peers have none.
-    pub client_slot: Option<ClientSlot>,
-}
 
 /// The state that all cores of a member share.
 #[derive(Debug)]

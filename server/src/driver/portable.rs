@@ -1,8 +1,9 @@
 //! The portable driver: runs a core's event loop on epoll and writes the WAL on a worker thread. It
 //! works on any Linux kernel and does not need io_uring.
 
+use super::event_loop::run_until_stopped;
 use super::wal::writer::ThreadWalWriter;
-use super::{CoreParts, Program, run_until_stopped};
+use super::{CoreParts, Program};
 use crate::error::Fault;
 
 /// Runs one core on the calling thread until its program stops. Pins the thread to `cpu`, if given.

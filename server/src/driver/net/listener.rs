@@ -22,10 +22,11 @@ use shard::input::{CoreId, ListenerKind};
 use shard::placement::Placement;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
+use super::connection::Arrival;
 use super::slots::ClientSlot;
 use super::tls::{ServerTls, TlsMode};
 use crate::config::url::ListenAddress;
-use crate::driver::mesh::{Arrival, Mesh};
+use crate::driver::mesh::Mesh;
 use crate::log::Logger;
 
 /// A bound socket. It starts listening when its [`Acceptor`] opens it.

@@ -21,7 +21,8 @@ use std::io;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use ring::RingWalWriter;
 
-use super::{CoreParts, Program, run_until_stopped};
+use super::event_loop::run_until_stopped;
+use super::{CoreParts, Program};
 use crate::error::Fault;
 
 /// A core's executor and WAL ring. They must be created on the thread that uses them.

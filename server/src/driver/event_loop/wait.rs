@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use rustix::event::{Timespec, epoll};
 
-use super::wal::writer::WalWriter;
-use super::{Core, KEY_WAL, Next, Program};
+use super::{Core, KEY_WAL, Next};
+use crate::driver::Program;
+use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
 
 impl<P: Program, W: WalWriter> Core<P, W> {
@@ -37,7 +38,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Next::Wait(at_us) => {
                 // The WAL writer may have set a deadline since the last turn.
                 let at_us = [at_us, self.wal.deadline_us()].into_iter().flatten().min();
-                at_us.map(|at_us| self.parts.clock.until(at_us))
+                at_us.map(|at_us| self.context.clock.until(at_us))
             }
             Next::Again | Next::Stopped => Some(Duration::ZERO),
         };

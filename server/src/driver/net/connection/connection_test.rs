@@ -15,12 +15,14 @@ use rustls::{
 use shard::input::ListenerKind;
 use socket2::{Domain, Type};
 
+use super::close::CLOSE_WAIT_US_MAX;
+use super::send::{SENT_BUFFER_BYTES_MAX, SENT_BUFFERS_MAX};
 use super::*;
 
 /// Returns a newly accepted client connection and the client's end of its socket.
 fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
-    let mut connections = Connections::new();
+    let mut connections = Connections::default();
     let (socket, peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
     let arrival = Arrival {
         socket,
@@ -120,7 +122,7 @@ fn read_close_notify(client: &mut ClientConnection, peer: &mut Socket) -> bool {
 fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
     const RECORDS_MAX: u64 = 8;
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
-    let mut connections = Connections::new();
+    let mut connections = Connections::default();
     let (socket, mut peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
     peer.set_nonblocking(true).unwrap();
     let (server_tls, mut client) = tls_pair_with_record_limit(RECORDS_MAX);

@@ -1,0 +1,218 @@
+//! The event loop of one core. Each turn waits for events, gathers them as inputs, steps the
+//! program once, and submits the resulting effects.
+//!
+//! Invariants:
+//! - A stopped core keeps turning until its WAL writes and file jobs are complete.
+//! - After a fault, the core starts no further I/O.
+
+mod gather;
+mod submit;
+mod wait;
+mod workers;
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use engine::wal::writer::WalWrite;
+use rustix::event::epoll::{self, Event, EventData, EventFlags};
+use shard::call::Message;
+use shard::effect::Effects;
+use shard::input::{CoreId, Input};
+use shard::io_policy::IoHint;
+use workers::Workers;
+
+use super::clock::Clock;
+use super::mesh::Mesh;
+use super::net::address_check::AddressChecks;
+use super::net::connection::Connections;
+use super::net::dialer::Dialer;
+use super::net::fair_polling::FairPolling;
+use super::net::listener::Acceptor;
+use super::net::rejections::RejectionLog;
+use super::waker::Waker;
+use super::wal::faults::FaultyWalWriter;
+use super::wal::writer::WalWriter;
+use super::{CoreParts, Program, RenderMetrics};
+use crate::error::Fault;
+use crate::log::Logger;
+
+/// When the next turn of the loop is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    /// Immediately.
+    Again,
+    /// At the next event, or at this time at the latest.
+    Wait(Option<u64>),
+    /// Never, because the program has stopped and all I/O is complete.
+    Stopped,
+}
+
+/// Runs a core's event loop until its program stops.
+pub(super) fn run_until_stopped<P: Program, W: WalWriter>(
+    program: P,
+    wal: W,
+    mut parts: CoreParts,
+) -> Result<(), Fault> {
+    if let Some(faults) = parts.wal_faults.take() {
+        let wal = FaultyWalWriter::new(wal, faults, parts.clock);
+        return turn_until_stopped(Core::new(program, wal, parts));
+    }
+    turn_until_stopped(Core::new(program, wal, parts))
+}
+
+fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) -> Result<(), Fault> {
+    let mut core = core.map_err(Fault::EventLoop)?;
+    let mut next = Next::Again;
+    while next != Next::Stopped {
+        match core.turn(next) {
+            Ok(turned) => next = turned,
+            Err(fault) => {
+                // The process is about to exit. Dropping the core would wait for its worker
+                // threads, which may have gigabytes to copy, while peers wait for its connections
+                // to close.
+                std::mem::forget(core);
+                return Err(fault);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The state of one core's event loop.
+struct Core<P, W> {
+    program: P,
+    wal: W,
+    /// This core's waker. The other cores reach it through the mesh.
+    waker: Waker,
+    epoll: OwnedFd,
+    events: Vec<Event>,
+    connections: Connections,
+    fair_polling: FairPolling,
+    rejections: RejectionLog,
+    address_checks: AddressChecks,
+    dialer: Dialer,
+    workers: Workers,
+    inputs: Vec<Input>,
+    effects: Effects,
+    /// The step's last WAL write, until it is started.
+    wal_write: Option<WalWrite>,
+    /// Messages for other cores that did not fit their queue yet, in order.
+    unforwarded: VecDeque<(CoreId, Box<Message>)>,
+    /// Rendered metrics, to be delivered in the next step.
+    metrics_responses: Vec<Input>,
+    is_shutdown_reported: bool,
+    is_stopped: bool,
+    context: Context,
+}
+
+/// The members of [`CoreParts`] that the loop uses directly.
+struct Context {
+    core: CoreId,
+    keyspace_cores: Vec<CoreId>,
+    clock: Clock,
+    mesh: Arc<Mesh>,
+    acceptor: Option<Acceptor>,
+    render_metrics: Arc<RenderMetrics>,
+    on_serve: Box<dyn FnMut() + Send>,
+    logger: Logger,
+}
+
+impl<P: Program, W: WalWriter> Core<P, W> {
+    /// Sets up epoll, starts listening for peers and starts the worker threads.
+    fn new(program: P, wal: W, mut parts: CoreParts) -> io::Result<Core<P, W>> {
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let waker = parts.mesh.waker(parts.core).clone();
+        epoll::add(&epoll, &waker, EventData::new_u64(KEY_WAKER), EventFlags::IN)?;
+        if let Some(event) = wal.wake_file() {
+            epoll::add(&epoll, event, EventData::new_u64(KEY_WAL), EventFlags::IN)?;
+        }
+        if let Some(acceptor) = &mut parts.acceptor {
+            acceptor.open_at_start(&epoll)?;
+        }
+        parts.mesh.publish_counters(parts.core, program.counters().clone());
+        let dialer = Dialer::new(waker.clone(), parts.peer_tls.clone());
+        let workers = Workers::start(&mut parts, &waker)?;
+        Ok(Core {
+            program,
+            wal,
+            address_checks: AddressChecks::new(waker.clone()),
+            waker,
+            epoll,
+            events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
+            connections: Connections::default(),
+            fair_polling: FairPolling::default(),
+            rejections: RejectionLog::default(),
+            dialer,
+            workers,
+            inputs: Vec::new(),
+            unforwarded: VecDeque::new(),
+            effects: Effects::default(),
+            wal_write: None,
+            metrics_responses: Vec::new(),
+            is_shutdown_reported: false,
+            is_stopped: false,
+            context: Context {
+                core: parts.core,
+                keyspace_cores: parts.keyspace_cores,
+                clock: parts.clock,
+                mesh: parts.mesh,
+                acceptor: parts.acceptor,
+                render_metrics: parts.render_metrics,
+                on_serve: parts.on_serve,
+                logger: parts.logger,
+            },
+        })
+    }
+
+    /// Runs one turn, after waiting as long as the previous turn's result `next` allows.
+    fn turn(&mut self, next: Next) -> Result<Next, Fault> {
+        let is_ready = self.wait(next)?;
+        let now_us = self.gather(is_ready)?;
+        self.effects.begin_step();
+        self.program.step(now_us, &mut self.inputs, &mut self.effects);
+        self.inputs.clear();
+        self.submit(now_us)?;
+        Ok(self.next())
+    }
+
+    /// Sends queued messages to other cores until a queue is full.
+    fn forward(&mut self) {
+        while let Some((to, message)) = self.unforwarded.pop_front() {
+            if let Err(message) = self.context.mesh.forward(self.context.core, to, message) {
+                return self.unforwarded.push_front((to, message));
+            }
+        }
+    }
+
+    /// Decides when the next turn is due. A stopped core keeps running until its file I/O is
+    /// complete.
+    fn next(&mut self) -> Next {
+        if self.is_stopped {
+            if let Some(acceptor) = &mut self.context.acceptor {
+                acceptor.close();
+            }
+            if self.wal.is_idle() && self.workers.is_file_io_idle() {
+                return Next::Stopped;
+            }
+        }
+        if self.effects.hint != IoHint::Wait
+            || !self.metrics_responses.is_empty()
+            || !self.unforwarded.is_empty()
+            || self.connections.has_urgent_inputs()
+            || self.dialer.has_inputs()
+        {
+            return Next::Again;
+        }
+        let accepting = self.context.acceptor.as_ref().and_then(Acceptor::deadline_us);
+        let (closing, dialing) = (self.connections.deadline_us(), self.dialer.deadline_us());
+        let times = [self.effects.wake_at_us, closing, dialing, accepting, self.wal.deadline_us()];
+        Next::Wait(times.into_iter().flatten().min())
+    }
+}
+
+/// The epoll keys of the waker and the WAL writer, above those of all sockets.
+const KEY_WAKER: u64 = u64::MAX;
+const KEY_WAL: u64 = u64::MAX - 1;
+const EVENTS_PER_WAIT_MAX: usize = 1024;

@@ -1,0 +1,159 @@
+//! Carries out the effects of a step: queues and sends network data, starts the WAL write, and
+//! passes file and password jobs to the worker threads.
+//!
+//! Invariants:
+//! - Effects are handled in order. Sends and the step's last WAL write are deferred until all
+//!   effects have been seen, so that each connection needs only one system call.
+
+use shard::effect::{Effect, SegmentOrigin};
+use shard::input::Input;
+use shard::io_policy::IoHint;
+
+use super::Core;
+use crate::driver::Program;
+use crate::driver::pages::page_file::PageJob;
+use crate::driver::wal::files::SegmentJob;
+use crate::driver::wal::writer::WalWriter;
+use crate::error::Fault;
+
+impl<P: Program, W: WalWriter> Core<P, W> {
+    /// Carries out the effects of a step.
+    pub(super) fn submit(&mut self, now_us: u64) -> Result<(), Fault> {
+        let mut list = std::mem::take(&mut self.effects.list);
+        for effect in list.drain(..) {
+            self.submit_one(effect, now_us)?;
+        }
+        self.effects.list = list;
+        self.forward();
+        self.workers.end_step(now_us);
+        for buffer in self.effects.spent_inputs.drain(..) {
+            self.connections.recycle_receive_buffer(buffer);
+        }
+        // With few sends, send first, because a follower may be waiting for one to start its own
+        // write. Many client responses would delay the WAL write, so then it goes first.
+        if SENDS_FIRST_MAX < self.connections.dirty_count()
+            || self.effects.hint == IoHint::WriteFirst
+        {
+            self.begin_wal_write()?;
+        }
+        self.connections.flush(&self.epoll);
+        self.connections.take_sent_buffers(&mut self.effects.spare_outputs);
+        for _ in 0..self.connections.take_closed_placed_count() {
+            self.context.mesh.record_departure(self.context.core);
+        }
+        self.begin_wal_write()
+    }
+
+    /// Starts the step's WAL write, unless it has been started.
+    fn begin_wal_write(&mut self) -> Result<(), Fault> {
+        self.wal_write.take().map_or(Ok(()), |write| self.wal.write(write))
+    }
+
+    fn submit_one(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
+        match effect {
+            Effect::Transmit { connection, bytes } => {
+                self.connections.transmit(&self.epoll, connection, bytes, now_us);
+            }
+            Effect::WalWrite(write) => {
+                if let Some(earlier) = self.wal_write.replace(write) {
+                    self.wal.write(earlier)?;
+                }
+            }
+            Effect::Forward { to, message } => self.unforwarded.push_back((to, message)),
+            rare => return self.submit_rare(rare, now_us),
+        }
+        Ok(())
+    }
+
+    /// Handles the infrequent effects, outside the hot path.
+    #[inline(never)]
+    fn submit_rare(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
+        match effect {
+            Effect::Transmit { .. } | Effect::WalWrite(_) | Effect::Forward { .. } => {
+                unreachable!("submit_one handles these effects")
+            }
+            Effect::PauseReceive { connection, allows_half_close } => {
+                self.connections.pause(&self.epoll, connection, allows_half_close);
+            }
+            Effect::ResumeReceive { connection } => {
+                self.connections.resume(&self.epoll, connection);
+            }
+            Effect::Close { connection } => {
+                self.connections.close(&self.epoll, connection, now_us);
+            }
+            Effect::HandOver { connection, to, bytes } => {
+                if let Some(moved) = self.connections.release(&self.epoll, connection, bytes) {
+                    self.context.mesh.move_to(to, moved);
+                }
+            }
+            Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
+                if let SegmentOrigin::Recycled(old) = origin {
+                    self.wal.detach(old);
+                }
+                self.workers.submit_segment_job(SegmentJob::Prepare {
+                    segment,
+                    size_bytes,
+                    origin,
+                });
+            }
+            Effect::WalSegmentDelete { segment } => {
+                self.wal.detach(segment);
+                self.workers.submit_segment_job(SegmentJob::Delete { segment });
+            }
+            Effect::PageWrite { first, bytes } => {
+                self.workers.write_pages(first, bytes);
+            }
+            Effect::PageSync { interval } => {
+                self.workers.submit_page_job(PageJob::Sync { interval })
+            }
+            Effect::MetaWrite { interval, slot, bytes } => {
+                self.workers.submit_page_job(PageJob::Meta { interval, slot, bytes });
+            }
+            Effect::PunchHole { first, pages } => {
+                self.workers.submit_page_job(PageJob::Punch { runs: vec![(first, pages)] });
+            }
+            Effect::Dial { dial, url } => {
+                if let Some(connected) = self.dialer.dial(&self.epoll, dial, &url, now_us) {
+                    self.connections.adopt_dialed(&self.epoll, connected);
+                }
+            }
+            Effect::StagingWrite { first, bytes, is_urgent } => {
+                self.workers.submit_page_job(PageJob::StagingWrite { first, bytes, is_urgent });
+            }
+            Effect::StagingSync { number } => {
+                self.workers.submit_page_job(PageJob::StagingSync { number })
+            }
+            Effect::CheckInstallSpace { runs, checkpoint_pages: snapshot_pages } => {
+                self.workers.submit_page_job(PageJob::CheckSpace { runs, snapshot_pages });
+            }
+            Effect::PagesInstall { runs, checkpoint_pages: snapshot_pages } => {
+                self.workers.submit_page_job(PageJob::Install { runs, snapshot_pages });
+            }
+            Effect::StagingDiscard => self.workers.submit_page_job(PageJob::StagingDiscard),
+            Effect::Password { number, job } => self.workers.submit_password_job(number, job)?,
+            Effect::Token { number, job } => self.workers.submit_token_job(number, job),
+            Effect::Log { level, message, fields, caller } => {
+                self.context.logger.log_from(caller, level, &message, &fields);
+            }
+            Effect::ReadMetrics { token } => {
+                let text = (self.context.render_metrics)(
+                    &self.context.mesh.copy_counters(&self.context.keyspace_cores),
+                );
+                self.metrics_responses.push(Input::MetricsRead { token, text });
+            }
+            Effect::Serve => {
+                if let Some(acceptor) = &mut self.context.acceptor {
+                    acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;
+                }
+                (self.context.on_serve)();
+            }
+            Effect::EndProcess => self.context.mesh.request_shutdown(),
+            Effect::Fail { reason } => return Err(Fault::Shard(reason)),
+            Effect::Stop => self.is_stopped = true,
+        }
+        Ok(())
+    }
+}
+
+/// If at most this many connections have data, they are flushed before the WAL write starts.
+const SENDS_FIRST_MAX: usize = 2;

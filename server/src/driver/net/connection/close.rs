@@ -1,0 +1,103 @@
+//! Closes connections gracefully: sends the remaining data, shuts down the sending side, and gives
+//! the remote end a limited time to read before the socket is dropped.
+//!
+//! Invariants:
+//! - A closing connection is dropped after at most `LINGER_ROUNDS_MAX` deadlines.
+
+use std::os::fd::OwnedFd;
+
+use rustix::event::epoll;
+use shard::input::{ConnectionId, Input, ListenerKind};
+
+use super::{Connection, Connections, State, slot_of};
+
+impl Connections {
+    /// Starts a graceful close. Unsent data gets one second, or longer while the remote end keeps
+    /// sending.
+    pub fn close(&mut self, epoll: &OwnedFd, id: ConnectionId, now_us: u64) {
+        let Some(connection) = self.find(id) else { return };
+        if connection.state != State::Open {
+            return;
+        }
+        connection.state = State::Closing;
+        connection.is_paused = false;
+        let close_notify = connection.tls.as_mut().and_then(|tls| tls.close_notify());
+        connection.unsent.extend(close_notify);
+        connection.update_interest(epoll, id);
+        let is_from_peer = connection.listener == Some(ListenerKind::Peer);
+        self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
+        self.mark_dirty(id);
+        if is_from_peer {
+            self.limit_closing_peers(epoll, id);
+        }
+    }
+
+    /// Connections to the peer listener take no client slot, so the number that may linger is
+    /// limited here.
+    #[cold]
+    #[inline(never)]
+    fn limit_closing_peers(&mut self, epoll: &OwnedFd, id: ConnectionId) {
+        self.closing_peers.push_back(id);
+        if CLOSING_PEERS_MAX < self.closing_peers.len()
+            && let Some(oldest) = self.closing_peers.pop_front()
+        {
+            let mut pending = std::mem::take(&mut self.pending);
+            self.end(epoll, oldest, &mut pending);
+            self.pending = pending;
+        }
+    }
+
+    /// The earliest deadline of a closing connection.
+    pub fn deadline_us(&self) -> Option<u64> {
+        self.deadlines.front().map(|(at_us, _)| *at_us)
+    }
+
+    /// Drops the closing connections whose deadline has passed.
+    ///
+    /// A remote end that is still sending is probably still reading, and gets more time. Closing
+    /// its socket would make the kernel discard the data in flight and send a reset.
+    pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64, inputs: &mut Vec<Input>) {
+        while let Some((at_us, id)) = self.deadlines.front().copied() {
+            if now_us < at_us {
+                break;
+            }
+            self.deadlines.pop_front();
+            if self.find(id).is_some_and(Connection::extend_linger) {
+                self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
+            } else {
+                self.end(epoll, id, inputs);
+            }
+        }
+    }
+
+    pub(super) fn end(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) {
+        if self.find(id).is_none() {
+            return;
+        }
+        let connection = self.vacate(slot_of(id));
+        // Closing the socket removes it from epoll only if no duplicate of the descriptor exists.
+        let _ = epoll::delete(epoll, &connection.socket);
+        self.closed_placed_count += u64::from(connection.is_placed);
+        inputs.push(Input::Closed { connection: id });
+    }
+
+    /// Returns how many connections counted by `shard::placement` have closed since the last call.
+    pub fn take_closed_placed_count(&mut self) -> u64 {
+        std::mem::take(&mut self.closed_placed_count)
+    }
+}
+
+impl Connection {
+    /// Returns whether a closing connection gets another second.
+    fn extend_linger(&mut self) -> bool {
+        self.linger_rounds += 1;
+        std::mem::take(&mut self.has_new_input) && self.linger_rounds < LINGER_ROUNDS_MAX
+    }
+}
+
+/// The time between two deadlines of a closing connection.
+pub(super) const CLOSE_WAIT_US_MAX: u64 = 1_000_000;
+/// The most connections of the peer listener that may be closing at once.
+const CLOSING_PEERS_MAX: usize = 32;
+/// The most deadlines that a closing connection can reach before it is dropped.
+const LINGER_ROUNDS_MAX: u32 = 20;

@@ -1,0 +1,252 @@
+//! Reads from connections into pooled buffers, decrypts TLS, and passes the plaintext to the shard.
+//!
+//! Invariants:
+//! - The shard sees no bytes from a connection whose enforced address check has not succeeded.
+//! - `Certified` is delivered before the connection's first `Received`.
+
+use std::os::fd::{AsFd, OwnedFd};
+
+use rustix::event::epoll::EventFlags;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+use shard::input::{ConnectionId, Input};
+use socket2::Socket;
+
+use super::{Connection, Connections, State, slot_of};
+use crate::driver::net::address_check::Check;
+use crate::driver::net::rejections::TlsFailure;
+use crate::driver::net::tls::{TlsMode, TlsSession, is_tls_handshake};
+use crate::tls::{AddressClaim, AddressPolicy};
+
+/// The result of one read from a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadOutcome {
+    Bytes(usize),
+    Nothing,
+    Ended,
+}
+
+impl Connections {
+    /// Handles an epoll event for a connection. Returns the number of bytes read.
+    pub fn on_ready(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        ready: EventFlags,
+        inputs: &mut Vec<Input>,
+    ) -> usize {
+        // The connection may have closed since epoll reported it.
+        if self.find(id).is_none() {
+            return 0;
+        }
+        if ready.contains(EventFlags::OUT) {
+            self.mark_dirty(id);
+        }
+        if ready.contains(EventFlags::RDHUP) && !ready.contains(EventFlags::IN) {
+            self.end(epoll, id, inputs);
+            return 0;
+        }
+        let has_input = EventFlags::IN | EventFlags::HUP | EventFlags::ERR;
+        if ready.intersects(has_input) { self.receive(epoll, id, inputs) } else { 0 }
+    }
+
+    fn receive(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) -> usize {
+        let mut total = 0;
+        while total < RECEIVE_PER_STEP_BYTES_MAX {
+            let mut buffer = self.receive_pool.pop().unwrap_or_default();
+            buffer.reserve_exact(RECEIVE_BUFFER_BYTES);
+            let Some(connection) = self.find(id) else { break };
+            if connection.held.is_some() {
+                self.recycle_receive_buffer(buffer);
+                // It is not polled for input, so a new event means that the socket has failed.
+                if total == 0 {
+                    self.end(epoll, id, inputs);
+                }
+                break;
+            }
+            let is_open = connection.state == State::Open;
+            // A paused connection gets here only after a hang-up or an error.
+            let read = read_into(&connection.socket, &mut buffer);
+            match read {
+                ReadOutcome::Bytes(size) if is_open => {
+                    total += size;
+                    connection.detect_tls(&buffer);
+                    if connection.tls.is_some() {
+                        if !self.decrypt_received(epoll, id, buffer, inputs) {
+                            self.end(epoll, id, inputs);
+                            break;
+                        }
+                    } else {
+                        inputs.push(Input::Received { connection: id, bytes: buffer });
+                    }
+                    // A short read means that the socket is drained.
+                    if size < RECEIVE_BUFFER_BYTES {
+                        break;
+                    }
+                }
+                // Input that arrives after the shard closed the connection is discarded.
+                ReadOutcome::Bytes(size) => {
+                    total += size;
+                    connection.has_new_input = true;
+                    self.recycle_receive_buffer(buffer);
+                }
+                ReadOutcome::Nothing => {
+                    self.recycle_receive_buffer(buffer);
+                    break;
+                }
+                ReadOutcome::Ended => {
+                    self.recycle_receive_buffer(buffer);
+                    self.end(epoll, id, inputs);
+                    break;
+                }
+            }
+        }
+        total
+    }
+
+    /// Decrypts received bytes and delivers the plaintext. Returns false if the connection must be
+    /// closed.
+    #[inline(never)]
+    fn decrypt_received(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        ciphertext: Vec<u8>,
+        inputs: &mut Vec<Input>,
+    ) -> bool {
+        let slot = slot_of(id) as usize;
+        let connection = self.slots[slot]
+            .connection
+            .as_mut()
+            .expect("the caller checked that the slot is in use");
+        let tls = connection.tls.as_mut().expect("the caller checked for TLS");
+        let mut plaintext = Vec::new();
+        let pool = &mut self.receive_pool;
+        let result = tls.decrypt(&ciphertext, || pool.pop().unwrap_or_default(), &mut plaintext);
+        let user = if plaintext.is_empty() { None } else { tls.take_user() };
+        let tls_output = tls.take_ciphertext();
+        connection.unsent.extend(tls_output);
+        let mut is_open = result.is_ok();
+        if let Some((policy, certificate)) = tls.take_address_check() {
+            let source = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
+            // A socket without a peer address was reset.
+            is_open &= source.is_some();
+            self.address_checks.extend(source.map(|source| {
+                (
+                    Check { connection: id, source, policy },
+                    AddressClaim::new(source.ip(), certificate),
+                )
+            }));
+            if policy == AddressPolicy::Enforce {
+                connection.held = Some(std::mem::take(&mut plaintext));
+                connection.update_interest(epoll, id);
+            }
+        }
+        if let Err(error) = result {
+            // Send the TLS alert if the socket accepts it without blocking.
+            let _ = connection.send(&mut self.sent_buffers);
+            let address = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
+            self.tls_failures.push(TlsFailure { listener: connection.listener, address, error });
+        } else if !connection.unsent.is_empty() {
+            self.mark_dirty(id);
+        }
+        inputs.extend(user.map(|user| Input::Certified { connection: id, user }));
+        let received = |bytes| Input::Received { connection: id, bytes };
+        inputs.extend(plaintext.into_iter().map(received));
+        self.recycle_receive_buffer(ciphertext);
+        is_open
+    }
+
+    /// Returns the TLS failures since the last call.
+    pub fn take_tls_failures(&mut self) -> Vec<TlsFailure> {
+        std::mem::take(&mut self.tls_failures)
+    }
+
+    /// Returns the address checks that have become due since the last call.
+    pub fn take_address_checks(&mut self) -> Vec<(Check, Option<AddressClaim>)> {
+        std::mem::take(&mut self.address_checks)
+    }
+
+    /// Applies the result of an address check: delivers the withheld bytes on a match, and closes
+    /// the connection otherwise. Does nothing if the connection is not waiting for its check.
+    pub fn on_address_checked(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        is_match: bool,
+        inputs: &mut Vec<Input>,
+    ) {
+        let Some(connection) = self.find(id) else { return };
+        let Some(held) = connection.held.take() else { return };
+        if !is_match {
+            return self.end(epoll, id, inputs);
+        }
+        connection.update_interest(epoll, id);
+        if connection.state == State::Open {
+            inputs.extend(held.into_iter().map(|bytes| Input::Received { connection: id, bytes }));
+        }
+    }
+
+    /// Returns a receive buffer to the pool.
+    pub fn recycle_receive_buffer(&mut self, mut buffer: Vec<u8>) {
+        if RECEIVE_BUFFER_BYTES <= buffer.capacity() && self.receive_pool.len() < POOL_BUFFERS_MAX {
+            buffer.clear();
+            self.receive_pool.push(buffer);
+        }
+    }
+
+    /// Stops reading from a connection. If the client may half-close, its end of input is ignored
+    /// meanwhile.
+    pub fn pause(&mut self, epoll: &OwnedFd, id: ConnectionId, allows_half_close: bool) {
+        self.set_paused(epoll, id, true, allows_half_close);
+    }
+
+    /// Resumes reading from a connection.
+    pub fn resume(&mut self, epoll: &OwnedFd, id: ConnectionId) {
+        self.set_paused(epoll, id, false, false);
+    }
+
+    fn set_paused(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        is_paused: bool,
+        allows_half_close: bool,
+    ) {
+        if let Some(connection) = self.find(id) {
+            (connection.is_paused, connection.allows_half_close) = (is_paused, allows_half_close);
+            connection.update_interest(epoll, id);
+        }
+    }
+}
+
+impl Connection {
+    /// On a listener with optional TLS, starts a TLS session if the first byte begins a handshake.
+    fn detect_tls(&mut self, first: &[u8]) {
+        let Some(server_tls) = self.optional_tls.take() else { return };
+        if is_tls_handshake(first[0]) {
+            // If the session cannot be created, the handshake bytes are treated as malformed
+            // plaintext.
+            self.tls = TlsSession::new(TlsMode::Server(server_tls)).ok().map(Box::new);
+        }
+    }
+}
+
+fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> ReadOutcome {
+    assert!(buffer.is_empty());
+    loop {
+        let capacity = rustix::buffer::spare_capacity(buffer);
+        return match recv(socket.as_fd(), capacity, RecvFlags::DONTWAIT) {
+            Ok((0, _)) => ReadOutcome::Ended,
+            Ok((size, _)) => ReadOutcome::Bytes(size),
+            Err(Errno::INTR) => continue,
+            Err(Errno::AGAIN) => ReadOutcome::Nothing,
+            Err(_) => ReadOutcome::Ended,
+        };
+    }
+}
+
+/// The most that is read from one connection before a step.
+const RECEIVE_PER_STEP_BYTES_MAX: usize = 256 << 10;
+const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
+const POOL_BUFFERS_MAX: usize = 256;
