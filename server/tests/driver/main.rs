@@ -20,9 +20,9 @@ macro_rules! on_both_drivers {
     };
 }
 
-mod crowds;
 mod dials;
 mod messages;
+mod overload;
 mod pages;
 mod running;
 mod sockets;
