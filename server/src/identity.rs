@@ -224,8 +224,8 @@ mod tests {
             panic!("expected a joined member")
         };
         assert_eq!(members[0].peer_urls, ["http://a:2380"]);
-        let founder = identity(Some(StoredOrigin::Founder(vec![known(1, "a"), known(2, "m")])));
-        let MemberOrigin::Initial { members } = founder.origin(&urls) else {
+        let initial = identity(Some(StoredOrigin::Founder(vec![known(1, "a"), known(2, "m")])));
+        let MemberOrigin::Initial { members } = initial.origin(&urls) else {
             panic!("expected an initial member")
         };
         assert_eq!(members.len(), 2);

@@ -204,8 +204,9 @@ impl Member {
                     return Ended::Start(error);
                 }
                 (None, Some((number, _))) => {
-                    self.logger.warn("shutdown did not finish within five seconds; exiting anyway, and the next start \
-                 recovers from the WAL", &[]);
+                    let message = "shutdown did not finish within five seconds; exiting anyway, \
+                                   and the next start recovers from the WAL";
+                    self.logger.warn(message, &[]);
                     return Ended::Signal(number);
                 }
                 (None, None) => return Ended::Fault(Fault::ThreadEnded("signal")),
@@ -312,8 +313,8 @@ fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), Start
     };
     let known = if known.is_empty() { "only the default".into() } else { known.join(", ") };
     Err(ConfigError::Invalid(format!(
-        "--listen-keyspace-urls names {}, but a cluster bootstrapped with several members cannot add \
-         keyspaces; remove it from the flag (existing keyspaces: {known})",
+        "--listen-keyspace-urls names {}, but a cluster bootstrapped with several members cannot \
+         add keyspaces; remove it from the flag (existing keyspaces: {known})",
         new.name
     ))
     .into())

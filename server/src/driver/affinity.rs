@@ -25,7 +25,8 @@ pub fn spawn_worker(
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // The main thread is never pinned. Where a sandbox refuses these calls, no core is pinned either.
+        // The main thread is never pinned. Where a sandbox refuses these calls, no core is pinned
+        // either.
         let _ = sched_getaffinity(Some(rustix::process::getpid()))
             .and_then(|mask| sched_setaffinity(None, &mask));
         work();
@@ -34,10 +35,10 @@ pub fn spawn_worker(
 
 /// The CPUs that a member pins its cores to.
 ///
-/// Core 0 is the busiest, so it decides. Members that can see each other take the CPU with the fewest
-/// claims; a claim is an abstract socket name, which the kernel releases when the process ends. Members in
-/// separate network namespaces cannot see the claims. They begin their search at different CPUs, by their
-/// rank in the cluster.
+/// Core 0 is the busiest, so it decides. Members that can see each other take the CPU with the
+/// fewest claims; a claim is an abstract socket name, which the kernel releases when the process
+/// ends. Members in separate network namespaces cannot see the claims. They begin their search at
+/// different CPUs, by their rank in the cluster.
 #[derive(Debug)]
 pub struct CpuPlacement {
     mask: Vec<usize>,
@@ -47,13 +48,15 @@ pub struct CpuPlacement {
 }
 
 impl CpuPlacement {
-    /// Chooses among the CPUs in `mask`. The choice is visible to other members until this is dropped.
+    /// Chooses among the CPUs in `mask`. The choice is visible to other members until this is
+    /// dropped.
     pub fn claim(mask: &[usize], cores: u16, identity: &Identity) -> CpuPlacement {
         CpuPlacement::claim_in("corestone", mask, cores, preference(identity))
     }
 
     fn claim_in(namespace: &str, mask: &[usize], cores: u16, preference: usize) -> CpuPlacement {
-        // Whole blocks of CPUs first, so that on a large host the other cores do not overlap either.
+        // Whole blocks of CPUs first, so that on a large host the other cores do not overlap
+        // either.
         let stride = usize::from(cores);
         let mut order: Vec<_> = (0..mask.len()).collect();
         order.sort_by_key(|index| index % stride);
@@ -129,11 +132,11 @@ mod tests {
     #[test]
     fn cluster_members_pick_different_cpus_without_seeing_claims() {
         let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
-        let founders = StoredOrigin::Founder([10, 20, 30].map(known).to_vec());
+        let initial = StoredOrigin::Founder([10, 20, 30].map(known).to_vec());
         let joiner = StoredOrigin::Joiner([10, 20, 30].map(known).to_vec());
         let text = r#"{"format_version": 1, "birth_id": "1", "cluster_id": "cd", "member_id": "1",
                        "name": "m", "cores": 2}"#;
-        let members = [(10, &founders), (20, &founders), (30, &founders), (5, &joiner)];
+        let members = [(10, &initial), (20, &initial), (30, &initial), (5, &joiner)];
         let mut firsts = members.map(|(member_id, birth)| {
             let birth = Some(birth.clone());
             let identity = Identity { member_id, birth, ..Identity::parse(text).unwrap() };

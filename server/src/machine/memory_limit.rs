@@ -15,7 +15,8 @@ pub fn memory_limit_bytes() -> usize {
     usize::try_from(total.min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
 }
 
-/// The lowest memory limit in any mounted hierarchy, from the process's cgroup up to the mount point.
+/// The lowest memory limit in any mounted hierarchy, from the process's cgroup up to the mount
+/// point.
 fn cgroup_limit(mountinfo: &str, cgroups: &str) -> Option<u64> {
     let limits = mountinfo.lines().filter_map(|line| {
         let (mount, file_system) = line.split_once(" - ")?;

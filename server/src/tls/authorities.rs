@@ -105,7 +105,8 @@ impl Authorities {
         self.roots.subjects()
     }
 
-    /// Verifies that `end` leads to a trusted certificate, and that the whole chain is valid at `now`.
+    /// Verifies that `end` leads to a trusted certificate, and that the whole chain is valid at
+    /// `now`.
     ///
     /// # Errors
     /// There is no such chain.

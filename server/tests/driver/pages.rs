@@ -49,8 +49,8 @@ fn pages_are_written_and_read_back(driver: Driver) {
     assert_eq!(meta[1], Some(vec![0xab; PAGE_SIZE_BYTES]));
 }
 
-/// Starts a core in `directory`, emits the `pending` effects, waits for the expected input, calls `then` and
-/// stops the core.
+/// Starts a core in `directory`, emits the `pending` effects, waits for the expected input, calls
+/// `then` and stops the core.
 fn run_until(
     driver: Driver,
     directory: &Arc<tempfile::TempDir>,

@@ -160,8 +160,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     /// Logs a connection that was closed because it could not be added to this core.
     fn log_dropped_connection(&self, error: &io::Error) {
         let fields = [("error", json!(error.to_string()))];
-        self.context.logger.warn("dropped a new connection that could not be set up; if this repeats, check the error and \
-                 fs.epoll.max_user_watches", &fields);
+        let message = "dropped a new connection that could not be set up; if this repeats, check \
+                       the error and fs.epoll.max_user_watches";
+        self.context.logger.warn(message, &fields);
     }
 
     #[cold]

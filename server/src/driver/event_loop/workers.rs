@@ -104,8 +104,8 @@ impl Workers {
                     PageReport::Installed => Input::PagesInstalled,
                     PageReport::PunchFailed { error } => {
                         let fields = [("error", json!(error))];
-                        let message = "cannot return the disk space of free pages to the file system; no data is affected, \
-                 and the pages will be reused";
+                        let message = "cannot return the disk space of free pages to the file \
+                                       system; no data is affected, and the pages will be reused";
                         logger.warn(message, &fields);
                         continue;
                     }

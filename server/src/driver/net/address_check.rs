@@ -53,8 +53,8 @@ impl AddressChecks {
         AddressChecks { waiting, matched, results, result_sender, resolve, waker }
     }
 
-    /// Returns the verdict if it needs no lookup; otherwise [`AddressChecks::finished`] has it later.
-    /// `claim` is `None` for a certificate that cannot be parsed.
+    /// Returns the verdict if it needs no lookup; otherwise [`AddressChecks::finished`] has it
+    /// later. `claim` is `None` for a certificate that cannot be parsed.
     pub fn begin(
         &mut self,
         check: Check,

@@ -322,7 +322,8 @@ impl Acceptor {
         }
         let rejected_count = std::mem::take(&mut self.rejected_count);
         let fields = [("turned-away", json!(rejected_count)), ("clients-max", json!(clients_max))];
-        let message = "rejecting clients: the open-file limit allows no more connections; raise it (ulimit -n)";
+        let message = "rejecting clients: the open-file limit allows no more connections; raise \
+                       it (ulimit -n)";
         logger.warn(message, &fields);
         self.next_log_us = now_us + REJECTION_LOG_INTERVAL_US;
     }

@@ -37,7 +37,8 @@ impl RejectionLog {
             Some(ListenerKind::Peer) => "rejected connection on peer endpoint",
             Some(_) => "rejected connection on client endpoint",
             None => {
-                "TLS failed on a connection to a peer; check both members' peer certificates and CAs"
+                "TLS failed on a connection to a peer; check both members' peer certificates \
+                 and CAs"
             }
         };
         let address = failure.address.map(|address| address.to_string()).unwrap_or_default();
@@ -56,14 +57,16 @@ impl RejectionLog {
         let (message, remedy) = if check.policy == AddressPolicy::Enforce {
             (
                 "rejected connection on peer endpoint",
-                "add the peer's address to its certificate, or set --peer-skip-client-san-verification",
+                "add the peer's address to its certificate, or set \
+                 --peer-skip-client-san-verification",
             )
         } else {
             (
                 "a peer's certificate does not match its address; it is accepted because this \
                  cluster was bootstrapped without that check",
                 "add the peer's address to its certificate and set \
-                 --peer-enforce-client-san-verification, or set --peer-skip-client-san-verification",
+                 --peer-enforce-client-san-verification, or set \
+                 --peer-skip-client-san-verification",
             )
         };
         let mut fields = vec![

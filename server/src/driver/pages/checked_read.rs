@@ -38,8 +38,8 @@ thread_local! {
 /// The checksum of `bytes`, or `None` if they cannot be read.
 ///
 /// # Safety
-/// `bytes` must lie in a shared, read-only map of `file`, at `offset_bytes` of the file, and no other
-/// thread may use that map.
+/// `bytes` must lie in a shared, read-only map of `file`, at `offset_bytes` of the file, and no
+/// other thread may use that map.
 pub unsafe fn checksum_mapped(bytes: &[u8], file: &File, offset_bytes: usize) -> Option<Checksum> {
     CHECK.with(|check| {
         check.start.store(bytes.as_ptr().addr(), Ordering::Relaxed);
@@ -70,7 +70,8 @@ pub unsafe fn checksum_mapped(bytes: &[u8], file: &File, offset_bytes: usize) ->
     })
 }
 
-/// Called by the SIGBUS handler. Returns true if the fault interrupted a checksum that can now go on.
+/// Called by the SIGBUS handler. Returns true if the fault interrupted a checksum that can now go
+/// on.
 pub fn recover_from_fault(address: usize) -> bool {
     CHECK.with(|check| {
         let start = check.start.load(Ordering::Relaxed);
@@ -82,7 +83,8 @@ pub fn recover_from_fault(address: usize) -> bool {
         // Up to the end of the run: each further unreadable page would wait for the disk again.
         let first = address - address % rustix::param::page_size();
         // SAFETY: the range lies in the map that this thread is checksumming, and `checksum_mapped`
-        // maps the file there again. On Linux mmap is a plain system call, safe in a signal handler.
+        // maps the file there again. On Linux mmap is a plain system call, safe in a signal
+        // handler.
         let mapped = unsafe {
             libc::mmap(
                 std::ptr::without_provenance_mut(first),

@@ -173,8 +173,8 @@ impl PageMap for PageFileMap {
         // file never shrinks, point 3). The map lives as long as `self`, and nothing writes these
         // pages while the reference lives (point 2).
         let bytes = unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) };
-        // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core that
-        // owns the store uses.
+        // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core
+        // that owns the store uses.
         match unsafe { checksum_mapped(bytes, &self.mapped.file, offset) } {
             found if found == Some(expected) => Ok(bytes),
             found => Err(Corruption { page: first, count, expected, found }),
