@@ -1,14 +1,20 @@
-//! A sans-IO HTTP/1.1 server for what curl, probes and the JSON gateway ask on the client port.
+//! A sans-IO HTTP/1.1 server connection, which serves the JSON gateway, health probes and other
+//! plain HTTP requests.
 //!
-//! How to drive one: `feed` what the socket gave while [`Http1::wants_input`]; take requests with
-//! [`Http1::next_request`] until there is none; answer each, at once or later, with
-//! [`Http1::respond`] or in chunks; write what is in [`Http1::output`]; close when
-//! [`Http1::is_finished`] and that is empty. A request may ask for [`Http1::upgrade`] to WebSocket.
+//! To drive it:
+//! 1. While [`Http1::wants_input`], pass the bytes from the socket to [`Http1::feed`].
+//! 2. Take requests with [`Http1::next_request`].
+//! 3. Respond to each, now or later, with [`Http1::respond`] or in chunks. A request may ask for an
+//!    [`Http1::upgrade`] to WebSocket instead.
+//! 4. Write the bytes in [`Http1::output`]. Close the socket when the output is empty and
+//!    [`Http1::is_finished`].
 //!
-//! Invariants: one request is open at a time, so that answers leave in the order of their
-//! requests; a head has at most 64 KiB, a body has its bound, and what cannot be told apart from
-//! the next request ends the connection.
-//! Source: RFC 9112 (syntax, framing), RFC 9110 section 10.1.1 (Expect).
+//! Invariants:
+//! - One request is in progress at a time, so responses are sent in request order.
+//! - The request head is limited to 64 KiB, and the body to a configurable size.
+//! - If the end of a request is ambiguous, the connection is closed.
+//!
+//! Source: RFC 9112; RFC 9110, section 10.1.1 (Expect).
 
 mod websocket;
 
@@ -18,10 +24,10 @@ use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
 use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
 
-/// What the first bytes of a connection are.
+/// The protocol of a connection, as detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Too few bytes to tell.
+    /// More bytes are needed to decide.
     NeedMore,
     /// The HTTP/2 preface.
     Http2,
@@ -31,7 +37,7 @@ pub enum Protocol {
     Unknown,
 }
 
-/// Tells the protocol by the first bytes of a connection.
+/// Detects the protocol from the first bytes of a connection.
 pub fn sniff(bytes: &[u8]) -> Protocol {
     let common = bytes.len().min(PREFACE.len());
     if bytes[..common] == PREFACE[..common] {
@@ -45,24 +51,26 @@ pub fn sniff(bytes: &[u8]) -> Protocol {
     }
 }
 
-/// A request, borrowed from the connection until it is answered.
+/// A complete request, borrowed from the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// `GET`, `HEAD`, `POST` or another.
     pub verb: &'a str,
     /// The path, without the query; still percent-encoded.
     pub path: &'a str,
-    /// What follows the question mark; empty when nothing does.
+    /// The query string without the `?`; empty if there is none.
     pub query: &'a str,
-    /// The `authorization` field, or what a gateway takes for it; empty when there is none.
+    /// The auth token from `authorization`, a gateway token header or the WebSocket subprotocol;
+    /// empty if there is none.
     pub authorization: &'a str,
     /// The `grpc-timeout` field; empty when there is none.
     pub timeout: &'a str,
-    /// The body in full.
+    /// The complete body.
     pub body: &'a [u8],
-    /// Whether the connection goes on after the answer.
+    /// Whether the connection stays open after the response.
     pub keep_alive: bool,
-    /// Whether it asks for [`Http1::upgrade`]; it may be answered as any other all the same.
+    /// Whether the client asks for an [`Http1::upgrade`]. The server may send an ordinary response
+    /// instead.
     pub wants_websocket: bool,
 }
 
@@ -70,69 +78,69 @@ pub struct Request<'a> {
 #[derive(Debug, Default)]
 pub struct Http1 {
     input: Vec<u8>,
-    /// Bytes at the front of `input` that were read.
+    /// Bytes at the start of `input` that have been parsed.
     read_bytes: usize,
-    /// Bytes behind them in which a large head has no end.
+    /// Unparsed bytes of a large head that have been searched for its end without success.
     scanned_bytes: usize,
     output: Vec<u8>,
     stage: Stage,
     head: Head,
     body: Vec<u8>,
     now_ms: u64,
-    /// When the request that is coming in began to.
+    /// When the first bytes of the incomplete request arrived.
     begun_ms: Option<u64>,
-    /// Goes into the next answer's head.
+    /// Headers for the next response only.
     extra_headers: Vec<(&'static str, String)>,
-    /// Of every answer.
+    /// Headers for every response.
     fields: HttpFields,
     body_limit: Option<BodyLimit>,
-    /// It speaks WebSocket.
+    /// The connection has been upgraded to WebSocket.
     is_upgraded: bool,
 }
 
-/// Another bound of bodies than [`BODY_SIZE_BYTES_MAX`].
+/// A body size limit that replaces [`BODY_SIZE_BYTES_MAX`].
 #[derive(Debug)]
 pub struct BodyLimit {
-    /// The largest body.
+    /// The largest body accepted.
     pub size_bytes_max: usize,
-    /// Status and JSON that answer a larger one.
+    /// The status and JSON body of the response to a larger request.
     pub refusal: (u16, Vec<u8>),
 }
 
 /// Header fields, by name and value.
 pub type HttpFields = &'static [(&'static str, &'static str)];
 
-/// Where the connection is in its current request.
+/// The state of the current request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
-    /// The head is awaited.
+    /// Waiting for the head.
     #[default]
     Head,
-    /// So many bytes of the body are awaited.
+    /// Waiting for `left` more bytes of the body.
     Body { left: usize },
-    /// A chunk's size line is awaited.
+    /// Waiting for a chunk's size line.
     ChunkSize,
-    /// So many bytes of a chunk are awaited, then its line end.
+    /// Waiting for `left` more bytes of a chunk, then for its line ending.
     Chunk { left: usize },
-    /// Fields behind the last chunk, up to an empty line; so many bytes of them came.
+    /// Reading the trailers after the last chunk, of which `size_bytes` have arrived.
     ChunkTrailers { size_bytes: usize },
-    /// The request is whole and waits to be taken.
+    /// The request is complete, and the caller has not taken it yet.
     Complete,
-    /// It was taken and waits for its answer.
+    /// The caller has taken the request and has not responded yet.
     Taken,
-    /// Its answer is being sent in chunks.
+    /// A chunked response is being sent.
     Responding,
-    /// Of WebSocket: a frame is awaited, maybe one that goes on with a message.
+    /// WebSocket: waiting for a frame, which may continue a fragmented message.
     Frame { is_continued: bool },
-    /// The rest of one is.
+    /// WebSocket: waiting for the rest of a frame's payload.
     Payload(Payload),
-    /// A message is whole and waits to be taken.
+    /// WebSocket: a message is complete, and the caller has not taken it yet.
     Message,
-    /// Nothing more is read; what is left in the output is to be written.
+    /// No more input is read. The remaining output must still be written.
     Closed,
 }
 
-/// What is kept of a request's head.
+/// The parts of a request head that the server uses.
 #[derive(Debug, Default)]
 struct Head {
     verb: String,
@@ -145,7 +153,7 @@ struct Head {
     offer: Option<UpgradeRequest>,
 }
 
-/// How a request's body ends.
+/// How the end of a body is marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
     Size(usize),
@@ -154,37 +162,39 @@ enum Framing {
 
 /// The preface of HTTP/2 (RFC 9113 section 3.4).
 const PREFACE: &[u8] = crate::http2::frame::PREFACE;
-/// Longest method token that is taken for HTTP/1.
+/// Longest method name that is detected as HTTP/1.
 const VERB_SIZE_BYTES_MAX: usize = 16;
-/// Largest request head, and largest trailers of a chunked body. Over it: 431.
+/// Size limit for a request head and for the trailers of a chunked body. Exceeding it gives status
+/// 431.
 pub const HEAD_SIZE_BYTES_MAX: usize = 64 << 10;
-/// So much of a head is parsed as it comes; a larger one when it is whole, since each try begins anew.
+/// A head up to this size is parsed whenever input arrives. A larger one is parsed only once it is
+/// complete, because each attempt starts from the beginning.
 const HEAD_SIZE_BYTES_EAGER: usize = 4 << 10;
-/// Header fields of a request. Over it: 431.
+/// Limit on the number of request headers. Exceeding it gives status 431.
 pub const HEAD_FIELDS_MAX: usize = 256;
-/// Largest request body where no other bound is set. Over it: 413.
+/// Default size limit for a request body. Exceeding it gives status 413.
 pub const BODY_SIZE_BYTES_MAX: usize = 2 << 20;
-/// What a head ends with, if its lines end as they should.
+/// The end of a head whose lines end in CRLF.
 const HEAD_END: &[u8] = b"\n\r\n";
-/// Longest line with the size of a chunk.
+/// Size limit for a chunk's size line.
 const CHUNK_LINE_SIZE_BYTES_MAX: usize = 256;
-/// Bytes taken ahead of what is answered, and unsent output, above which no more is read.
+/// Backpressure: reading stops once this much input is unparsed or this much output is unsent.
 pub const AHEAD_SIZE_BYTES_MAX: usize = 64 << 10;
-/// A request begun must be whole by then. Over it: the connection closes.
+/// Time limit for receiving a whole request. Exceeding it closes the connection.
 pub const REQUEST_MS_MAX: u64 = 30_000;
 
 impl Http1 {
-    /// A connection just accepted.
+    /// Creates the state of a newly accepted connection.
     pub fn new() -> Http1 {
         Http1::default()
     }
 
-    /// The same, with these fields in the head of every answer.
+    /// Creates a connection that adds `fields` to every response.
     pub fn with_fields(fields: HttpFields) -> Http1 {
         Http1 { fields, ..Http1::default() }
     }
 
-    /// Sets another bound of bodies.
+    /// Replaces the default body size limit.
     pub fn set_body_limit(&mut self, bound: BodyLimit) {
         self.body_limit = Some(bound);
     }
@@ -193,7 +203,7 @@ impl Http1 {
         self.body_limit.as_ref().map_or(BODY_SIZE_BYTES_MAX, |bound| bound.size_bytes_max)
     }
 
-    /// Takes bytes as they came from the transport, cut anywhere.
+    /// Takes received bytes, which may be split anywhere.
     pub fn feed(&mut self, bytes: &[u8]) {
         if self.stage != Stage::Closed {
             self.input.extend_from_slice(bytes);
@@ -201,7 +211,7 @@ impl Http1 {
         }
     }
 
-    /// Hands in the time (monotonic, any origin), at least each second.
+    /// Advances the time, which is monotonic with any origin. Call this at least once per second.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         let is_coming = !matches!(
@@ -220,7 +230,7 @@ impl Http1 {
         }
     }
 
-    /// The next request, when it is whole and the one before it is answered.
+    /// Returns the next request once it is complete and the previous response has ended.
     pub fn next_request(&mut self) -> Option<Request<'_>> {
         if self.stage != Stage::Complete {
             return None;
@@ -238,7 +248,7 @@ impl Http1 {
         })
     }
 
-    /// Answers the request taken last, in full.
+    /// Sends a complete response to the current request.
     pub fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
         if self.is_upgraded {
             self.send_text(body);
@@ -255,7 +265,7 @@ impl Http1 {
         self.finish_request();
     }
 
-    /// Begins an answer whose size is not known; [`Http1::send_chunk`] goes on with it.
+    /// Starts a response of unknown size. [`Http1::send_chunk`] sends its body.
     pub fn begin_chunks(&mut self, status: u16, content_type: &str) {
         if self.is_upgraded {
             return;
@@ -264,13 +274,13 @@ impl Http1 {
             assert!(self.stage == Stage::Closed, "a request was taken");
             return;
         }
-        // HTTP/1.0 has no chunks: there the end of the connection ends the body.
+        // HTTP/1.0 has no chunked encoding, so closing the connection ends the body.
         self.head.keep_alive &= !self.head.is_http_1_0;
         self.write_head(status, content_type, Framing::Chunked);
         self.stage = Stage::Responding;
     }
 
-    /// A piece of the body; an empty one is nothing.
+    /// Sends part of the body. An empty part is ignored.
     pub fn send_chunk(&mut self, bytes: &[u8]) {
         if self.is_upgraded {
             return self.send_text(bytes);
@@ -286,7 +296,7 @@ impl Http1 {
         self.output.extend_from_slice(b"\r\n");
     }
 
-    /// The end of an answer in chunks.
+    /// Ends a chunked response.
     pub fn end_chunks(&mut self) {
         if self.is_upgraded {
             return self.close_socket(200);
@@ -305,12 +315,12 @@ impl Http1 {
         &mut self.output
     }
 
-    /// Bytes of answers that were not taken yet.
+    /// Bytes of output that the caller has not taken yet.
     pub fn unsent_bytes(&self) -> usize {
         self.output.len()
     }
 
-    /// Whether an answer in chunks should pause until output was taken.
+    /// Whether a chunked response should pause until the output has been taken.
     pub fn is_congested(&self) -> bool {
         AHEAD_SIZE_BYTES_MAX <= self.output.len()
     }
@@ -322,12 +332,12 @@ impl Http1 {
             && self.unread().len() < AHEAD_SIZE_BYTES_MAX
     }
 
-    /// Write what is left, then close.
+    /// Whether to write the remaining output and then close the connection.
     pub fn is_finished(&self) -> bool {
         self.stage == Stage::Closed
     }
 
-    /// No further requests than the one that is open.
+    /// Closes the connection after the current request.
     pub fn drain(&mut self) {
         match self.stage {
             Stage::Taken | Stage::Complete | Stage::Responding => self.head.keep_alive = false,
@@ -336,7 +346,7 @@ impl Http1 {
         }
     }
 
-    /// The open request is answered: on with the next, or the end.
+    /// After a response, moves on to the next request or closes the connection.
     fn finish_request(&mut self) {
         self.body.clear();
         if AHEAD_SIZE_BYTES_MAX < self.body.capacity() {
@@ -346,18 +356,18 @@ impl Http1 {
         self.advance();
     }
 
-    /// Reads on until the request is whole or more input is needed.
+    /// Parses input until the request is complete or more input is needed.
     fn advance(&mut self) {
         self.parse_input();
-        // What was read is cut off only when it outweighs the rest: each byte moves once at most,
-        // however many small pieces the input has.
+        // Drop the parsed input only once it is at least half of the buffer. That keeps the cost of
+        // moving bytes linear, however small the pieces are.
         if self.input.len() <= 2 * self.read_bytes {
             self.input.drain(..self.read_bytes);
             self.read_bytes = 0;
         }
     }
 
-    /// What came and was not read.
+    /// The input that has not been parsed yet.
     fn unread(&self) -> &[u8] {
         &self.input[self.read_bytes..]
     }
@@ -390,12 +400,12 @@ impl Http1 {
         }
     }
 
-    /// Bytes of requests that are held.
+    /// Bytes of buffered request data.
     pub fn held_size_bytes(&self) -> usize {
         self.unread().len() + self.body.len()
     }
 
-    /// Ends the connection with an error of the request.
+    /// Responds with the error `status` and closes the connection.
     pub fn refuse(&mut self, status: u16) {
         if self.is_upgraded {
             return self.close_socket(status);
@@ -458,14 +468,14 @@ impl Http1 {
         Ok(())
     }
 
-    /// Whether it is worth a try to parse a head.
+    /// Whether the input may hold a complete head, so that parsing is worth trying.
     fn may_have_head(&mut self) -> bool {
         let unread = &self.input[self.read_bytes..];
         if unread.len() <= HEAD_SIZE_BYTES_EAGER || HEAD_SIZE_BYTES_MAX <= unread.len() {
             self.scanned_bytes = 0;
             return true;
         }
-        // The end may have begun before what is new.
+        // The end marker may start in the bytes that were already searched.
         let new = &unread[self.scanned_bytes.saturating_sub(HEAD_END.len() - 1)..];
         let has_end =
             new.windows(HEAD_END.len()).any(|bytes| bytes == HEAD_END || bytes[1..] == *b"\n\n");
@@ -538,7 +548,7 @@ impl Http1 {
         Ok(())
     }
 
-    /// A header more for the next answer.
+    /// Adds a header to the next response.
     pub fn set_header(&mut self, name: &'static str, value: String) {
         self.extra_headers.push((name, value));
     }
@@ -573,12 +583,12 @@ impl Http1 {
 }
 
 impl Head {
-    /// Takes over what is needed of a request's head; returns how its body ends.
+    /// Copies the needed parts of a parsed head and returns how the body is framed.
     fn fill(&mut self, request: &httparse::Request<'_, '_>) -> Result<Framing, u16> {
         let (verb, target) = (request.method.unwrap_or(""), request.path.unwrap_or(""));
         self.is_http_1_0 = request.version == Some(0);
         let (place, query) = target.split_once('?').unwrap_or((target, ""));
-        // One with the server's name in front: what a proxy took for the path must be it here too.
+        // Parse an absolute URL as a proxy does, so that both agree on the path.
         let path = match place.split_once("://") {
             Some((_, behind)) if !place.starts_with('/') => {
                 behind.find('/').map_or("/", |slash| &behind[slash..])
@@ -609,7 +619,7 @@ impl Head {
             return Err(400);
         }
         match (field(request.headers, "transfer-encoding")?, content_length(request.headers)?) {
-            // Two ways to frame one body are how requests are smuggled.
+            // Accepting both framings at once would allow request smuggling.
             (Some(_), Some(_)) => Err(400),
             (Some(coding), None) if coding.eq_ignore_ascii_case("chunked") => Ok(Framing::Chunked),
             (Some(_), None) => Err(501),
@@ -618,7 +628,7 @@ impl Head {
     }
 }
 
-/// The value of a field that may stand once; None without it.
+/// Returns the value of a header that may appear at most once, or `None` if it is absent.
 fn field<'a>(fields: &[httparse::Header<'a>], name: &str) -> Result<Option<&'a str>, u16> {
     let mut found = fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
     let Some(first) = found.next() else { return Ok(None) };
@@ -629,7 +639,8 @@ fn field<'a>(fields: &[httparse::Header<'a>], name: &str) -> Result<Option<&'a s
     Ok(Some(value.trim()))
 }
 
-/// Whether a field that is a list has `word` in it. Its lines are one list (RFC 9110 section 5.3).
+/// Whether a comma-separated header contains `word`. Repeated headers form one list (RFC 9110,
+/// section 5.3).
 fn field_contains(fields: &[httparse::Header<'_>], name: &str, word: &str) -> bool {
     let lines = fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
     let mut options = lines.flat_map(|line| line.value.split(|byte| *byte == b','));

@@ -1,8 +1,9 @@
-//! Requests in every framing, cut anywhere, and the refusals.
+//! Tests the HTTP/1.1 server: each kind of body framing, input split at any byte, limits, timeouts
+//! and error statuses.
 
 use super::*;
 
-/// Feeds `bytes` in pieces of `piece_bytes` and answers every request with its own text.
+/// Feeds `bytes` in pieces of `piece_bytes` and responds to each request with a summary of it.
 fn serve(bytes: &[u8], piece_bytes: usize) -> (Vec<String>, String, bool) {
     let mut server = Http1::new();
     let (mut requests, mut output) = (Vec::new(), Vec::new());
@@ -273,7 +274,7 @@ fn pipelined_requests_cause_backpressure() {
     assert_eq!(answered % 100, 1, "all of them");
 }
 
-/// Pseudo-random bytes with the words of the grammar among them: nothing may panic.
+/// Feeds random sequences of HTTP fragments.
 #[test]
 fn garbage_never_panics() {
     let words: [&[u8]; 12] = [

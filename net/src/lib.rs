@@ -1,7 +1,11 @@
-//! Bytes to meaning and back, pure: HTTP/2 and gRPC, the etcd services, the binary protocol, the
-//! peer protocol.
+//! The server's network protocols as sans-IO state machines and codecs: HTTP/2, HTTP/1.1 with
+//! WebSocket, gRPC, the etcd v3 API and the peer protocol.
 //!
-//! Invariant of absence: no time, no disk, no sockets; `feed` bytes in, take bytes out.
+//! The caller feeds in the bytes that it received and takes out the bytes to send. The codec of the
+//! binary client protocol is in the `api` crate.
+//!
+//! Invariants:
+//! - This crate reads no clock and opens no file or socket. The caller passes in the time.
 #![forbid(unsafe_code)]
 
 mod base64;

@@ -1,5 +1,6 @@
-//! A unary call allocates nothing at steady state. Also the program to count instructions with:
-//! `CALLS=100000 valgrind --tool=callgrind <this test binary>`.
+//! Tests that the HTTP/2 server handles a unary call without allocating in the steady state.
+//!
+//! To count instructions per call, run `CALLS=100000 valgrind --tool=callgrind <this test binary>`.
 #![allow(clippy::unwrap_used)]
 
 mod counting;
@@ -73,7 +74,7 @@ fn batch(first: u32, count: u32, is_first: bool) -> Vec<u8> {
 #[test]
 fn unary_calls_allocate_nothing() {
     const BATCH: u32 = 64;
-    // How many only matters to who counts instructions.
+    // The number of calls matters only when counting instructions.
     #[allow(clippy::disallowed_methods)]
     let calls: u32 = std::env::var("CALLS").map_or(20_000, |calls| calls.parse().unwrap());
     let mut connection = Connection::new(Limits::default());
@@ -83,7 +84,7 @@ fn unary_calls_allocate_nothing() {
     connection.feed(&batch(0, BATCH, true), &mut app);
     let batches: Vec<Vec<u8>> =
         (1..=calls / BATCH).map(|number| batch(number * BATCH, BATCH, false)).collect();
-    // Two rounds warm every buffer; the table of streams settles with them.
+    // Two batches warm up all buffers and the stream table.
     for bytes in &batches[..2] {
         connection.feed(bytes, &mut app);
     }

@@ -1,5 +1,5 @@
-//! An answer in one go is to the peer what its message and its end are one after the other, whatever
-//! is in its way.
+//! Tests that `Transmit::send_unary` produces the same frames as `send` followed by `finish`,
+//! including when windows, frame sizes or limits rule out its fast path.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -11,18 +11,18 @@ use net::http2::{Limits, StreamId};
 
 const LATER_PATH: &str = "/etcdserverpb.KV/Txn";
 
-/// What happens to a server, before and between its answers.
+/// One step of a test scenario.
 enum Step {
     Feed(Vec<u8>),
-    /// Answers a call with a message of this size.
+    /// Responds on a stream with a message of this size.
     Answer(u32, usize),
     /// Takes the output.
     Take,
 }
 use Step::{Answer, Feed, Take};
 
-/// Goes through the steps once with each way to answer; what the peer gets must be the same, and what is
-/// left of the streams.
+/// Runs the steps once with `send_unary` and once with `send` and `finish`. The frames sent and the
+/// remaining stream state must be equal.
 #[track_caller]
 fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
     let [one_go, two] = [true, false].map(|is_in_one_go| {
@@ -46,7 +46,7 @@ fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
                 }
             }
         }
-        // At last the windows open: that of the connection, and those of the first streams.
+        // Finally, open the windows of the connection and of the first three streams.
         for stream in [0, 1, 3, 5] {
             server.feed(&frame(kind::WINDOW_UPDATE, 0, stream, &(1_u32 << 20).to_be_bytes()));
         }
@@ -57,11 +57,11 @@ fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
     assert_eq!(one_go, two);
 }
 
-/// Calls that wait for the test, the last of them not at its end.
+/// Opens calls to which only the test responds. The last call has not sent END_STREAM.
 fn calls(streams: std::ops::Range<u32>) -> Step {
     let calls = streams.flat_map(|number| call(2 * number + 1, LATER_PATH, b"ask"));
     let mut bytes: Vec<u8> = calls.collect();
-    // An empty frame with END_STREAM.
+    // Remove the final empty frame with END_STREAM.
     bytes.truncate(bytes.len() - 9);
     Feed(bytes)
 }
@@ -73,7 +73,7 @@ fn short_answers() {
         std::iter::once(calls(0..4)).chain(answers).collect::<Vec<Step>>()
     };
     check(&Limits::default(), &[], &answers([5, 0, 300, 7]));
-    // The peer's table is forbidden, so that headers never become short.
+    // The client disables its HPACK table, so the response headers are never indexed.
     check(&Limits::default(), &[(setting::HEADER_TABLE_SIZE, 0)], &answers([5, 0, 300, 7]));
     let limits = Limits { response_size_bytes_max: 100, ..Limits::default() };
     check(&limits, &[], &answers([100, 100, 101, 99]));

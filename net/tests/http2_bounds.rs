@@ -1,4 +1,5 @@
-//! Every bound that a hostile peer meets, with raw frames.
+//! Tests each size, rate and time limit of the HTTP/2 server by sending it raw frames as an abusive
+//! client would.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -19,7 +20,8 @@ fn server() -> Server {
     server
 }
 
-/// Feeds `unit(n)` until the connection ends; how many it took.
+/// Feeds `unit(0)`, `unit(1)` and so on until the server closes the connection. Returns the number
+/// of units fed.
 #[track_caller]
 fn flood(server: &mut Server, limit: u32, unit: impl Fn(u32) -> Vec<u8>) -> u32 {
     for number in 0..limit {
@@ -62,7 +64,7 @@ fn time_pays_for_some() {
     let mut server = server();
     server.tick(0);
     let block = call_block(LATER_PATH, &[]);
-    // Two hundred resets a second go on for ever; three hundred do not.
+    // The budget sustains 200 resets per second, but not 300.
     for second in 1..20u32 {
         server.tick(u64::from(second) * 1000);
         for n in 0..200 {
@@ -148,7 +150,8 @@ fn a_header_block_has_a_deadline() {
     assert_eq!(server.goaway().unwrap().0, CALM);
 }
 
-/// A block that puts a large field into the table and then names it `times` times.
+/// Returns a header block that adds a large field to the HPACK table and then refers to it `times`
+/// times.
 fn bomb(times: usize) -> Vec<u8> {
     let mut block = call_block(PUT_PATH, &[]);
     block.extend([0x40, 1, b'x', 0x7f, 0xa1, 0x1e]);
@@ -252,7 +255,7 @@ fn answers_between_pings_forgive_them() {
     assert!(!server.connection.is_finished());
 }
 
-/// grpc-go pings while it reads, once a way there and back: megabytes may be on their way by then.
+/// grpc-go pings once per round trip while it reads, and megabytes may be in flight by then.
 #[test]
 fn pings_of_who_still_reads_an_answer_are_forgiven() {
     let mut server = server();
@@ -260,7 +263,7 @@ fn pings_of_who_still_reads_an_answer_are_forgiven() {
     for number in 0..40 {
         server.tick(number * 100).feed(&frame(kind::PING, 0, 0, &[1; 8]));
     }
-    // It takes some: its window grows.
+    // A window update shows that the client is still reading.
     server.feed(&frame(kind::WINDOW_UPDATE, 0, 0, &65_535_u32.to_be_bytes()));
     for number in 40..89 {
         server.tick(number * 100).feed(&frame(kind::PING, 0, 0, &[1; 8]));
@@ -306,7 +309,8 @@ fn data_beyond_the_windows_is_an_error() {
     assert_eq!(stream.goaway().unwrap().0, 3);
 }
 
-/// Keep-alives and other calls are heard beside a big answer; who goes on drawing more is not.
+/// The server keeps reading keep-alives and other calls during a large response. It stops reading
+/// if the client keeps provoking more output.
 #[test]
 fn a_big_answer_holds_nobody_up_and_much_output_does() {
     let mut server = server();
@@ -351,7 +355,7 @@ fn when_pending_bytes_are_full_nothing_is_executed_nor_credited() {
     assert!(server.connection.transmit().pending_bytes_total() < 4 << 20);
     assert_eq!(server.connection.stream_count(), 10);
     assert!(server.connection.held_bytes() > 0);
-    // The peer takes what waits: everything is executed after all, in order.
+    // Once the client reads the responses, the held-back requests run in order.
     for _ in 0..700 {
         let more = frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0x80, 0]);
         server.feed(&more);
@@ -503,8 +507,8 @@ fn a_silent_peer_is_pinged_and_then_given_up() {
     assert_eq!(server.app.gone, 1);
 }
 
-/// The pending bytes hold a bounded part of an answer in pieces; all of it arrives, in order. What is
-/// left of one is forgotten when its peer resets the stream.
+/// A response sent in pieces buffers a bounded amount and arrives complete and in order. If the
+/// client resets the stream, the rest is dropped.
 #[test]
 fn an_answer_in_pieces_takes_bounded_memory() {
     let mut server = server();
@@ -563,7 +567,7 @@ fn a_window_grows_out_of_the_budget_and_shrinks_when_idle() {
     assert_eq!(setting::MAX_FRAME_SIZE, 5);
 }
 
-/// A call with one message, which comes compressed.
+/// Returns a call with one gzip-compressed message.
 fn gzip_call(stream: u32, message: &[u8]) -> Vec<u8> {
     let block = call_block(PUT_PATH, &[("grpc-encoding", "gzip")]);
     [headers(stream, &block), frame(kind::DATA, flag::END_STREAM, stream, message)].concat()
@@ -579,7 +583,7 @@ fn messages_that_inflate_to_thousandfold_cost() {
     broken[checksum] ^= 1;
     let taken = flood(&mut server(), 1000, |n| gzip_call(2 * n + 1, &broken));
     assert!((20..=40).contains(&taken), "{taken}");
-    // What people send comes to some ten times its size.
+    // Ordinary data compresses by a factor of about ten.
     let lines: String = (0..3_000).map(|n| format!("the value of key {n}\n")).collect();
     let text = gzip_message(lines.as_bytes());
     assert!(text.len() * 5 < lines.len() && text.len() < FRAME_SIZE_BYTES_MAX);
@@ -594,7 +598,7 @@ fn messages_that_inflate_to_thousandfold_cost() {
 fn input_behind_a_large_compressed_message_may_wait() {
     let bomb = gzip_message(&vec![0; 2 << 20]);
     let calls: Vec<u8> = (0..3).flat_map(|n| gzip_call(2 * n + 1, &bomb)).collect();
-    // Cut in the middle of a frame too.
+    // Also split the input in the middle of a frame.
     for first in [calls.len(), 500] {
         let mut server = server();
         server.app.inflated_bytes_max = 1 << 20;

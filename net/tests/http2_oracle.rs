@@ -1,8 +1,8 @@
-//! The client of the h2 crate drives the server over in-memory pipes: what it accepts is HTTP/2,
-//! and what it sends is what every tonic client sends.
+//! Tests the HTTP/2 server against an independent implementation: the client of the h2 crate, on
+//! which tonic is built.
 //!
-//! Bytes move in pieces of random size, both ways; everything is polled in turn on one thread, and
-//! a round in which nothing moved at all is a deadlock.
+//! The two are connected by in-memory pipes that move bytes in pieces of random size. One thread
+//! polls everything in turn, and the test fails with a deadlock if nothing moves for many rounds.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// One round; whether anything moved.
+    /// Runs one round and returns whether anything moved.
     fn turn(&mut self) -> bool {
         let mut moved = false;
         let mut context = Context::from_waker(Waker::noop());
@@ -194,7 +194,7 @@ async fn send_all(stream: &mut SendStream<Bytes>, mut bytes: Bytes) -> Result<()
     Ok(())
 }
 
-/// One message of a body, None at its end.
+/// Receives the next message of a response, or `None` at its end.
 async fn receive(body: &mut RecvStream, kept: &mut BytesMut) -> Option<Bytes> {
     loop {
         if 5 <= kept.len() {
@@ -221,7 +221,7 @@ fn status_of(trailers: &HeaderMap) -> (u32, String) {
     (text("grpc-status").parse().unwrap(), text("grpc-message"))
 }
 
-/// A whole call: the messages of the answer, and its status.
+/// Makes a call and returns its response messages and status.
 async fn call(
     client: SendRequest<Bytes>,
     path: &'static str,
@@ -232,7 +232,7 @@ async fn call(
     let upload = async {
         for body in messages {
             let outcome = send_all(&mut stream, message(&body).into()).await;
-            // Told to stop by an answer that needs no more of the request.
+            // The server has responded and does not need the rest of the request.
             if let Err(error) = outcome {
                 assert_eq!(error.reason(), Some(Reason::NO_ERROR));
                 return;
@@ -258,7 +258,7 @@ async fn call(
     join(upload, download).await
 }
 
-/// Both futures on one task; the result of the second.
+/// Runs both futures on one task and returns the result of the second.
 async fn join<T>(first: impl Future<Output = ()>, second: impl Future<Output = T>) -> T {
     let (mut first, mut second) = (Box::pin(first), Box::pin(second));
     let (mut first_done, mut result) = (false, None);
@@ -325,7 +325,7 @@ fn big_uploads_share_the_connection() {
 
 #[test]
 fn big_uploads_complete_with_a_budget_of_one_message() {
-    // What finds no room is refused before any of it was executed, and may be tried again.
+    // Uploads that get no input budget are refused before they run, so they can be retried.
     let mut world = World::new(Limits::default(), 8);
     world.app.budget = net::http2::InputBudget::new(2_000_005);
     let client = world.connect(&Builder::new());
@@ -346,7 +346,8 @@ fn big_uploads_complete_with_a_budget_of_one_message() {
     assert_eq!(world.app.budget.used_bytes(), 0);
 }
 
-/// One message to [`PUT`] and its answer, or why the stream was reset.
+/// Sends one message to [`PUT`] and waits for the response. The error is the reason for a stream
+/// reset.
 async fn upload(client: SendRequest<Bytes>, body: Vec<u8>) -> Result<(), Reason> {
     let reason = |error: h2::Error| error.reason().unwrap();
     let mut client = client.ready().await.unwrap();
@@ -397,7 +398,8 @@ fn big_answers_in_big_frames() {
     world.run();
 }
 
-/// Receives `count` numbered events, doing `pause` polls of nothing before each thousand.
+/// Requests `counts` events and checks their numbers, pausing for `pause` rounds before every
+/// thousand.
 async fn watch(client: SendRequest<Bytes>, counts: Vec<u32>, pause: usize) {
     let mut client = client.ready().await.unwrap();
     let path = "/etcdserverpb.Watch/Watch";
@@ -420,7 +422,7 @@ async fn watch(client: SendRequest<Bytes>, counts: Vec<u32>, pause: usize) {
     assert_eq!(status_of(&body.trailers().await.unwrap().unwrap()), ok());
 }
 
-/// Lets others run for so many rounds.
+/// Yields for `rounds` rounds.
 async fn rest(rounds: usize) {
     let mut left = rounds;
     std::future::poll_fn(move |_| {

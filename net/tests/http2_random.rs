@@ -1,4 +1,5 @@
-//! Random input: any split of the same bytes has the same effect, and nothing panics.
+//! Property tests of the HTTP/2 server with random input: the result must not depend on how the
+//! input is split, and no input may cause a panic.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -8,7 +9,7 @@ use net::http2::frame::{PREFACE, flag, kind};
 use net::http2::{Connection, Limits, fuzz_feed};
 use proptest::prelude::*;
 
-/// One thing a client does on one of a few streams.
+/// One action of a client.
 #[derive(Clone, Debug)]
 enum Act {
     Call { path: usize, size_bytes: usize },
@@ -46,7 +47,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// The bytes of a client that does all this.
+/// Returns the bytes that a client sends for `acts`.
 fn bytes_of(acts: &[Act]) -> Vec<u8> {
     let mut bytes = hello(&[]);
     let mut next = 1;
@@ -54,7 +55,7 @@ fn bytes_of(acts: &[Act]) -> Vec<u8> {
         match act {
             Act::Call { path, size_bytes } => {
                 let mut body = blob(*size_bytes);
-                // The first bytes are counts and sizes to some methods: small ones.
+                // Some methods read the first bytes as a count or size, so keep that number small.
                 body.iter_mut().take(2).for_each(|byte| *byte = 0);
                 bytes.extend(call(next, PATHS[*path].0, &body));
                 next += 2;
@@ -97,7 +98,8 @@ fn bytes_of(acts: &[Act]) -> Vec<u8> {
     bytes
 }
 
-/// Everything that happened, and everything that was sent, for bytes cut at `cuts`.
+/// Feeds `bytes` in pieces of the sizes in `cuts`. Returns the callback log, the output, and
+/// whether the connection finished.
 fn effect(bytes: &[u8], cuts: &[usize]) -> (Vec<String>, Vec<u8>, bool) {
     let limits = Limits { output_bytes_max: 200_000, ..Limits::default() };
     let mut connection = Connection::new(limits);
@@ -137,7 +139,7 @@ proptest! {
     ) {
         let mut bytes = bytes_of(&acts);
         for (place, value) in &mutations {
-            // The preface stays: behind it is where the parser is.
+            // Leave the preface intact, so that the input reaches the frame parser.
             let place = PREFACE.len() + place.index(bytes.len() - PREFACE.len());
             bytes[place] = *value;
         }
@@ -147,7 +149,8 @@ proptest! {
             if rest.is_empty() {
                 break;
             }
-            // As `fuzz_feed` reads it; 7 would be all the rest.
+            // This mirrors the control byte of `fuzz_feed`. Avoid 7, which takes all remaining
+            // input.
             let control = if control & 7 == 7 { control - 1 } else { *control };
             let size_bytes = if control & 7 == 0 { 1 } else { 1 << (2 * (control & 7)) };
             let (piece, behind) = rest.split_at(size_bytes.min(rest.len()));

@@ -1,4 +1,5 @@
-//! Many streams on one connection: what they take, what their resets cost, whom they make room for.
+//! Tests HTTP/2 connections with very many streams: their memory accounting, and that legitimate
+//! bursts of frames and resets are not mistaken for abuse.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -13,7 +14,7 @@ const LATER_PATH: &str = "/etcdserverpb.KV/Txn";
 const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
-/// Streams that a connection has without asking the core.
+/// The number of streams that a connection may have without using the core's input budget.
 const FREE: u32 = (STREAMS_SIZE_BYTES_FREE / STREAM_SIZE_BYTES) as u32;
 
 fn server() -> Server {
@@ -34,7 +35,7 @@ fn odd(count: u32) -> impl Iterator<Item = u32> {
 #[test]
 fn a_connection_has_very_many_streams_until_the_core_has_no_room() {
     let mut server = server();
-    // Half of it is for messages.
+    // Half of the budget is kept for messages.
     server.app.budget = InputBudget::new(2 * 3000 * STREAM_SIZE_BYTES);
     let block = call_block(LATER_PATH, &[]);
     let most = FREE + 3000;
@@ -66,7 +67,7 @@ fn long_tokens_are_paid_for() {
     assert_eq!(server.resets(FREE + 1), [REFUSED]);
 }
 
-/// As OkHttp does with a window that is smaller than what its calls have to say.
+/// OkHttp does this when its calls have more to send than the window allows.
 #[test]
 fn calls_may_share_the_window_out_in_crumbs() {
     let mut server = server();
@@ -86,7 +87,7 @@ fn calls_may_share_the_window_out_in_crumbs() {
     }
 }
 
-/// As gRPC's C core does for each small message that it reads.
+/// gRPC's C core sends two window updates for each small message that it reads.
 #[test]
 fn answers_pay_for_the_windows_that_are_opened_again() {
     let mut server = server();

@@ -1,4 +1,5 @@
-//! The traps that clients and peers of HTTP/2 and gRPC set, with raw frames.
+//! Tests edge cases of HTTP/2 and gRPC with raw frames: early responses, interleaved streams,
+//! padding, window changes, malformed requests and graceful shutdown.
 #![allow(clippy::unwrap_used)]
 
 mod http2_support;
@@ -68,13 +69,14 @@ fn messages_of_one_stream_share_a_frame_until_it_is_taken() {
     let mut server = server();
     server.feed_only(&headers(1, &call_block(WATCH_PATH, &[])));
     server.feed(&frame(kind::DATA, 0, 1, &message(&1000u32.to_be_bytes())));
-    // 9 bytes a message, 16,384 a frame: all thousand in one.
+    // Each message takes 9 bytes and a frame holds 16,384, so all 1,000 share one frame.
     assert_eq!(server.count(kind::DATA), 1);
     let taken = server.data(1).len();
     assert_eq!(taken, 9000);
     server.feed(&frame(kind::DATA, 0, 1, &message(&1u32.to_be_bytes())));
     assert_eq!(server.count(kind::DATA), 2, "what was taken does not grow");
-    // A look at the output seals it too: the transport may have begun on it.
+    // Borrowing the output also freezes its last frame, because the transport may have started to
+    // send it.
     server.feed_only(&frame(kind::DATA, 0, 1, &message(&1u32.to_be_bytes())));
     let before = server.connection.output().clone();
     server.feed_only(&frame(kind::DATA, 0, 1, &message(&1u32.to_be_bytes())));
@@ -164,7 +166,7 @@ fn data_of_gone_streams_and_padding_are_credited() {
         server.feed(&frame(kind::DATA, 0, 1, &[0; 10_000]));
     }
     assert!(!server.connection.is_finished());
-    // 256 bytes of padding for each message of six, far more than the window.
+    // Each 6-byte message has 256 bytes of padding, which adds up to far more than the window.
     for n in 1..1000 {
         let stream = 2 * n + 1;
         server.feed(&headers(stream, &call_block(PUT_PATH, &[])));

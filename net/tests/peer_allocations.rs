@@ -1,6 +1,7 @@
-//! What a leader and a follower say to each other without end: heartbeats and answers allocate
-//! nothing, an append two things: the list of its entries, and the one copy of the frame that the
-//! entries share.
+//! Counts the allocations of steady-state traffic between a leader and a follower.
+//!
+//! Heartbeats and responses must not allocate. Receiving appends may allocate only each append's
+//! list of entries and one shared copy of the frame.
 #![allow(clippy::unwrap_used)]
 
 mod counting;
@@ -49,7 +50,7 @@ fn append(entries: u64) -> PeerMessage {
     message(LEADER, FOLLOWER, body)
 }
 
-/// One end, and what it needs again and again.
+/// One end of a connection, with the buffers that it reuses.
 struct End {
     connection: PeerConnection,
     frame: Vec<u8>,
@@ -87,7 +88,7 @@ fn open() -> (End, End) {
     (leader, follower)
 }
 
-/// Allocations of a round after which both ends have forgotten its events, and the events of one.
+/// Returns the allocations and the events per round. Both ends drop their events after each round.
 fn round_allocations(
     to_follower: &[PeerMessage],
     to_leader: &[PeerMessage],
@@ -96,7 +97,7 @@ fn round_allocations(
     const ROUNDS: usize = 100;
     let (mut leader, mut follower) = open();
     let (mut before, mut events) = (0, 0);
-    // Some rounds warm every buffer.
+    // The first rounds warm up the buffers.
     for round in 0..8 + ROUNDS {
         if round == 8 {
             before = counting::allocations();
@@ -125,13 +126,14 @@ fn what_a_round_allocates() {
     ];
     for piece_size_bytes in [10, usize::MAX] {
         assert_eq!(round_allocations(&heartbeats, &answers, piece_size_bytes), (0, 5));
-        // An append that only tells the commit index holds no bytes.
+        // An append without entries has no bytes to copy.
         assert_eq!(round_allocations(&[append(0)], &answers, piece_size_bytes), (0, 3));
     }
-    // Each append's list, and the frame: its bytes and their reference count.
+    // One list per append, plus the frame's copy and its reference count.
     let appends = [append(20), append(1), append(5)];
     assert_eq!(round_allocations(&appends, &answers, usize::MAX), (3 + 2, 5));
     assert_eq!(round_allocations(&[append(200)], &answers, usize::MAX), (1 + 2, 3));
-    // A large one that comes in pieces is put together in the buffer that the entries keep.
+    // A large frame that arrives in pieces is reassembled in the buffer that its entries then
+    // share.
     assert_eq!(round_allocations(&[append(200)], &answers, 4096), (1 + 2, 3));
 }

@@ -1,18 +1,22 @@
-//! Why a watch was cancelled, in etcd's words: the texts of `WatchResponse.cancel_reason`.
+//! The texts of `WatchResponse.cancel_reason`, which explain why a watch was cancelled.
 //!
-//! The first seven come with `created` and `canceled` set and watch id -1, on a stream that
-//! stays open. A watch overtaken by compaction gets no text but `compact_revision`; one that the
-//! client cancelled gets neither, and nothing else may: Go clients read such an answer as "future
-//! revision".
-//! Source: fact sheet of etcd's behaviour, sections 5.2, 5.3 and 17.
+//! The first seven are etcd's texts for a failed creation. They are sent with `created` and
+//! `canceled` set and watch ID -1, and the stream stays open. A watch overtaken by compaction gets
+//! `compact_revision` and no text.
+//!
+//! Invariants:
+//! - Only a watch that the client cancelled ends with neither a text nor `compact_revision`. Go
+//!   clients report any other such response as a "future revision" error.
+//!
+//! Source: etcd's server/etcdserver/api/v3rpc/watch.go.
 
 /// `start_revision` is negative.
 pub const START_REVISION_NEGATIVE: &str = "etcdserver: mvcc: required revision has been compacted";
-/// The range is empty or upside down.
+/// The range is empty or its end is before its start.
 pub const RANGE_EMPTY: &str = "mvcc: watcher range is empty";
-/// The client chose an id that its stream uses already.
+/// The client chose an ID that is already in use on its stream.
 pub const WATCH_ID_DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-/// No read permission on the range, or the user is gone.
+/// The user may not read the range, or no longer exists.
 pub const PERMISSION_DENIED: &str =
     "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 /// The token is unknown or has expired.
@@ -25,12 +29,12 @@ pub const AUTH_OLD_REVISION: &str =
 pub const USER_EMPTY: &str =
     "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
 
-/// The watch id of a creation that failed, and of a progress answer for a whole stream.
+/// The watch ID of a failed creation, and of a progress response for a whole stream.
 pub const WATCH_ID_NONE: i64 = -1;
-/// The member was removed, and hears of no more changes.
+/// The member was removed from the cluster and receives no more changes.
 pub const SERVER_STOPPED: &str = "etcdserver: server stopped";
-/// The events of one revision are more than the member may hold. It comes with `compact_revision`, so
-/// that clients list the range again as after a compaction.
+/// The events of one revision exceed the member's memory limit. This is sent with
+/// `compact_revision`, so that clients list the range again as they do after a compaction.
 pub const REVISION_TOO_LARGE: &str = "corestone: the events of one revision exceed the memory for \
      responses: list the range again and watch from there";
 

@@ -1,4 +1,4 @@
-//! From the generated types to those of [`api`] and back, for the cold paths.
+//! Converts between the generated protobuf types and the types of [`api`], for infrequent RPCs.
 
 use api::status::{Code, Status};
 use api::{AlarmAction, AlarmType, KeyValue};
@@ -53,24 +53,24 @@ impl From<AlarmMember> for etcdserverpb::AlarmMember {
     }
 }
 
-/// What a client asks about alarms.
+/// A validated `etcdserverpb.AlarmRequest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlarmRequest {
-    /// The alarms that are up, all or of one type.
+    /// Lists the active alarms.
     Show {
-        /// The type wanted; `None` is all.
+        /// The type to list, or `None` for all types.
         alarm: Option<AlarmType>,
     },
-    /// An entry for the log.
+    /// Activates or deactivates an alarm through the log.
     Change {
-        /// Up or down.
+        /// Whether to activate or deactivate.
         action: AlarmAction,
-        /// The member concerned.
+        /// The member that the alarm is about.
         member_id: u64,
-        /// What is wrong, or no longer.
+        /// The type of the alarm.
         alarm: AlarmType,
     },
-    /// A change of the alarm NONE: nothing is touched.
+    /// A change to the alarm type NONE, which has no effect.
     Nothing,
 }
 

@@ -1,18 +1,22 @@
-//! The methods of the services: paths, kinds, names for metrics, small numbers for tables.
+//! The table of all gRPC methods that the server implements, with the path, streaming kind and
+//! other properties of each.
 //!
-//! Invariant: ids run from 1 without a gap and never change their meaning within a release.
-//! Source: fact sheet of the etcd v3 API, section 1.
+//! To add a method, add a row to `methods!`. The compiler then reports every match that needs a new
+//! case.
+//!
+//! Invariants:
+//! - Method IDs run from 1 without gaps and do not change within a release.
 
 use api::status::{Code, Status};
 
 /// How many messages a call carries, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One request, one answer.
+    /// One request and one response.
     Unary,
-    /// One request, many answers.
+    /// One request and a stream of responses.
     ServerStream,
-    /// Many of both.
+    /// A stream of requests and a stream of responses.
     BidiStream,
 }
 
@@ -151,14 +155,14 @@ impl Method {
         Method::ALL.get(position).copied()
     }
 
-    /// Whether a learner answers it. A range it answers only if serializable, which the caller
-    /// has to look at.
+    /// Whether a learner serves this method. For `Range`, the caller must also check that the
+    /// request is serializable.
     pub fn is_served_by_learner(self) -> bool {
         matches!(self, Method::Range | Method::Status | Method::Snapshot)
     }
 }
 
-/// What a call to a path that is no method's ends with, as Go's gRPC words it.
+/// Returns grpc-go's error for a call to a path that matches no method.
 pub fn unknown_path(path: &[u8]) -> Status {
     let path = String::from_utf8_lossy(path);
     let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'))

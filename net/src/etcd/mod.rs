@@ -1,10 +1,15 @@
-//! The etcd v3 services: bytes of a gRPC message to [`api`] types and back.
+//! The etcd v3 API: converts between the protobuf messages of gRPC calls and the types of [`api`].
 //!
-//! [`method`] names the calls, [`decode`] reads hot requests without copying, [`encode`] writes
-//! answers straight into an output buffer, [`check`] refuses what etcd refuses before a request
-//! is replicated, [`status`] is the one table of errors. [`proto`] holds the generated types for
-//! the cold paths, [`convert`] leads from and to them. [`backup`] is the file of a backup.
-//! Source: fact sheets of the etcd v3 API and of etcd's behaviour.
+//! - [`method`] lists the RPCs.
+//! - [`decode`] parses frequent requests without copying, and [`encode`] writes responses straight
+//!   into an output buffer.
+//! - [`check`] validates requests as etcd does before it replicates them.
+//! - [`proto`] holds generated types for infrequent RPCs, and [`convert`] converts to and from
+//!   them.
+//! - [`json`] implements the JSON gateway.
+//! - [`backup`] reads and writes etcd's backup files.
+//!
+//! Source: docs/design/compatibility.md.
 
 pub mod backup;
 pub mod cancel_reason;

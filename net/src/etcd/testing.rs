@@ -1,30 +1,32 @@
-//! Random protobuf for tests: messages that follow a schema loosely, with fields in any order,
-//! repeated, missing and unknown, and keys from so few that they collide.
+//! Generates random protobuf messages for property tests.
+//!
+//! The messages follow a schema loosely: fields come in any order and may be repeated, missing or
+//! unknown. Keys are drawn from a small set, so that they often collide.
 
 use proptest::prelude::*;
 
 use super::protobuf::writer;
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Copy)]
 pub enum Kind {
     /// An integer, 64 bits.
     Integer,
-    /// The number of an enum, known or not.
+    /// An enum value, which may be unknown.
     Enumeration,
-    /// Numbers of an enum, packed or one by one.
+    /// A repeated enum, packed or unpacked.
     Enumerations,
     Boolean,
-    /// Bytes, a key more often than not.
+    /// Bytes, usually a key.
     Bytes,
     /// A message of the same or another schema.
     Message(&'static Schema),
 }
 
-/// A message: its fields by number, and how many a random one has.
+/// The fields of a message type, and how many fields a random message has at most.
 pub struct Schema {
     fields: &'static [(u32, Kind)],
-    /// The field that most messages have, and a message without it is refused for.
+    /// A field that a valid request needs. Most generated messages have it.
     wanted: Option<u32>,
     fields_max: usize,
 }
@@ -126,11 +128,11 @@ pub static WATCH: Schema = schema(
     ],
 );
 
-/// How deeply messages nest at most.
+/// Maximum nesting depth.
 const DEPTH_MAX: usize = 9;
 
-/// Random choices read from bytes, so that proptest can make them smaller. At the end of the
-/// bytes every choice is 0.
+/// Random choices drawn from a byte string, so that proptest can shrink them. Once the bytes run
+/// out, every choice is 0.
 struct Choices<'a>(std::slice::Iter<'a, u8>);
 
 impl Choices<'_> {
@@ -173,7 +175,8 @@ impl Choices<'_> {
         }
     }
 
-    /// A union has one field but for a rare one, other messages have any number.
+    /// A oneof (`fields_max` 0) nearly always gets one field. Other messages get up to
+    /// `fields_max`.
     fn fields_count(&mut self, schema: &Schema) -> usize {
         match schema.fields_max {
             0 => [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 0][self.below(16)],
@@ -247,7 +250,7 @@ impl Choices<'_> {
     }
 }
 
-/// A message by the schema, whole.
+/// Generates a well-formed message.
 pub fn message(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(any::<u8>(), 0..600).prop_map(|choices| {
         let mut out = Vec::new();
@@ -256,7 +259,7 @@ pub fn message(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// A message by the schema: whole, cut off, or with a byte changed.
+/// Generates a message that is well-formed, truncated, or has one byte changed.
 pub fn maybe_corrupt(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
     let damage = (0_u8..6, any::<proptest::sample::Index>(), any::<u8>());
     (message(schema), damage).prop_map(|(mut message, (kind, place, byte))| {

@@ -1,7 +1,8 @@
-//! The prefix of a gRPC message: a compression flag and a big-endian length.
+//! Encodes and decodes the five-byte prefix of a gRPC message.
 //!
-//! Invariant: a prefix is five bytes, the flag 0 (plain) or 1 (compressed), the length that of the
-//! message alone.
+//! The prefix is a flag (0 for uncompressed, 1 for compressed) and the big-endian length of the
+//! message, excluding the prefix.
+//!
 //! Source: gRPC over HTTP/2, "Length-Prefixed-Message".
 
 /// Size of the prefix.
@@ -10,19 +11,19 @@ pub const PREFIX_SIZE_BYTES: usize = 5;
 /// Flag and length of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prefix {
-    /// 0 plain, 1 compressed; anything else is an error of the sender.
+    /// 0 for uncompressed, 1 for compressed. Any other value is a protocol error.
     pub flag: u8,
     /// Bytes of the message after the prefix.
     pub size_bytes: usize,
 }
 
-/// The prefix at the front of `bytes`, None while there are fewer than five.
+/// Decodes the prefix at the start of `bytes`. `None` if there are fewer than five bytes.
 pub fn decode_prefix(bytes: &[u8]) -> Option<Prefix> {
     let &[flag, a, b, c, d] = bytes.first_chunk::<PREFIX_SIZE_BYTES>()?;
     Some(Prefix { flag, size_bytes: u32::from_be_bytes([a, b, c, d]) as usize })
 }
 
-/// The prefix of a plain message of `size_bytes`.
+/// Returns the prefix of an uncompressed message of `size_bytes`.
 #[inline]
 pub fn message_prefix(size_bytes: usize) -> [u8; PREFIX_SIZE_BYTES] {
     let size_bytes = u32::try_from(size_bytes).expect("bounded by the response limit");
@@ -30,8 +31,8 @@ pub fn message_prefix(size_bytes: usize) -> [u8; PREFIX_SIZE_BYTES] {
     [0, a, b, c, d]
 }
 
-/// Writes the prefix of a plain message over the five bytes at the front of `message`, which has
-/// been encoded behind them.
+/// Fills in the first five bytes of `message` with the prefix for the uncompressed message that
+/// follows them.
 #[inline]
 pub fn patch_prefix(message: &mut [u8]) {
     let size_bytes = message.len().checked_sub(PREFIX_SIZE_BYTES).expect("room was reserved");

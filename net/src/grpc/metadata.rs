@@ -1,30 +1,33 @@
-//! The request metadata that the store understands, out of a request's header fields.
+//! Parses the gRPC request metadata that the server acts on: the auth token, the timeout, the
+//! leader requirement and the client's API version.
 //!
-//! Invariant: nothing here outlives its request; a token in particular is never remembered, since
-//! what it stands for can expire.
-//! Source: fact sheet of the etcd v3 API, "Transport facts"; gRPC over HTTP/2, "Requests"
-//! (Timeout); grpc-go's texts for timeouts.
+//! Invariants:
+//! - Metadata does not outlive its request. In particular a token is never cached here, because it
+//!   can expire.
+//!
+//! Source: gRPC over HTTP/2, "Requests". The error texts for timeouts are grpc-go's.
 
 use std::fmt;
 
-/// What a request's header fields say, borrowed until the callback returns.
+/// The metadata of a request, borrowed for the duration of the callback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata<'a> {
-    /// `hasleader: true`: refuse, or cut, the call when there is no leader.
+    /// `hasleader: true` was sent: the call must fail while the cluster has no leader.
     pub has_leader: bool,
     /// `token`, else `authorization` without its `Bearer ` prefix; empty when neither was sent.
     pub token: &'a [u8],
     /// `grpc-timeout` in microseconds, rounded up; None is no deadline.
     pub timeout_us: Option<u64>,
-    /// The minor version in `client-api-version: 3.minor`; None when nothing like that was sent.
+    /// The minor version in `client-api-version: 3.minor`; `None` if the header is absent or has
+    /// another form.
     pub client_minor: Option<u8>,
 }
 
-/// What is wrong with a `grpc-timeout`; printed, the text that grpc-go answers with.
+/// An invalid `grpc-timeout` value. It displays as grpc-go's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MalformedTimeout {
     fault: Fault,
-    /// The front of the value, for the text.
+    /// The start of the value, quoted in the error text.
     value: [u8; QUOTED_BYTES_MAX],
     value_size_bytes: usize,
 }
@@ -39,14 +42,15 @@ enum Fault {
 
 /// A timeout has one to eight digits and a unit.
 const TIMEOUT_SIZE_BYTES_MAX: usize = 9;
-/// Bytes of a bad timeout that its answer quotes.
+/// How many bytes of an invalid timeout the error text quotes.
 const QUOTED_BYTES_MAX: usize = 32;
 
-/// Fields by which a plain request names its caller: a gateway passes on what follows this prefix.
+/// Headers that carry the auth token of a JSON gateway request. A gateway forwards
+/// `grpc-metadata-*` headers as gRPC metadata.
 pub const GATEWAY_TOKEN_FIELDS: [&str; 2] = ["grpc-metadata-token", "grpc-metadata-authorization"];
 
 impl MalformedTimeout {
-    /// The text that a gateway answers with.
+    /// The error text of the JSON gateway.
     pub fn gateway_text(&self) -> String {
         let value = String::from_utf8_lossy(&self.value[..self.value_size_bytes]);
         format!("invalid grpc-timeout: {value}")
@@ -69,7 +73,7 @@ impl fmt::Display for MalformedTimeout {
     }
 }
 
-/// A `grpc-timeout` value in microseconds; parts of one count as a whole one.
+/// Parses a `grpc-timeout` value into microseconds, rounding up.
 pub fn decode_timeout(value: &[u8]) -> Result<u64, MalformedTimeout> {
     let malformed = |fault| {
         let value_size_bytes = value.len().min(QUOTED_BYTES_MAX);

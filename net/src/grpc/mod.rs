@@ -1,8 +1,10 @@
-//! What gRPC adds to HTTP/2: the five-byte message prefix, status in trailers, request metadata.
+//! The parts of gRPC that are layered on HTTP/2: the message prefix, gzip compression, request
+//! metadata and status codes.
 //!
-//! Invariant: nothing here knows frames or streams; `http2` drives it.
-//! Source: the gRPC over HTTP/2 protocol description; texts and codes as grpc-go servers send them
-//! (fact sheet of the etcd v3 API, "Transport facts").
+//! This module knows nothing about frames or streams; [`crate::http2`] calls into it. Error texts
+//! and codes are those that a grpc-go server sends.
+//!
+//! Source: gRPC over HTTP/2.
 
 pub mod compression;
 pub mod framing;

@@ -1,49 +1,49 @@
-//! gRPC status codes, the texts a grpc-go server answers with before any handler runs, and the
-//! percent-encoding of `grpc-message`.
+//! The gRPC status codes, and the percent-encoding of the `grpc-message` trailer.
 //!
-//! Invariant: an encoded message is printable ASCII without a bare `%`, so that it is a legal
-//! header value whatever it was made of.
-//! Source: gRPC over HTTP/2, "Responses" (Status-Message); grpc-go's wording, which etcd's users
-//! and tests match on.
+//! Invariants:
+//! - An encoded message is printable ASCII without a bare `%`, so it is always a legal header
+//!   value.
+//!
+//! Source: gRPC over HTTP/2, "Responses".
 
 use crate::http2::limits::STATUS_MESSAGE_SIZE_BYTES_MAX;
 
 /// The call succeeded.
 pub const OK: u32 = 0;
-/// The caller gave up.
+/// The caller cancelled the call.
 pub const CANCELLED: u32 = 1;
 /// An error without a code of its own.
 pub const UNKNOWN: u32 = 2;
-/// The request cannot be right in any state of the store.
+/// The request is invalid in any state of the store.
 pub const INVALID_ARGUMENT: u32 = 3;
 /// The caller's deadline passed.
 pub const DEADLINE_EXCEEDED: u32 = 4;
-/// What was named does not exist.
+/// The requested entity does not exist.
 pub const NOT_FOUND: u32 = 5;
-/// What should be created exists.
+/// The entity to be created already exists.
 pub const ALREADY_EXISTS: u32 = 6;
-/// The caller is known and may not do this.
+/// The authenticated caller lacks permission.
 pub const PERMISSION_DENIED: u32 = 7;
-/// A quota or bound was met.
+/// A quota or limit was reached.
 pub const RESOURCE_EXHAUSTED: u32 = 8;
 /// The store is not in the state that the request needs.
 pub const FAILED_PRECONDITION: u32 = 9;
-/// The call lost against another.
+/// The call conflicted with another.
 pub const ABORTED: u32 = 10;
-/// A position past the end.
+/// An argument is outside the valid range.
 pub const OUT_OF_RANGE: u32 = 11;
-/// No such method.
+/// The method does not exist or is not supported.
 pub const UNIMPLEMENTED: u32 = 12;
-/// A broken protocol or invariant.
+/// A protocol rule or an invariant was violated.
 pub const INTERNAL: u32 = 13;
-/// Try again later, perhaps elsewhere.
+/// The call may succeed later or on another member.
 pub const UNAVAILABLE: u32 = 14;
 /// Data was lost.
 pub const DATA_LOSS: u32 = 15;
-/// The caller is not known.
+/// The caller has no valid credentials.
 pub const UNAUTHENTICATED: u32 = 16;
 
-/// Appends `message` percent-encoded, cut at a bound that any client's header list takes.
+/// Appends `message` percent-encoded, truncated to a size that every client accepts.
 pub fn encode_message(message: &str, out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     let begin = out.len();

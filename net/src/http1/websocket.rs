@@ -1,34 +1,41 @@
-//! A connection that was upgraded to WebSocket: messages come in, and the pieces of one answer go out as such.
+//! WebSocket support for [`Http1`]: the upgrade handshake, parsing the client's messages, and
+//! sending each chunk of the response as a text message.
 //!
-//! A message is gathered where a body is, so it has the same bounds of size and time. Pings are answered here.
-//! Invariants: nothing is held for a frame but what came of it; behind a close frame nothing is sent or read; no
-//! extension is agreed on. Whether a text is UTF-8 is for its reader to judge.
-//! Source: RFC 6455, sections 4.2 (handshake), 5 (frames) and 7.4 (codes).
+//! A message is collected in the request body buffer, so the same size and time limits apply. Pings
+//! get a pong without involving the caller. Text messages are not checked for valid UTF-8 here.
+//!
+//! Invariants:
+//! - Memory is used only for bytes that have arrived, whatever size a frame declares.
+//! - Nothing is sent or read after a close frame.
+//! - No extension is negotiated.
+//!
+//! Source: RFC 6455, sections 4.2 (handshake), 5 (frames) and 7.4 (status codes).
 
 use sha1::{Digest, Sha1};
 
 use super::{Http1, Stage, field, field_contains};
 use crate::base64;
 
-/// What a request that asks for the upgrade says of it.
+/// The WebSocket headers of a request that asks for an upgrade.
 #[derive(Debug)]
 pub(super) struct UpgradeRequest {
-    /// `None` where the request is no valid handshake.
+    /// The `Sec-WebSocket-Key`; `None` if the handshake is invalid.
     key: Option<String>,
-    /// A browser cannot set `Authorization`: it offers the subprotocols `Bearer` and its token.
+    /// The auth token. A browser cannot set `Authorization`, so it offers two subprotocols:
+    /// `Bearer` and the token.
     pub token: Option<String>,
 }
 
-/// The rest of a data frame.
+/// The state of a data frame whose payload is still arriving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Payload {
     left: usize,
-    /// Turned so that its first byte is that of the next one to come.
+    /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
     is_last: bool,
 }
 
-/// What stands before a payload.
+/// A frame header.
 struct FrameHead {
     opcode: u8,
     size_bytes: usize,
@@ -36,7 +43,7 @@ struct FrameHead {
 }
 
 impl UpgradeRequest {
-    /// That of a request, if it makes one.
+    /// Returns `None` if the request does not ask for a WebSocket upgrade.
     pub fn of(request: &httparse::Request<'_, '_>) -> Option<UpgradeRequest> {
         let fields = &*request.headers;
         if !field_contains(fields, "upgrade", "websocket")
@@ -58,9 +65,11 @@ impl UpgradeRequest {
 }
 
 impl Http1 {
-    /// Agrees to the upgrade that the request taken last asks for. From then on [`Http1::next_message`] gives
-    /// what the client says, each piece of the answer is a text message, and its end is the connection's.
-    /// False where the handshake is not valid: that is refused, and ends the connection.
+    /// Accepts the upgrade that the current request asks for. From then on, [`Http1::next_message`]
+    /// returns the client's messages, each response chunk is sent as a text message, and ending the
+    /// response closes the connection.
+    ///
+    /// If the handshake is invalid, refuses it, closes the connection and returns false.
     pub fn upgrade(&mut self) -> bool {
         assert!(self.stage == Stage::Taken && !self.is_upgraded);
         let offer = self.head.offer.take().expect("the request asks for it");
@@ -80,12 +89,13 @@ impl Http1 {
         true
     }
 
-    /// Whether it speaks WebSocket.
+    /// Whether the connection has been upgraded to WebSocket.
     pub fn is_upgraded(&self) -> bool {
         self.is_upgraded
     }
 
-    /// The next message, text or binary, when it is whole. Nothing behind it is read until it is taken.
+    /// Returns the next complete text or binary message. Later input is not parsed until this
+    /// message is taken.
     pub fn next_message(&mut self) -> Option<Vec<u8>> {
         if self.stage != Stage::Message {
             return None;
@@ -101,7 +111,7 @@ impl Http1 {
         self.advance();
     }
 
-    /// Reads the head of a data frame, or all of a control frame. Errors are statuses, as those of a request.
+    /// Parses the header of a data frame, or a whole control frame. The error is an HTTP status.
     pub(super) fn read_frame(&mut self, is_continued: bool) -> Result<(), u16> {
         let Some(head) = FrameHead::parse(self.unread())? else { return Ok(()) };
         match (head.opcode, is_continued) {
@@ -151,12 +161,12 @@ impl Http1 {
         Ok(())
     }
 
-    /// A line of the answer, without its end.
+    /// Sends one line of the response as a text message, without its line ending.
     pub(super) fn send_text(&mut self, line: &[u8]) {
         self.write_frame(TEXT, line.trim_ascii_end());
     }
 
-    /// Ends the connection with the code that says what a request's status would.
+    /// Closes the connection with the WebSocket status code that corresponds to an HTTP status.
     pub(super) fn close_socket(&mut self, status: u16) {
         let code: u16 = match status {
             200 => 1000,
@@ -189,7 +199,7 @@ impl Http1 {
 }
 
 impl FrameHead {
-    /// That of a client's frame; `None` while some of it is missing.
+    /// Parses the header of a client's frame. `None` if it is incomplete.
     fn parse(bytes: &[u8]) -> Result<Option<FrameHead>, u16> {
         let Some((&[first, second], rest)) = bytes.split_first_chunk() else { return Ok(None) };
         if first & RESERVED != 0 || second & MASKED == 0 {
@@ -218,7 +228,7 @@ fn unmask(bytes: &mut [u8], mask: [u8; 4]) {
     }
 }
 
-/// Here a client may be silent for as long as it likes.
+/// In this stage a client may stay idle indefinitely.
 pub(super) const BETWEEN_MESSAGES: Stage = Stage::Frame { is_continued: false };
 
 const VERSION: &str = "13";
@@ -226,7 +236,7 @@ const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const SWITCHING: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
     Connection: Upgrade\r\nSec-WebSocket-Accept: ";
 
-/// A frame's first byte: these flags, and an opcode.
+/// The flags and opcodes in the first byte of a frame.
 const LAST: u8 = 0x80;
 const RESERVED: u8 = 0x70;
 const CONTINUATION: u8 = 0;
@@ -236,7 +246,8 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// Its second: this flag, and the payload's size or how long that is.
+/// The second byte of a frame: the mask flag, and the payload size or a marker for a longer size
+/// field.
 const MASKED: u8 = 0x80;
 const SHORT_SIZE_BYTES_MAX: usize = 125;
 const SIZE_OF_2_BYTES: u8 = 126;

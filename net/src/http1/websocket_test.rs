@@ -1,12 +1,14 @@
-//! Handshakes, frames cut anywhere, and what ends a connection. Another implementation speaks to a real member
-//! in tests/e2e/etcd/websocket.rs.
+//! Tests the WebSocket handshake, the reassembly of frames split at any byte, and the errors that
+//! close a connection.
+//!
+//! tests/e2e/etcd/websocket.rs tests a real member with an independent WebSocket client.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::http1::{AHEAD_SIZE_BYTES_MAX, BODY_SIZE_BYTES_MAX, REQUEST_MS_MAX};
 
-/// With the key of RFC 6455, section 1.3.
+/// Uses the example key from RFC 6455, section 1.3.
 const HANDSHAKE: &str = "GET /v3/watch HTTP/1.1\r\nHost: m\r\nUpgrade: WebSocket\r\n\
     Connection: keep-alive, Upgrade\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
@@ -31,7 +33,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     [first].into_iter().chain(size).chain(mask).chain(masked).collect()
 }
 
-/// Messages and output that come of bytes in pieces.
+/// Feeds `bytes` in pieces and returns the messages received and the output sent.
 fn serve(bytes: &[u8], piece_bytes: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
     let (mut server, _) = shake_hands(HANDSHAKE);
     let mut messages = Vec::new();

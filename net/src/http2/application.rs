@@ -1,25 +1,30 @@
-//! What a connection tells the program behind it, and asks of it.
+//! The [`Application`] trait: the callbacks through which an HTTP/2 connection delivers requests
+//! and reserves memory.
 //!
-//! Invariants: callbacks of one stream come in the order open, message*, half_close; `gone` ends
-//! them at any point; after the application called `finish`, `answer` or `respond` for a stream it
-//! hears nothing of that stream again. Callbacks never nest.
-//! Source: RFC 9113 section 5.1 (stream states); the gRPC design page ("Bounds").
+//! Invariants:
+//! - The callbacks of a gRPC stream come in the order `open`, any number of `message`,
+//!   `half_close`. `aborted` can end the sequence at any point.
+//! - Once the application has called `finish`, `send_unary` or `respond` for a stream, it gets no
+//!   more callbacks for that stream.
+//! - Callbacks never nest.
+//!
+//! Source: RFC 9113, section 5.1.
 
 use super::transmit::Transmit;
 use crate::grpc::Metadata;
 use crate::grpc::metadata::MalformedTimeout;
 
-/// An HTTP/2 stream identifier as the client chose it: odd, never 0, never used twice on a
-/// connection.
+/// An HTTP/2 stream identifier. A client's streams have odd identifiers that are never reused on a
+/// connection; 0 stands for the connection itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u32);
 
-/// What is left of a stream's work when its peer has gone.
+/// Whether the application is still working for a stream that has been aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Nothing: the stream is forgotten at once.
+    /// No work is left, so the stream is removed at once.
     Cancelled,
-    /// Something still runs (a proposal in the log): the stream goes on counting against
+    /// Work continues, such as a proposal in the log. The stream counts against
     /// [`super::Limits::streams_max`] until the application calls `finish` for it.
     Lingers,
 }
@@ -27,38 +32,38 @@ pub enum Work {
 /// What a reservation of the core's input budget is for; see [`Application::reserve_input`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InputPurpose {
-    /// One unfinished message in full: refusing it stalls its stream.
+    /// The full size of a partly received message. If this is refused, the stream stalls.
     Message,
-    /// A wider connection window: refusing it costs throughput only.
+    /// A larger connection window. If this is refused, only throughput suffers.
     Window,
-    /// One of very many streams: refusing it refuses the stream.
+    /// A stream beyond the connection's free allowance. If this is refused, so is the stream.
     Stream,
 }
 
 /// The head of a request that is not gRPC.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpRequest<'a> {
-    /// Of `:method`.
+    /// The `:method` header.
     pub verb: &'a [u8],
-    /// Of `:path`, with its query.
+    /// The `:path` header, including the query string.
     pub path: &'a [u8],
-    /// By which the caller names itself; empty if it does not.
+    /// The caller's auth token; empty if there is none.
     pub token: &'a [u8],
-    /// Of `grpc-timeout`, in microseconds, where there is one.
+    /// The `grpc-timeout` header in microseconds, if present.
     pub timeout: Option<Result<u64, MalformedTimeout>>,
 }
 
-/// The program behind a connection.
+/// The request handler of a connection.
 pub trait Application {
-    /// The number of the method at `:path`, 0 when there is none. Must be a function of `path`
-    /// alone: the answer is remembered with the header tables of the connection.
+    /// Returns the ID of the method at `path`, or 0 if there is none. The result must depend only
+    /// on `path`, because the connection caches it in its HPACK tables.
     fn route(&mut self, path: &[u8]) -> u32;
 
-    /// Whether a service of this name has any method: it chooses between grpc-go's two texts for
-    /// an unknown path.
+    /// Whether a service of this name exists. This selects between grpc-go's two error texts for an
+    /// unknown path.
     fn has_service(&mut self, service: &[u8]) -> bool;
 
-    /// A call begins. It may be answered at once with `finish`.
+    /// A call has started. The application may end it at once with `finish`.
     fn open(
         &mut self,
         transmit: &mut Transmit,
@@ -67,22 +72,22 @@ pub trait Application {
         metadata: &Metadata<'_>,
     );
 
-    /// A request message in full, without its prefix, decompressed.
+    /// A complete request message has arrived. `body` is decompressed and has no prefix.
     fn message(&mut self, transmit: &mut Transmit, stream: StreamId, method: u32, body: &[u8]);
 
-    /// The peer sent its last message.
+    /// The client has sent its last message.
     fn half_close(&mut self, transmit: &mut Transmit, stream: StreamId, method: u32);
 
-    /// The stream ended before the application finished it: a reset, a broken message, the end of
-    /// the connection. Nothing can be sent on it any more.
+    /// The stream ended before the application finished it, because of a reset, a malformed message
+    /// or the end of the connection. Nothing more can be sent on it.
     fn aborted(&mut self, stream: StreamId, method: u32) -> Work;
 
-    /// There is room again after `congested` said stop.
+    /// The stream can accept output again after [`Transmit::congested`] returned true.
     fn writable(&mut self, transmit: &mut Transmit, stream: StreamId, method: u32);
 
-    /// A request that is not gRPC (curl's GET of /version). To be answered, now or later, with
-    /// [`Transmit::respond`], or in pieces from [`Transmit::begin_body`] on; `gone` with method 0 when the
-    /// peer goes first.
+    /// A request that is not gRPC has arrived, such as `GET /version`. The application responds,
+    /// now or later, with [`Transmit::respond`] or [`Transmit::begin_body`]. If the stream ends
+    /// first, `aborted` is called with method 0.
     fn http_request(
         &mut self,
         transmit: &mut Transmit,
@@ -90,18 +95,19 @@ pub trait Application {
         request: &HttpRequest<'_>,
     );
 
-    /// A piece of such a request's body, until it is answered; `ends` with the last one, which may be
-    /// empty and never fails to come.
+    /// Part of the body of a non-gRPC request has arrived. This is called until the response ends.
+    /// There is always a final call with `ends` set, whose `piece` may be empty.
     fn http_body(&mut self, transmit: &mut Transmit, stream: StreamId, piece: &[u8], ends: bool);
 
-    /// Asks for `size_bytes` of the core's input budget. A refusal is asked again later.
+    /// Reserves `size_bytes` of the core's input budget. The connection retries a refused
+    /// reservation later.
     fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool;
 
-    /// Gives back what was reserved.
+    /// Releases a reservation.
     fn release_input(&mut self, size_bytes: usize);
 
-    /// A compressed message became `size_bytes`, which takes far longer than to receive it. True if
-    /// what was fed behind it is to wait: [`super::Connection::feed`] leaves it then.
+    /// A compressed message was inflated to `size_bytes`, which takes far longer than receiving it.
+    /// Returning true makes [`super::Connection::feed`] stop early and leave the rest of its input.
     fn inflated(&mut self, _size_bytes: usize) -> bool {
         false
     }

@@ -1,9 +1,15 @@
-//! The receiving half of a connection: bytes into frames, frames into what they mean.
+//! The state and lifecycle of an HTTP/2 server connection: its public interface, backpressure,
+//! graceful shutdown and teardown.
 //!
-//! Invariants: frames are handled whole and in order, however the bytes were cut; every header
-//! block goes through HPACK, and every DATA byte through the connection's window, whatever became
-//! of their streams; after an error nothing more is taken and every stream has heard `gone`.
-//! Source: RFC 9113 sections 3.4, 4, 5 and 6; gRPC page, "Traps met" and "Bounds".
+//! The submodules handle incoming frames (`frames`), request data (`data`) and time (`timers`).
+//! [`Transmit`] is the sending half.
+//!
+//! Invariants:
+//! - After a connection error, no more input is processed and the application has had an `aborted`
+//!   callback for every open stream.
+//! - `closed` returns every reservation to the core's input budget.
+//!
+//! Source: RFC 9113, sections 5 and 6.8.
 
 use super::StreamId;
 use super::application::{Application, InputPurpose, Work};
@@ -29,76 +35,78 @@ pub struct Connection {
     pub(super) stage: Stage,
     pub(super) drain: Drain,
     pub(super) clock: Clock,
-    /// Bytes of DATA credited since the last full second.
+    /// Bytes of DATA credited since the connection was last idle for a second.
     pub(super) credited_bytes: i64,
-    /// Granted by the core for a wider connection window.
+    /// Input budget reserved for an enlarged connection window.
     pub(super) window_reserved_bytes: usize,
-    /// Granted by the core for very many streams.
+    /// Input budget reserved for streams beyond the free allowance.
     pub(super) streams_reserved_bytes: usize,
-    /// The highest stream the peer opened.
+    /// The highest stream ID that the client has opened.
     pub(super) last_stream: StreamId,
-    /// What it was at the second phase of a drain: the last that is served.
+    /// The stream ID in the final GOAWAY of a drain: the last stream that is served.
     drained_last: StreamId,
-    /// A header block begun and not ended.
+    /// The header block whose CONTINUATION frames are still arriving.
     pub(super) block: Option<OpenBlock>,
     block_bytes: Vec<u8>,
     decoder: Decoder,
     request: RequestHead,
-    /// The front of a frame whose end has not come yet.
+    /// The start of an incomplete frame or preface.
     partial_frame: Vec<u8>,
-    /// The application has had enough of what is being fed.
+    /// The application asked for the current `feed` call to stop early.
     pub(super) is_interrupted: bool,
 }
 
-/// How far a connection has come.
+/// The lifecycle of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The preface is awaited.
+    /// Waiting for the client's preface.
     Preface,
-    /// The first SETTINGS are awaited.
+    /// Waiting for the client's first SETTINGS frame.
     Settings,
     Running,
-    /// What is left in the output is to be written, then the transport closed.
+    /// The remaining output must be written, and then the transport closed.
     Finished,
-    /// The transport is to be closed at once.
+    /// The transport must be closed at once.
     Aborted,
 }
 
-/// How far a graceful end has come.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Drain {
     NotStarted,
-    /// The first GOAWAY is out: the peer may still open streams that crossed it.
+    /// The first GOAWAY has been sent. Streams that the client opened before receiving it are still
+    /// accepted.
     Announced,
-    /// The second GOAWAY is out: it names the last stream that is served.
+    /// The second GOAWAY has been sent. It names the last stream that is served.
     Final,
 }
 
-/// A header block that goes on in CONTINUATION frames.
+/// A header block that continues in CONTINUATION frames.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenBlock {
     stream: StreamId,
     flags: u8,
 }
 
-/// The payload of the ping whose answer ends the first phase of a drain.
+/// The payload of the ping whose acknowledgement ends the first phase of a drain.
 pub(super) const DRAIN_PING: [u8; 8] = *b"draining";
 /// The payload of keep-alive pings.
 pub(super) const KEEP_ALIVE_PING: [u8; 8] = *b"stillup?";
-/// The connection itself, as a stream.
+/// The stream ID of frames that concern the whole connection.
 pub(super) const CONNECTION: StreamId = StreamId(0);
 /// No stream has a higher identifier.
 const STREAM_ID_MAX: StreamId = StreamId(0x7fff_ffff);
 
-/// Whether the connection may go on.
+/// An error here ends the connection.
 pub(super) type Outcome = Result<(), ConnectionError>;
 
 impl Connection {
-    /// A connection just accepted. Its first output is there at once.
+    /// Creates the state of a newly accepted connection, with the server's SETTINGS already in the
+    /// output.
     pub fn new(limits: Limits) -> Connection {
         limits.verify();
         let settings = [
-            // There are no more identifiers than that, and not every client reads 32 bits.
+            // There are only 2^31 stream IDs, and some clients cannot parse a larger limit.
             (setting::MAX_CONCURRENT_STREAMS, limits.streams_max.min(STREAM_ID_MAX.0)),
             (setting::INITIAL_WINDOW_SIZE, limits.stream_window_bytes),
             (setting::MAX_HEADER_LIST_SIZE, HEADER_LIST_SIZE_BYTES_MAX as u32),
@@ -126,9 +134,11 @@ impl Connection {
         connection
     }
 
-    /// Takes bytes as they came from the transport, cut anywhere. What follows the end of the
-    /// connection is ignored. Returns how many bytes at the end were left, to be fed again later: none
-    /// unless [`Application::inflated`] asked for it.
+    /// Processes received bytes, which may be split anywhere. Input after the end of the connection
+    /// is ignored.
+    ///
+    /// Returns the number of trailing bytes that were not processed and must be fed again later.
+    /// That is 0 unless [`Application::inflated`] asked to stop.
     pub fn feed(&mut self, bytes: &[u8], app: &mut impl Application) -> usize {
         if bytes.is_empty() || self.is_closed() {
             return 0;
@@ -144,7 +154,7 @@ impl Connection {
         }
     }
 
-    /// Returns what is left when it is interrupted.
+    /// Processes frames and returns the input that is left if the application interrupts.
     fn feed_frames<'a>(
         &mut self,
         mut bytes: &'a [u8],
@@ -167,14 +177,15 @@ impl Connection {
             };
             bytes = behind;
             self.on_frame(header, payload, app)?;
-            // After each frame, so that it does not matter how frames were cut into calls of `feed`.
+            // Run this after each frame, so that the result does not depend on how the input was
+            // split.
             self.finish_input(app);
         }
         Ok(bytes)
     }
 
-    /// Takes what is missing of the preface, of the frame that was begun, or of its header, and hands
-    /// on what is whole now; returns what is behind.
+    /// Adds input to the buffered preface, frame header or frame, and processes it once it is
+    /// complete. Returns the rest of the input.
     #[cold]
     fn extend_partial_frame<'a>(
         &mut self,
@@ -193,7 +204,7 @@ impl Connection {
             self.stage = Stage::Settings;
             Ok(())
         } else {
-            // One frame, as if it had come whole.
+            // Process the buffer like a frame that arrived in one piece.
             self.feed_frames(&unit, app).map(|_nothing| ())
         };
         unit.clear();
@@ -201,8 +212,8 @@ impl Connection {
         outcome.map(|()| behind)
     }
 
-    /// Bytes of the preface, the frame, or (while only a part of it is there) the frame header that
-    /// the rest is the front of.
+    /// The size that `partial_frame` must reach: that of the preface, of a frame header, or of the
+    /// whole frame once its header is complete.
     fn partial_frame_size_bytes(&self) -> Result<usize, ConnectionError> {
         if self.stage == Stage::Preface {
             if !PREFACE.starts_with(&self.partial_frame) {
@@ -300,8 +311,8 @@ impl Connection {
         self.transmit.budget.spend(if is_small { COST_HEADER_PIECE_SMALL } else { COST_CHEAP })
     }
 
-    /// A whole header block: a request, trailers, or fields of a stream that is gone, which must
-    /// go through the decoder all the same.
+    /// Handles a complete header block: a request, trailers, or headers for a closed stream. The
+    /// last must be decoded too, to keep the HPACK table in step.
     fn on_block(
         &mut self,
         id: StreamId,
@@ -376,7 +387,8 @@ impl Connection {
             RequestKind::Malformed => return self.reset_unseen(slot, ErrorCode::Protocol),
             RequestKind::Refused(http_status, status, text) => {
                 self.transmit.refuse(slot, http_status, status, &text);
-                // A name that is told back costs the peer hardly anything to send again.
+                // The error text echoes the request's headers, which HPACK lets the client repeat
+                // almost for free.
                 return self.transmit.budget.spend((text.len() / REFUSAL_SIZE_BYTES_FREE) as i32);
             }
         }
@@ -386,7 +398,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The client may try again: nobody has seen the call.
+    /// Refuses a stream that the application has not seen, so the client may safely retry it.
     fn refuse_stream(&mut self, id: StreamId, cost: i32) -> Outcome {
         frame::write_reset(id, ErrorCode::RefusedStream, &mut self.transmit.output);
         self.transmit.budget.spend(cost)
@@ -408,11 +420,11 @@ impl Connection {
         let cost = self.reset_cost(slot);
         self.discard(slot, app);
         self.transmit.budget.spend(cost)?;
-        // What waited on that stream made room for others.
+        // Dropping the stream's pending output may have unblocked other streams.
         self.resume(app)
     }
 
-    /// Forgets a stream that was reset by either side; the application hears of it.
+    /// Cleans up a stream that either side reset, and notifies the application.
     pub(super) fn discard(&mut self, slot: usize, app: &mut impl Application) {
         let stream = &mut self.transmit.streams[slot];
         stream.local_closed = true;
@@ -425,7 +437,7 @@ impl Connection {
         self.transmit.maybe_remove(slot);
     }
 
-    /// A stream error.
+    /// Resets a stream because of a stream error.
     pub(super) fn reset(
         &mut self,
         slot: usize,
@@ -439,7 +451,7 @@ impl Connection {
         self.resume(app)
     }
 
-    /// A stream error before the application saw the stream.
+    /// Resets a stream that the application has not seen.
     fn reset_unseen(&mut self, slot: usize, code: ErrorCode) -> Outcome {
         let id = self.transmit.streams[slot].id;
         frame::write_reset(id, code, &mut self.transmit.output);
@@ -452,7 +464,8 @@ impl Connection {
         protocol_error("a frame for an idle stream")
     }
 
-    /// Output was taken away: frames what had no room, calls `writable`, delivers held messages.
+    /// Call this after taking output. It frames pending bytes, delivers held-back messages and
+    /// calls [`Application::writable`].
     pub fn flushed(&mut self, app: &mut impl Application) {
         self.clock.on_flushed(self.transmit.output.is_empty());
         if self.is_closed() {
@@ -464,7 +477,7 @@ impl Connection {
         self.finish_input(app);
     }
 
-    /// There may be room or window again: goes on with everything that waited for it.
+    /// Resumes everything that was waiting for buffer space or for a flow-control window.
     pub(super) fn resume(&mut self, app: &mut impl Application) -> Outcome {
         self.transmit.pump();
         if self.transmit.held_back.is_empty() && self.transmit.blocked.is_empty() {
@@ -475,7 +488,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Calls `writable` once for each stream that was told to stop and has room now.
+    /// Calls `writable` once for each blocked stream that can accept output again.
     fn wake_blocked(&mut self, app: &mut impl Application) {
         for _ in 0..self.transmit.blocked.len() {
             if self.transmit.is_full() {
@@ -496,10 +509,10 @@ impl Connection {
         }
     }
 
-    /// What every call from outside ends with.
+    /// Updates reservations and completes a drain. Runs after every frame, tick and flush.
     #[inline]
     pub(super) fn finish_input(&mut self, app: &mut impl Application) {
-        // Mostly all of them are 0, which is one question.
+        // All three are usually 0, so test them with a single branch.
         let owed = self.transmit.release_due_bytes
             | self.streams_reserved_bytes
             | self.transmit.awaiting_grant.len();
@@ -519,8 +532,8 @@ impl Connection {
         }
     }
 
-    /// Gives the peer back what it used of the connection's window, and asks the core for a wider
-    /// one when it uses that up several times a second.
+    /// Returns used connection window to the client. If the client keeps using the window up, tries
+    /// to enlarge it from the core's input budget.
     #[inline]
     pub(super) fn credit_connection(&mut self, app: &mut impl Application) {
         let credit_bytes = self.write_credit();
@@ -553,37 +566,39 @@ impl Connection {
         credit_bytes
     }
 
-    /// Bytes to send. The caller takes them (all, by `std::mem::take`, or some from the front)
-    /// when the transport has written what it took before, then calls [`Connection::flushed`].
+    /// The bytes to send. Once the transport has written the previous output, the caller takes all
+    /// of them (with `std::mem::take`) or some from the front, and then calls
+    /// [`Connection::flushed`].
     pub fn output(&mut self) -> &mut Vec<u8> {
         self.transmit.freeze_output();
         &mut self.transmit.output
     }
 
-    /// Bytes of answers that wait for the peer, framed or not.
+    /// Bytes of responses that have not been sent, whether framed or not.
     pub fn unsent_bytes(&self) -> usize {
         self.transmit.output.len() + self.transmit.pending_bytes_total()
     }
 
-    /// The part of [`Connection::unsent_bytes`] that lies in the connection's own buffers.
+    /// The part of [`Connection::unsent_bytes`] that is not shared with other connections.
     pub fn buffered_bytes(&self) -> usize {
         self.unsent_bytes() - self.transmit.shared_total
     }
 
-    /// The sending half, for answers that come later than the call of `feed` they answer.
+    /// The sending half, for responses that are sent outside a callback.
     pub fn transmit(&mut self) -> &mut Transmit {
         &mut self.transmit
     }
 
     /// Whether to read from the transport.
     pub fn wants_input(&self) -> bool {
-        // Answers to calls stop at the bound, and keep-alives have to be heard beside them: what is beyond
-        // it is drawn by frames of the peer, who is not to send more of them.
+        // Responses stop at `output_bytes_max`, but input such as keep-alives must still be read
+        // then. Output beyond that limit is triggered by the client's own frames, so stop reading
+        // at twice the limit.
         !self.is_closed() && self.transmit.output.len() < 2 * self.transmit.limits.output_bytes_max
     }
 
-    /// No more streams: a first GOAWAY, a second when the peer has seen that, finished when the
-    /// streams open by then are done.
+    /// Starts a graceful shutdown. The server sends one GOAWAY now and a second once the client has
+    /// seen the first. The connection finishes when the streams opened by then have ended.
     pub fn drain(&mut self) {
         if self.drain != Drain::NotStarted || self.is_closed() {
             return;
@@ -600,7 +615,7 @@ impl Connection {
         frame::write(kind::PING, 0, CONNECTION, &DRAIN_PING, &mut self.transmit.output);
     }
 
-    /// The second phase of a drain.
+    /// Sends the second GOAWAY of a drain.
     pub(super) fn finish_drain(&mut self) {
         if self.drain != Drain::Final {
             self.drain = Drain::Final;
@@ -610,12 +625,13 @@ impl Connection {
         }
     }
 
-    /// Write what is left, then close.
+    /// Whether to write the remaining output and then close the transport.
     pub fn is_finished(&self) -> bool {
         self.is_closed() || (self.drain == Drain::Final && self.stream_count() == 0)
     }
 
-    /// Close at once: the peer takes nothing or answers nothing.
+    /// Whether to close the transport at once, because the client has stopped reading or
+    /// responding.
     pub fn is_aborted(&self) -> bool {
         self.stage == Stage::Aborted
     }
@@ -624,17 +640,17 @@ impl Connection {
         matches!(self.stage, Stage::Finished | Stage::Aborted)
     }
 
-    /// Streams open, lingering ones counted.
+    /// The number of open streams, including lingering ones.
     pub fn stream_count(&self) -> usize {
         self.transmit.streams.count()
     }
 
-    /// Bytes held of messages that are unfinished or wait for room.
+    /// Buffered bytes of messages that are incomplete or held back.
     pub fn held_bytes(&self) -> usize {
         self.transmit.receive_window.held_bytes() as usize
     }
 
-    /// Tells the peer why, and ends.
+    /// Sends a GOAWAY with `error` and ends the connection.
     pub(super) fn fail(&mut self, error: ConnectionError, app: &mut impl Application) {
         if self.is_closed() {
             return;
@@ -648,7 +664,8 @@ impl Connection {
         self.closed(app);
     }
 
-    /// The transport is gone: every unfinished stream hears `gone`, reservations are given back.
+    /// Call this when the transport has closed. It aborts every unfinished stream and releases all
+    /// reservations.
     pub fn closed(&mut self, app: &mut impl Application) {
         if !self.is_closed() {
             self.stage = Stage::Aborted;
@@ -672,12 +689,12 @@ impl Connection {
     }
 }
 
-/// A connection error of the most common code.
+/// Returns a connection error with the code PROTOCOL_ERROR.
 pub(super) fn protocol_error(text: &'static str) -> Outcome {
     Err(ConnectionError::new(ErrorCode::Protocol, text))
 }
 
-/// A frame that is too large is refused as soon as its header is there.
+/// Refuses an oversized frame as soon as its header has arrived.
 #[inline]
 fn check_frame_size(header: FrameHeader) -> Outcome {
     if FRAME_SIZE_BYTES_MAX < header.size_bytes {

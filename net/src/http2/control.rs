@@ -54,7 +54,8 @@ impl Connection {
                 self.on_setting(identifier, value)?;
             }
         }
-        // Every stream is visited for it: once, for the last of several values.
+        // Changing the initial window visits every stream, so apply only the last of several
+        // values.
         if let Some(window_bytes) = window_bytes {
             check_window(self.transmit.set_peer_initial_window(window_bytes))?;
         }
@@ -108,7 +109,7 @@ impl Connection {
             return Err(ConnectionError::new(ErrorCode::FrameSize, "GOAWAY cut short"));
         }
         self.transmit.budget.spend(COST_CHEAP)?;
-        // The peer opens no more streams; those open are served to their end.
+        // The client opens no more streams. Those that are open are served until they end.
         self.finish_drain();
         Ok(())
     }

@@ -1,10 +1,17 @@
-//! DATA into gRPC messages, and messages to the application.
+//! Reassembles gRPC messages from DATA frames and delivers them to the application.
 //!
-//! Invariants: a message that came whole in one frame is handed over where it lies; the bytes of
-//! every other wait in their stream, counted as held in both windows; messages of a stream are
-//! handed over in order, and none while the answers to earlier ones fill the pending bytes.
-//! Source: RFC 9113 sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message"; grpc-go's
-//! texts; runtime page, "Memory and back pressure".
+//! A large partial message needs a *grant*: a reservation of its full size from the core's input
+//! budget. The receive windows grow by the grant, so that the client can send the rest.
+//!
+//! Invariants:
+//! - A message that arrives whole in one frame is delivered without copying.
+//! - Any other message is buffered in its stream and counts against both the stream's and the
+//!   connection's window.
+//! - The messages of a stream are delivered in order.
+//! - No message is delivered while the connection's unsent responses are at their limit.
+//!
+//! Source: RFC 9113, sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message". The error
+//! texts are grpc-go's.
 
 use super::StreamId;
 use super::application::{Application, InputPurpose, Work};
@@ -26,7 +33,8 @@ impl Connection {
         if header.stream == CONNECTION || self.last_stream < header.stream {
             return protocol_error("DATA of an idle stream");
         }
-        // Padding counts, and so does what nobody reads: else the connection would starve.
+        // Padding and data for closed streams count too. Otherwise the connection window would
+        // leak.
         if !self.transmit.receive_window.consume(payload.len() as i64) {
             let text = "more DATA than the connection's window";
             return Err(ConnectionError::new(ErrorCode::FlowControl, text));
@@ -55,7 +63,7 @@ impl Connection {
     ) -> Outcome {
         let stream = &mut self.transmit.streams[slot];
         if stream.peer_closed {
-            // One that lingers was reset: what was under way then is no fault.
+            // A lingering stream was reset, so data that was already in flight is not an error.
             let lingers = stream.lingers;
             return if lingers { Ok(()) } else { self.reset(slot, ErrorCode::StreamClosed, app) };
         }
@@ -89,11 +97,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Hands over the messages that `data` completes and keeps what is left of it.
+    /// Delivers the messages that `data` completes and buffers the rest.
     fn deliver(&mut self, slot: usize, data: &[u8], app: &mut impl Application) -> Outcome {
         let id = self.transmit.streams[slot].id;
         if self.transmit.streams[slot].message.is_empty() {
-            // An empty frame with END_STREAM ends most calls.
+            // Most calls end with an empty frame that carries END_STREAM.
             if data.is_empty() {
                 return Ok(());
             }
@@ -104,7 +112,7 @@ impl Connection {
         self.deliver_buffered(id, app)
     }
 
-    /// Hands over the messages that are whole in what a stream kept.
+    /// Delivers the complete messages in a stream's buffer.
     fn deliver_buffered(&mut self, id: StreamId, app: &mut impl Application) -> Outcome {
         let Some(slot) = self.transmit.open_slot(id) else { return Ok(()) };
         let stream = &self.transmit.streams[slot];
@@ -124,7 +132,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether `kept` begins with a message that can be handed over, or refused.
+    /// Whether `buffered` starts with a message that can be delivered or refused.
     fn is_ready(&self, kept: &[u8]) -> bool {
         let Some(prefix) = decode_prefix(kept) else { return false };
         PREFIX_SIZE_BYTES + prefix.size_bytes <= kept.len()
@@ -132,7 +140,7 @@ impl Connection {
             || self.transmit.limits.message_size_bytes_max < prefix.size_bytes
     }
 
-    /// Keeps the bytes of a message that is unfinished or has to wait.
+    /// Buffers the bytes of a message that is incomplete or held back.
     fn buffer_message(&mut self, id: StreamId, data: &[u8]) -> Outcome {
         if data.is_empty() {
             return Ok(());
@@ -156,7 +164,8 @@ impl Connection {
         Ok(())
     }
 
-    /// An unfinished message that strains a window asks the core for a grant of its whole size.
+    /// Queues the stream for a grant if partial messages fill half of its window or of the
+    /// connection's.
     fn maybe_want_grant(&mut self, slot: usize) {
         let is_strained = self.transmit.receive_window.is_strained();
         let stream = &mut self.transmit.streams[slot];
@@ -168,7 +177,7 @@ impl Connection {
         }
     }
 
-    /// Asks the core for grants, first come first served, until it refuses one.
+    /// Requests grants for the queued streams in order, until one is refused.
     pub(super) fn request_grants(&mut self, app: &mut impl Application) {
         while let Some(&id) = self.transmit.awaiting_grant.front() {
             let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
@@ -190,8 +199,9 @@ impl Connection {
         }
     }
 
-    /// Messages without a grant must not use up the window of one that has it, or neither would
-    /// ever end: the youngest streams among them are refused, which their clients may retry.
+    /// Prevents a deadlock in which messages without a grant use up the connection window that a
+    /// message with a grant needs. Refuses the most recently queued streams, which clients may
+    /// retry.
     fn shed_ungranted(&mut self, app: &mut impl Application) {
         while self.transmit.receive_window.is_blocked() {
             let Some(&id) = self.transmit.awaiting_grant.back() else { return };
@@ -214,8 +224,8 @@ impl Connection {
         }
     }
 
-    /// Hands over the whole messages at the front of `bytes`; returns how much they were. All of
-    /// it once the stream is over.
+    /// Delivers the complete messages at the start of `bytes` and returns the number of bytes
+    /// consumed. If the stream ends meanwhile, all bytes count as consumed.
     fn deliver_messages(
         &mut self,
         slot: usize,
@@ -225,7 +235,7 @@ impl Connection {
         let id = self.transmit.streams[slot].id;
         let mut used = 0;
         while let Some(prefix) = decode_prefix(&bytes[used..]) {
-            // Any of them may end it.
+            // The application may have finished the stream in the previous callback.
             if !self.transmit.is_still_open(slot, id) {
                 return Ok(bytes.len());
             }
@@ -253,7 +263,7 @@ impl Connection {
         Ok(used)
     }
 
-    /// False if the message ended its call.
+    /// Inflates and delivers a message. Returns false if that failed and ended the call.
     fn deliver_compressed(
         &mut self,
         slot: usize,
@@ -264,7 +274,7 @@ impl Connection {
         let stream = &self.transmit.streams[slot];
         let (id, method) = (stream.id, stream.method);
         let inflated = compression::inflate_gzip(body, size_bytes_max);
-        // One that is broken was inflated too, nobody knows how far.
+        // A malformed message was inflated to an unknown size, so charge for the worst case.
         let worst_bytes = size_bytes_max.min(body.len() * INFLATED_RATIO_MAX);
         let plain_bytes = inflated.as_ref().map_or(worst_bytes, Vec::len);
         let surplus_bytes = plain_bytes.saturating_sub(body.len() * INFLATED_RATIO_FREE);
@@ -293,7 +303,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// What is wrong with a message by its prefix alone. Apart, so that others have no texts to be made.
+    /// Returns the error for a message whose prefix is invalid. Kept out of line, so that the hot
+    /// path has no formatting code.
     #[cold]
     fn check_prefix(&self, slot: usize, prefix: Prefix) -> Option<(u32, String)> {
         let size_bytes_max = self.transmit.limits.message_size_bytes_max;
@@ -316,7 +327,7 @@ impl Connection {
         None
     }
 
-    /// The stream's messages wait until the peer has taken some of the answers.
+    /// Holds back the stream's messages until the client has read some responses.
     fn hold_back(&mut self, slot: usize) {
         let stream = &mut self.transmit.streams[slot];
         assert!(!stream.held_back);
@@ -324,7 +335,7 @@ impl Connection {
         self.transmit.held_back.push_back(stream.id);
     }
 
-    /// Goes on with messages that waited for room, first come first served.
+    /// Delivers held-back messages in the order in which their streams were queued.
     pub(super) fn deliver_held_back(&mut self, app: &mut impl Application) -> Outcome {
         while !self.transmit.is_full() {
             let Some(id) = self.transmit.held_back.pop_front() else { return Ok(()) };
@@ -343,18 +354,18 @@ impl Connection {
         Ok(())
     }
 
-    /// The peer's END_STREAM, once everything before it has been handed over.
+    /// Handles the client's END_STREAM once all earlier messages have been delivered.
     pub(super) fn on_peer_end(&mut self, slot: usize, app: &mut impl Application) -> Outcome {
         let stream = &self.transmit.streams[slot];
         assert!(stream.peer_closed);
         if stream.app_state == AppState::Finished {
             self.transmit.maybe_remove(slot);
         } else if stream.exchange != Exchange::Call {
-            // It has no body, or trailers behind it.
+            // The request has no body, or ends with trailers.
             let id = stream.id;
             app.http_body(&mut self.transmit, id, &[], true);
         } else if stream.held_back {
-            // A held message comes first.
+            // The held-back messages come first; `deliver_held_back` calls this function again.
         } else if !stream.message.is_empty() {
             self.fail_call(slot, status::INTERNAL, "unexpected EOF", app);
         } else {
@@ -364,7 +375,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends a call for a fault of its peer: the peer gets the status, the application `gone`.
+    /// Fails a call: the client gets `status`, and the application gets an `aborted` callback.
     pub(super) fn fail_call(
         &mut self,
         slot: usize,
@@ -375,7 +386,7 @@ impl Connection {
         let stream = &mut self.transmit.streams[slot];
         assert!(stream.app_state == AppState::Open);
         if 0 < stream.message_left_bytes {
-            // Its answer is on its way in pieces, in the middle of which no status can stand.
+            // Part of a response message has been sent, and a status cannot follow half a message.
             frame::write_reset(stream.id, ErrorCode::Internal, &mut self.transmit.output);
             return self.discard(slot, app);
         }

@@ -1,17 +1,23 @@
-//! Flow control of what is received, the core's input budget behind it, and the budget that cheap
-//! frames spend.
+//! Limits what an HTTP/2 client can make the server hold or do.
 //!
-//! Invariant of a receive window: `available + held <= base + reserved` whenever credit was just
-//! given: what the peer may send and what it made us hold never exceed what was promised.
-//! So an unfinished message larger than the base stalls until the core grants it in full, and a
-//! message that was granted can always be completed.
-//! Source: RFC 9113 section 5.2; runtime page, "Memory and back pressure"; gRPC page, "Bounds".
+//! - [`ReceiveWindow`] is the flow-control window of a stream or a connection.
+//! - [`InputBudget`] is the memory that all connections of a core share. A *grant* is a reservation
+//!   from it for one large message, and enlarges the windows by that message's size.
+//! - [`FrameBudget`] rate-limits frames that are cheap to send but make work for the server.
+//!
+//! Invariants:
+//! - Right after credit is given, `available + held <= base + reserved` holds for a window. What
+//!   the client may still send plus what is buffered never exceeds the memory set aside.
+//! - A partial message larger than the base window therefore stalls until it gets a grant, and a
+//!   message with a grant can always be completed.
+//!
+//! Source: RFC 9113, section 5.2.
 
 use super::application::InputPurpose;
 use super::frame::{ConnectionError, ErrorCode};
 use super::limits::{BUDGET_MAX, BUDGET_PER_MESSAGE, WINDOW_BYTES_MAX};
 
-/// What the peer may send on a stream, or on the connection. All in bytes.
+/// The receive window of a stream or of the connection. All fields are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReceiveWindow {
     available: i64,
@@ -23,67 +29,72 @@ pub struct ReceiveWindow {
 }
 
 impl ReceiveWindow {
-    /// A window of which the peer knows `available_bytes`, to become `base_bytes`.
+    /// Creates a window that the client believes to be `available_bytes` and whose target size is
+    /// `base_bytes`.
     pub fn new(available_bytes: i64, base_bytes: i64) -> ReceiveWindow {
         assert!(available_bytes <= WINDOW_BYTES_MAX);
         ReceiveWindow { available: available_bytes, base: base_bytes, ..ReceiveWindow::default() }
     }
 
-    /// The peer sent `size_bytes`; false when it had no right to.
+    /// Records `size_bytes` of received data. Returns false if they exceed the window.
     #[inline]
     pub fn consume(&mut self, size_bytes: i64) -> bool {
         self.available -= size_bytes;
         0 <= self.available
     }
 
-    /// Bytes just consumed stay in memory, as part of a message without a grant.
+    /// Records that received bytes are buffered for a message without a grant.
     pub fn hold(&mut self, size_bytes: usize) {
         self.held += size_bytes as i64;
         self.held_ungranted += size_bytes as i64;
     }
 
-    /// Bytes just consumed stay in memory, as part of a message with a grant.
+    /// Records that received bytes are buffered for a message with a grant.
     pub fn hold_granted(&mut self, size_bytes: usize) {
         self.held += size_bytes as i64;
         assert!(0 < self.reserved);
     }
 
-    /// Bytes held without a grant are gone from memory.
+    /// Records that bytes buffered without a grant have been freed.
     pub fn unhold(&mut self, size_bytes: usize) {
         self.held -= size_bytes as i64;
         self.held_ungranted -= size_bytes as i64;
         assert!(0 <= self.held_ungranted && self.held_ungranted <= self.held);
     }
 
-    /// The core granted `size_bytes` to a message of which `held_bytes` are here already.
+    /// Records a grant of `size_bytes` for a message of which `held_bytes` are already buffered.
     pub fn grant(&mut self, size_bytes: usize, held_bytes: usize) {
         self.reserved += size_bytes as i64;
         self.held_ungranted -= held_bytes as i64;
         assert!(0 <= self.held_ungranted);
     }
 
-    /// A message with a grant of `size_bytes` is gone from memory, with the `held_bytes` of it.
+    /// Records that a message with a grant of `size_bytes` has been freed, along with its
+    /// `held_bytes`.
     pub fn revoke(&mut self, size_bytes: usize, held_bytes: usize) {
         self.reserved -= size_bytes as i64;
         self.held -= held_bytes as i64;
         assert!(0 <= self.reserved && self.held_ungranted <= self.held);
     }
 
-    /// Messages without a grant fill half the base: it is time to ask for grants.
+    /// Whether messages without a grant fill half the base window, so that grants should be
+    /// requested.
     pub fn is_strained(&self) -> bool {
         self.base / 2 <= self.held_ungranted
     }
 
-    /// Whether messages with a grant cannot go on since those without have used up the window.
+    /// Whether messages with a grant are stalled because messages without one have used up the
+    /// window.
     pub fn is_blocked(&self) -> bool {
         0 < self.reserved && self.available < self.base / 4
     }
 
-    /// Takes the credit due, if it is worth a frame: 0, or the increment to send. When little is
-    /// left to the peer anything is worth one: those with a grant must be able to go on.
+    /// Returns the increment for a WINDOW_UPDATE, or 0 if too little is due to be worth a frame.
+    /// When the client has little window left, any increment is sent, so that messages with a grant
+    /// can progress.
     #[inline]
     pub fn take_credit(&mut self) -> i64 {
-        // More than half of the base is left, and nothing was granted: that is so after most frames.
+        // The common case: there is no grant, and more than half of the base window is left.
         if self.reserved == 0 && self.base + 1 < 2 * self.available {
             return 0;
         }
@@ -102,12 +113,12 @@ impl ReceiveWindow {
         due
     }
 
-    /// What the peer may still send.
+    /// The number of bytes that the client may still send.
     pub fn available_bytes(&self) -> i64 {
         self.available
     }
 
-    /// What is in memory of it.
+    /// The number of received bytes that are buffered.
     pub fn held_bytes(&self) -> i64 {
         self.held
     }
@@ -117,17 +128,17 @@ impl ReceiveWindow {
         self.base
     }
 
-    /// Changes the base; a smaller one takes effect as the peer uses up what it has.
+    /// Changes the base size. A smaller size takes effect as the client uses up its current window.
     pub fn set_base(&mut self, base_bytes: i64) {
         assert!(0 < base_bytes && base_bytes <= WINDOW_BYTES_MAX);
         self.base = base_bytes;
     }
 }
 
-/// What all connections of a core may hold of unfinished messages and very many streams, and promise
-/// in wide windows.
+/// The memory that all connections of a core share for partial messages, enlarged windows, and
+/// streams beyond each connection's free allowance.
 ///
-/// Windows and streams take at most half of it, so that messages always find some.
+/// Windows and streams may use at most half of it, so that some is always left for messages.
 #[derive(Debug)]
 pub struct InputBudget {
     size_bytes: usize,
@@ -140,7 +151,7 @@ impl InputBudget {
         InputBudget { size_bytes, used_bytes: 0 }
     }
 
-    /// Takes `size_bytes`; false when there is not enough left for this purpose.
+    /// Reserves `size_bytes`. Returns false if too little is left for this purpose.
     pub fn reserve(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
         let bound = match purpose {
             InputPurpose::Message => self.size_bytes,
@@ -154,7 +165,7 @@ impl InputBudget {
         true
     }
 
-    /// Gives back what was reserved.
+    /// Releases a reservation.
     pub fn release(&mut self, size_bytes: usize) {
         assert!(size_bytes <= self.used_bytes);
         self.used_bytes -= size_bytes;
@@ -166,7 +177,8 @@ impl InputBudget {
     }
 }
 
-/// What the peer may spend on frames that cost it nothing.
+/// A token bucket that limits frames which are cheap for the client to send but make work for the
+/// server.
 #[derive(Debug)]
 pub struct FrameBudget {
     left: i32,
@@ -178,7 +190,7 @@ impl FrameBudget {
         FrameBudget { left: BUDGET_MAX }
     }
 
-    /// Pays for a frame; the connection ends when the budget is overdrawn.
+    /// Charges `cost`. Fails with a connection error if the budget is overdrawn.
     pub fn spend(&mut self, cost: i32) -> Result<(), ConnectionError> {
         assert!(0 <= cost);
         self.left -= cost;
@@ -189,13 +201,13 @@ impl FrameBudget {
         Ok(())
     }
 
-    /// Time earns some back.
+    /// Adds `count` to the budget, up to its maximum.
     pub fn refill(&mut self, count: u64) {
         let count = i32::try_from(count).unwrap_or(BUDGET_MAX);
         self.left = self.left.saturating_add(count).min(BUDGET_MAX);
     }
 
-    /// So do messages and statuses that were sent.
+    /// Refills the budget for `count` messages or statuses that the server has sent.
     pub fn refill_for_sent(&mut self, count: u64) {
         self.refill(count * BUDGET_PER_MESSAGE);
     }

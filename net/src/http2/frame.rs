@@ -1,8 +1,10 @@
-//! Frames: their header, types, flags, error codes, and the writing of the fixed ones.
+//! The HTTP/2 frame format: the frame header, the protocol's constants, and functions that write
+//! simple frames.
 //!
-//! Invariant: a frame is written whole, in one call, so that the output is always a sequence of
-//! whole frames.
-//! Source: RFC 9113 sections 4.1, 6 and 7.
+//! Invariants:
+//! - Each function writes a whole frame, so the output is always a sequence of whole frames.
+//!
+//! Source: RFC 9113, sections 4.1, 6 and 7.
 
 use super::StreamId;
 
@@ -63,10 +65,10 @@ pub enum ErrorCode {
     EnhanceYourCalm = 11,
 }
 
-/// Why a connection ends, with the text of its GOAWAY.
+/// An error that ends the connection with a GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionError {
-    /// The code the peer is told.
+    /// The error code in the GOAWAY frame.
     pub code: ErrorCode,
     /// Debug data of the GOAWAY frame.
     pub text: &'static str,
@@ -93,7 +95,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a header; every nine bytes are one.
+    /// Decodes a header. Any nine bytes are valid.
     #[inline]
     pub fn decode(bytes: &[u8; HEADER_SIZE_BYTES]) -> FrameHeader {
         let [a, b, c, kind, flags, d, e, f, g] = *bytes;
@@ -127,7 +129,8 @@ pub fn write(kind: u8, flags: u8, stream: StreamId, payload: &[u8], out: &mut Ve
     out.extend_from_slice(payload);
 }
 
-/// Writes a frame whose payload is a byte or two: put together first, so that the output grows once.
+/// Writes a frame with a payload of one or two bytes. It is built on the stack, so that `out` grows
+/// only once.
 #[inline]
 pub fn write_short<const SIZE_BYTES: usize>(
     kind: u8,

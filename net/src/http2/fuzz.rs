@@ -1,7 +1,8 @@
-//! The entry of fuzzers into the server: any bytes, cut anywhere, with answers, ticks and drains
-//! in between. Nothing may panic.
+//! A fuzzing entry point for the HTTP/2 server. It feeds arbitrary bytes to a connection,
+//! interleaved with responses, ticks and drains.
 //!
-//! Source: the rule that bad input never panics.
+//! Invariants:
+//! - No input causes a panic or leaks input budget.
 
 use super::{
     Application, Connection, HttpRequest, InputBudget, InputPurpose, Limits, StreamId, Transmit,
@@ -9,8 +10,9 @@ use super::{
 };
 use crate::grpc::{Metadata, status};
 
-/// Feeds `bytes` to a fresh connection: each piece is preceded by a byte that says how long it is
-/// and what happens after it. Returns the bytes that the server sent.
+/// Feeds `bytes` to a new connection in pieces. Each piece is preceded by a control byte that
+/// selects its length and the action that follows it. Returns the number of bytes that the server
+/// sent.
 pub fn fuzz_feed(bytes: &[u8]) -> usize {
     let limits = Limits {
         streams_max: 8,

@@ -1,14 +1,20 @@
-//! A sans-IO HTTP/2 server for gRPC: `feed` bytes in, take bytes out.
+//! A sans-IO HTTP/2 server for gRPC and plain HTTP requests.
 //!
-//! How to drive one: call [`Connection::tick`] with the time (at least each second), `feed` with
-//! what the socket gave while [`Connection::wants_input`], take what is in
-//! [`Connection::output`] once the previous output is written, then call
-//! [`Connection::flushed`]. Close the socket when [`Connection::is_finished`] and nothing is left
-//! to write, or at once when [`Connection::is_broken`]; then call [`Connection::closed`].
+//! To drive a [`Connection`]:
+//! 1. Call [`Connection::tick`] with the time at least once per second.
+//! 2. While [`Connection::wants_input`], pass the bytes from the socket to [`Connection::feed`].
+//!    Requests arrive as callbacks on an [`Application`], which responds through [`Transmit`].
+//! 3. Once the previous output has been written, take the bytes in [`Connection::output`] and call
+//!    [`Connection::flushed`].
+//! 4. Close the socket when [`Connection::is_finished`] and all output is written, or at once when
+//!    [`Connection::is_aborted`]. Then call [`Connection::closed`].
 //!
-//! Invariants: no clock, no allocation of its own at steady state, any split of the same bytes
-//! over calls of `feed` has the same effect, and every queue has a bound in [`limits`].
-//! Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK), the gRPC design page.
+//! Invariants:
+//! - The server reads no clock and does not allocate in the steady state.
+//! - The same input has the same effect however it is split across calls to `feed`.
+//! - Every queue is bounded by a limit in [`limits`].
+//!
+//! Source: RFC 9113 (HTTP/2); RFC 7541 (HPACK).
 
 mod application;
 mod connection;

@@ -1,8 +1,12 @@
-//! From header fields to a request, and the refusals that need no application.
+//! Collects the header fields of an HTTP/2 request and classifies it as a gRPC call, a plain HTTP
+//! request or an error.
 //!
-//! Invariants: a tag holds what a field means, never what it says where that can expire or differ
-//! in meaning between requests; the order in which faults are answered is grpc-go's.
-//! Source: RFC 9113 section 8 (malformed requests); gRPC over HTTP/2, "Requests"; grpc-go's texts.
+//! Invariants:
+//! - An HPACK tag caches only what kind of field an entry is. It never caches a conclusion that can
+//!   expire, such as the validity of a token.
+//! - Errors are checked in grpc-go's order and use its texts.
+//!
+//! Source: RFC 9113, section 8; gRPC over HTTP/2, "Requests".
 
 use super::application::{Application, HttpRequest};
 use super::frame::{ConnectionError, ErrorCode};
@@ -13,7 +17,7 @@ use crate::grpc::metadata::{
 };
 use crate::grpc::{Metadata, status};
 
-/// Meanings of fields; [`TAG_ROUTE`] and above is the path of a known method.
+/// The HPACK tags of header fields. Tags above [`TAG_ROUTE`] are the paths of known methods.
 mod tag {
     use super::Tag;
     pub const IGNORED: Tag = 1;
@@ -34,12 +38,12 @@ mod tag {
     pub const GATEWAY_TOKEN: Tag = 16;
 }
 
-/// Tag of the path of method 0; method `m` has `TAG_ROUTE + m`.
+/// The path of the method with ID `m` has the tag `TAG_ROUTE + m`.
 const TAG_ROUTE: Tag = 32;
-/// Tags from here on are worth remembering with the coded path.
+/// The lowest tag of a known method. The decoder caches these paths in encoded form.
 pub const TAG_ROUTE_MIN: Tag = TAG_ROUTE + 1;
 
-/// Pseudo-header fields seen, as bits.
+/// Bits that record which header fields a request has had so far.
 mod seen {
     pub const VERB: u8 = 1;
     pub const PATH: u8 = 2;
@@ -50,7 +54,7 @@ mod seen {
     pub const ENCODING: u8 = 64;
 }
 
-/// A request's header fields, in buffers that are used again for the next.
+/// The header fields of a request. The buffers are reused for the next request.
 #[derive(Default)]
 pub struct RequestHead {
     pub method: u32,
@@ -68,34 +72,34 @@ pub struct RequestHead {
     authorization: Option<usize>,
     /// The token's bytes, then those of the authorization.
     secrets: Vec<u8>,
-    /// What a plain request says of who calls in the words of a gateway.
+    /// The auth token from a gateway header (`grpc-metadata-*`) of a plain HTTP request.
     gateway_token: Vec<u8>,
     timeout: Option<Result<u64, MalformedTimeout>>,
     client_minor: Option<u8>,
 }
 
-/// What becomes of a request.
+/// How a request is to be handled.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A call of a known method.
+    /// A gRPC call to a known method.
     Call,
-    /// A plain request.
+    /// A plain HTTP request.
     Plain(Exchange),
-    /// A stream error: PROTOCOL_ERROR.
+    /// A malformed request. The stream is reset with PROTOCOL_ERROR.
     Malformed,
-    /// Trailers-only with this HTTP status, gRPC status and text.
+    /// A request that gets a trailers-only response with this HTTP status, gRPC status and text.
     Refused(u16, u32, String),
 }
 
 impl RequestHead {
-    /// Takes the fields of a header block in place of those it has; returns the size of their list.
+    /// Replaces the stored fields with those of `block`. Returns the size of the header list.
     pub fn read(
         &mut self,
         block: &[u8],
         decoder: &mut Decoder,
         app: &mut impl Application,
     ) -> Result<usize, ConnectionError> {
-        // Most calls of a client begin as the one before: their fields are here already.
+        // Most calls repeat the previous call's header block, whose fields are still stored.
         if let Some(list_size_bytes) = decoder.repeated(block) {
             return Ok(list_size_bytes);
         }
@@ -131,7 +135,7 @@ impl RequestHead {
         self.client_minor = None;
     }
 
-    /// Takes one field. `tag` is looked at first, and filled in when it is 0.
+    /// Stores one field, classifying it first if `tag` is 0.
     fn on_field(&mut self, name: &[u8], value: &[u8], tag: &mut Tag, app: &mut impl Application) {
         if *tag == 0 {
             *tag = classify(name, value, app);
@@ -166,7 +170,7 @@ impl RequestHead {
         self.seen |= bit;
     }
 
-    /// A regular field; of one that is repeated the first counts, as in etcd.
+    /// Stores a field that is not a pseudo-header. As in etcd, the first of repeated fields wins.
     fn on_regular(&mut self, tag: Tag, value: &[u8]) {
         self.seen |= seen::REGULAR;
         let is_first = |seen: &mut u8, bit: u8| {
@@ -194,7 +198,7 @@ impl RequestHead {
                 self.client_minor = decode_client_version(value);
             }
             tag::TOKEN if self.token.is_none() => {
-                // In front of the authorization, which may have come first.
+                // The token goes before the authorization, even if that arrived first.
                 self.secrets.splice(0..0, value.iter().copied());
                 self.token = Some(value.len());
             }
@@ -210,17 +214,17 @@ impl RequestHead {
         }
     }
 
-    /// The verb of the request line.
+    /// The HTTP method.
     pub fn verb(&self) -> &[u8] {
         if self.is_post { b"POST" } else { &self.verb }
     }
 
-    /// Whether the block had any pseudo-header field, which trailers must not.
+    /// Whether the block had a pseudo-header field, which is not allowed in trailers.
     pub fn has_pseudo(&self) -> bool {
         self.seen & (seen::VERB | seen::PATH | seen::SCHEME | seen::AUTHORITY) != 0
     }
 
-    /// What the application is told of the fields.
+    /// The metadata of a gRPC call.
     #[inline]
     pub fn metadata(&self) -> Metadata<'_> {
         let token = match (self.token, self.authorization) {
@@ -232,7 +236,7 @@ impl RequestHead {
         Metadata { has_leader, token, timeout_us, client_minor }
     }
 
-    /// What the application is told of a request that is not gRPC.
+    /// The head of a plain HTTP request.
     pub fn as_plain(&self) -> HttpRequest<'_> {
         let token = match &self.gateway_token[..] {
             [] => self.metadata().token,
@@ -241,7 +245,7 @@ impl RequestHead {
         HttpRequest { verb: self.verb(), path: &self.path, token, timeout: self.timeout }
     }
 
-    /// Judges the request by its fields alone, in grpc-go's order.
+    /// Classifies the request by its header fields, checking for errors in grpc-go's order.
     pub fn kind(&self, app: &mut impl Application) -> RequestKind {
         let required = seen::VERB | seen::PATH | seen::SCHEME;
         if self.is_malformed || self.seen & required != required {
@@ -293,7 +297,7 @@ impl RequestHead {
     }
 }
 
-/// The meaning of a field that comes for the first time.
+/// Returns the tag for a field that has none yet.
 fn classify(name: &[u8], value: &[u8], app: &mut impl Application) -> Tag {
     match name {
         b":method" if value == b"POST" => tag::VERB_POST,
@@ -334,7 +338,7 @@ fn is_grpc_content_type(value: &[u8]) -> bool {
     matches!(rest.first(), None | Some(b'+' | b';'))
 }
 
-/// Bytes as a Go `%q` prints plain text.
+/// Quotes bytes as Go's `%q` does for plain text.
 fn quote(bytes: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(bytes))
 }

@@ -1,11 +1,15 @@
-//! Header blocks of answers.
+//! Writes the HEADERS frames of responses.
 //!
-//! `content-type: application/grpc` and `grpc-status: 0` are put into the peer's table once; from
-//! then on the headers of an answer are a block of two bytes and its trailers one of one byte.
+//! `content-type: application/grpc` and `grpc-status: 0` are added to the client's HPACK table
+//! once. After that, the headers of a successful response take two bytes and its trailers take one.
 //!
-//! Invariant: `level` says which of the two are there, `grpc-status` newest. A peer that shrinks
-//! its table gets a size update of 0 in the next block and nothing but literals from then on.
-//! Source: RFC 7541 sections 4.2 and 6; gRPC over HTTP/2, "Responses".
+//! Invariants:
+//! - `table` records which of the two entries the client has. `grpc-status` is always the newer
+//!   one.
+//! - If the client shrinks its table, the next block starts with a size update to 0, and the
+//!   dynamic table is not used again.
+//!
+//! Source: RFC 7541, sections 4.2 and 6; gRPC over HTTP/2, "Responses".
 
 use super::StreamId;
 use super::frame::{self, flag, kind};
@@ -14,24 +18,24 @@ use super::hpack::tables::{INDEX_CONTENT_LENGTH, INDEX_CONTENT_TYPE, INDEX_STATU
 use crate::grpc::status;
 use crate::http1::HttpFields;
 
-/// What the peer's table holds of ours.
+/// The entries that the server has added to the client's HPACK table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TableState {
-    /// Nothing.
+    /// No entries.
     Empty,
     /// The content type, at [`DYNAMIC_NEWEST`].
     ContentType,
-    /// The status at [`DYNAMIC_NEWEST`], the content type behind it.
+    /// The status at [`DYNAMIC_NEWEST`], and the content type at the next index.
     Status,
-    /// Nothing, and nothing may be put there.
+    /// No entries, and none may be added.
     Forbidden,
 }
 
-/// Writes the header blocks of answers.
+/// Writes the header blocks of a connection's responses.
 pub struct ResponseHeaders {
     table: TableState,
     size_update_due: bool,
-    /// Of every answer that is plain HTTP.
+    /// Headers for every plain HTTP response.
     pub plain_fields: HttpFields,
     block: Vec<u8>,
     text: Vec<u8>,
@@ -40,14 +44,14 @@ pub struct ResponseHeaders {
 /// Index of the newest entry of a dynamic table.
 const DYNAMIC_NEWEST: usize = 62;
 const CONTENT_TYPE_GRPC: &[u8] = b"application/grpc";
-/// Flags of the headers that messages follow.
+/// Flags of a HEADERS frame that a body follows.
 pub const HEADERS_FLAGS: u8 = flag::END_HEADERS;
-/// Flags of what ends an answer.
+/// Flags of a HEADERS frame that ends a response.
 pub const TRAILERS_FLAGS: u8 = flag::END_HEADERS | flag::END_STREAM;
-/// The block of headers where [`ResponseHeaders::are_known`].
+/// The header block of a gRPC response once [`ResponseHeaders::are_indexed`].
 pub const INDEXED_HEADERS: [u8; 2] =
     [0x80 | INDEX_STATUS_200 as u8, 0x80 | (DYNAMIC_NEWEST + 1) as u8];
-/// The block of trailers with status OK there.
+/// The trailer block for status OK once [`ResponseHeaders::are_indexed`].
 pub const INDEXED_TRAILERS: [u8; 1] = [0x80 | DYNAMIC_NEWEST as u8];
 
 impl ResponseHeaders {
@@ -61,19 +65,19 @@ impl ResponseHeaders {
         }
     }
 
-    /// The peer allows less table than is the default.
+    /// Stops using the dynamic table, because the client has set its size below the default.
     pub fn forbid_table(&mut self) {
         self.table = TableState::Forbidden;
         self.size_update_due = true;
     }
 
-    /// Whether the peer's table has all that the headers and the trailers of a good answer say.
+    /// Whether the client's table holds all header and trailer fields of a successful response.
     #[inline]
     pub fn are_indexed(&self) -> bool {
         self.table == TableState::Status
     }
 
-    /// The headers of a gRPC answer whose messages follow.
+    /// Writes the headers that precede the messages of a gRPC response.
     pub fn write_headers(&mut self, stream: StreamId, out: &mut Vec<u8>) {
         let content_type = match self.table {
             TableState::ContentType => DYNAMIC_NEWEST,
@@ -95,7 +99,7 @@ impl ResponseHeaders {
         frame::write_short(kind::HEADERS, HEADERS_FLAGS, stream, block, out);
     }
 
-    /// The trailers that end a gRPC answer.
+    /// Writes the trailers that end a gRPC response.
     pub fn write_trailers(
         &mut self,
         stream: StreamId,
@@ -120,7 +124,8 @@ impl ResponseHeaders {
         frame::write(kind::HEADERS, TRAILERS_FLAGS, stream, &self.block, out);
     }
 
-    /// An answer of nothing but a gRPC status; `http_status` is 200 but for refused requests.
+    /// Writes a response that has only a gRPC status. `http_status` is 200 except for some refused
+    /// requests.
     pub fn write_trailers_only(
         &mut self,
         stream: StreamId,
@@ -139,7 +144,8 @@ impl ResponseHeaders {
         frame::write(kind::HEADERS, TRAILERS_FLAGS, stream, &self.block, out);
     }
 
-    /// The headers of a plain answer whose body of `size_bytes`, if that is known, follows, unless `ends`.
+    /// Writes the headers of a plain HTTP response. `size_bytes` is the content length, if known.
+    /// `ends` means that no body follows.
     pub fn write_plain(
         &mut self,
         stream: StreamId,
@@ -191,7 +197,7 @@ impl ResponseHeaders {
         }
     }
 
-    /// `number` in decimal into `text`.
+    /// Replaces `text` with `number` in decimal.
     fn push_decimal(&mut self, number: u64) {
         self.text.clear();
         let mut rest = number;
@@ -211,7 +217,7 @@ mod tests {
     use super::*;
     use crate::http2::hpack::Decoder;
 
-    /// The fields of each block written, decoded by one table, and the blocks' sizes.
+    /// Decodes the header block of each frame and returns its size and fields.
     fn blocks(decoder: &mut Decoder, mut frames: &[u8]) -> Vec<(usize, String)> {
         let mut blocks = Vec::new();
         while let Some(header) = frames.first_chunk() {

@@ -1,9 +1,12 @@
-//! One stream's state, and the table of a connection's streams.
+//! The state of an HTTP/2 stream, its queue of unsent response bytes, and the table of a
+//! connection's streams.
 //!
-//! Invariants: a slot is found by its stream's identifier exactly while it is in use; buffers of
-//! freed slots are kept for the next stream, up to a bound; walks over all streams go by slot, so
-//! they are a function of the input alone.
-//! Source: RFC 9113 section 5.1.
+//! Invariants:
+//! - A slot can be found by its stream ID exactly while it is in use.
+//! - Freed slots keep their buffers for the next stream, up to a limit.
+//! - Iteration over all streams is in ID order, so it is deterministic.
+//!
+//! Source: RFC 9113, section 5.1.
 
 use std::collections::VecDeque;
 
@@ -14,17 +17,17 @@ use super::flow_control::ReceiveWindow;
 use super::limits::{RECYCLED_BUFFER_BYTES_MAX, RECYCLED_STREAMS_MAX, STREAM_SIZE_BYTES};
 use super::stream_map::SlotIndex;
 
-/// What the application knows of a stream.
+/// The state of a stream as the application sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AppState {
-    /// It may be called, and may send.
+    /// The application gets callbacks and may send.
     #[default]
     Open,
-    /// It finished the stream, or heard `gone`.
+    /// The application has finished the stream or has had the `aborted` callback.
     Finished,
 }
 
-/// How an answer ends once its bytes are out.
+/// How a response ends once its pending bytes have been framed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending {
     /// Trailers with a gRPC status.
@@ -49,9 +52,9 @@ pub enum Exchange {
     /// gRPC messages.
     #[default]
     Call,
-    /// A plain request whose body is ignored.
+    /// A plain HTTP request.
     Plain,
-    /// A plain HEAD request: its answer has no body.
+    /// A plain HEAD request, whose response has no body.
     PlainHead,
 }
 
@@ -60,13 +63,13 @@ pub enum Exchange {
 pub struct Stream {
     pub id: StreamId,
     pub method: u32,
-    /// By the last tick before.
+    /// The time of the last tick before the stream was opened.
     pub opened_ms: u64,
-    /// Of the token that the program behind keeps with the stream.
+    /// Size of the auth token that the application stores for the stream.
     pub token_size_bytes: usize,
     pub exchange: Exchange,
     pub app_state: AppState,
-    /// The application works on although the stream is over; `finish` ends that.
+    /// The stream was aborted, but the application is still working on it until it calls `finish`.
     pub lingers: bool,
     /// The peer sent END_STREAM.
     pub peer_closed: bool,
@@ -76,11 +79,11 @@ pub struct Stream {
     pub receive_window: ReceiveWindow,
     /// Bytes of messages not yet given to the application.
     pub message: Vec<u8>,
-    /// Granted by the core for the unfinished message.
+    /// The grant for the partial message: its reservation from the core's input budget.
     pub reserved_bytes: usize,
-    /// In the list of streams that want such a grant.
+    /// The stream is in `Transmit::awaiting_grant`.
     pub wants_grant: bool,
-    /// In the list of streams whose messages wait for room in the pending bytes.
+    /// The stream is in `Transmit::held_back`.
     pub held_back: bool,
     pub send_window: i64,
     /// Bytes still to come of a message that is sent in pieces.
@@ -88,30 +91,33 @@ pub struct Stream {
     pub pending: Pending,
     pub ending: Option<Ending>,
     pub headers_sent: bool,
-    /// In the queue of streams that can send.
+    /// The stream is in `Transmit::ready`.
     pub queued: bool,
-    /// In the list of streams whose producer was told to stop.
+    /// The stream is in `Transmit::blocked`.
     pub blocked: bool,
 }
 
 impl Stream {
-    /// Whether nothing of it is left to do.
+    /// Whether both sides have closed the stream and no work lingers.
     pub fn is_closed(&self) -> bool {
         self.local_closed && self.peer_closed && !self.lingers
     }
 
-    /// Whether bytes of messages wait here, or the stream for something on their account.
+    /// Whether the stream has buffered request bytes or a grant, or is queued for a grant or for
+    /// delivery.
     pub fn holds_message(&self) -> bool {
         !self.message.is_empty() || 0 < self.reserved_bytes || self.wants_grant || self.held_back
     }
 
-    /// Whether anything of it waits, or it stands in a queue of the connection.
+    /// Whether the stream has buffered data in either direction or is in one of the connection's
+    /// queues.
     pub fn is_waiting(&self) -> bool {
         let is_sending = !self.pending.is_empty() || self.queued || self.ending.is_some();
         is_sending || self.blocked || self.holds_message()
     }
 
-    /// Keeps an emptied buffer for the next message, unless it is large or one of very many.
+    /// Keeps an empty buffer for the next message, unless it is large or the connection has very
+    /// many streams.
     pub fn recycle_message(&mut self, message: Vec<u8>) {
         assert!(message.is_empty() && self.message.is_empty());
         if !self.pending.frees_buffers && message.capacity() <= RECYCLED_BUFFER_BYTES_MAX {
@@ -119,9 +125,9 @@ impl Stream {
         }
     }
 
-    /// Clears everything but the capacity of small buffers, which stay where they are.
+    /// Resets every field but keeps the capacity of small buffers.
     fn recycle(&mut self) {
-        // Named one by one: what is added must be cleared here too.
+        // List every field, so that adding one without resetting it does not compile.
         let Stream {
             id,
             method,
@@ -162,21 +168,22 @@ impl Stream {
     }
 }
 
-/// Framed gRPC bytes that wait for window. They leave at the front without moving the rest.
+/// A queue of response bytes that wait for flow-control window. Taking bytes from the front does
+/// not move the rest.
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// What leaves before `bytes`; `None` when that is nothing.
+    /// Data that precedes `bytes`, if any.
     segments: Option<Box<Segments>>,
     bytes: Vec<u8>,
     taken: usize,
-    /// Keeps no buffer when nothing waits: its stream is one of very many.
+    /// Free the buffer whenever it is empty, because the connection has very many streams.
     frees_buffers: bool,
 }
 
 /// Buffers that are shared with other streams, and the stream's own bytes between them.
 #[derive(Debug, Default)]
 struct Segments {
-    /// Each with whether it is shared.
+    /// Each buffer, and whether it is shared.
     queue: VecDeque<(Bytes, bool)>,
     size_bytes: usize,
     shared_bytes: usize,
@@ -189,7 +196,7 @@ impl Pending {
         segments_bytes + self.bytes.len() - self.taken
     }
 
-    /// Those of them that are shared with other streams.
+    /// Bytes waiting in buffers that are shared with other streams.
     pub fn shared_bytes(&self) -> usize {
         self.segments.as_ref().map_or(0, |segments| segments.shared_bytes)
     }
@@ -212,7 +219,8 @@ impl Pending {
 
     /// The buffer to append to.
     pub fn appendable(&mut self) -> &mut Vec<u8> {
-        // What was taken is cut off only when it outweighs the rest: each byte moves once at most.
+        // Drop the taken bytes only once they are at least half of the buffer, so that the cost of
+        // moving bytes stays linear.
         if self.bytes.len() <= 2 * self.taken {
             self.bytes.drain(..self.taken);
             self.taken = 0;
@@ -267,7 +275,7 @@ pub struct Streams {
     slots: Vec<Stream>,
     free: Vec<usize>,
     index: SlotIndex,
-    /// Of all open streams.
+    /// Total size of the auth tokens of all open streams.
     tokens_size_bytes: usize,
 }
 
@@ -277,12 +285,13 @@ impl Streams {
         self.index.count()
     }
 
-    /// What all slots take, those of streams that are gone too: they stay until the last one ends.
+    /// The memory of all slots and tokens. Free slots count too, because they are kept until the
+    /// last stream ends.
     pub fn size_bytes(&self) -> usize {
         self.slots.len() * STREAM_SIZE_BYTES + self.tokens_size_bytes
     }
 
-    /// What the next stream takes besides that and its token.
+    /// How much one more stream adds to `size_bytes`, excluding its token.
     pub fn next_size_bytes(&self) -> usize {
         if self.free.is_empty() { STREAM_SIZE_BYTES } else { 0 }
     }
@@ -293,13 +302,13 @@ impl Streams {
         self.index.get(id.0)
     }
 
-    /// What a slot holds; there may be fewer than there were.
+    /// Returns the stream in `slot`, or `None` if the table has shrunk since.
     #[inline]
     pub fn get(&self, slot: usize) -> Option<&Stream> {
         self.slots.get(slot)
     }
 
-    /// Enters a stream and returns its slot, cleared but for its identifier and token.
+    /// Adds a stream in its initial state and returns its slot.
     pub fn insert(&mut self, id: StreamId, token_size_bytes: usize) -> usize {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Stream::default());
@@ -315,7 +324,7 @@ impl Streams {
         slot
     }
 
-    /// Forgets a stream.
+    /// Removes a stream.
     pub fn remove(&mut self, slot: usize) {
         let removed = self.index.remove(self.slots[slot].id.0);
         assert!(removed == Some(slot));

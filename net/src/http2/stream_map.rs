@@ -1,40 +1,44 @@
-//! From a stream's identifier to what is kept of it.
+//! A map keyed by HTTP/2 stream ID that avoids hashing.
 //!
-//! Clients count identifiers up and most streams are short, so those in use lie close together: an
-//! array that is entered by their low bits finds nearly all of them without a hash. The few that
-//! outlive it (watches, calls that wait for long) go to a tree when a newer one needs their place.
+//! Clients assign increasing IDs and most streams are short-lived, so the IDs in use are close
+//! together. An array indexed by their low bits holds nearly all of them. A long-lived stream, such
+//! as a watch, moves to a B-tree when a newer stream needs its bucket.
 //!
-//! Invariants: an identifier that is entered stands in one of the two, once; 0 is no stream's.
-//! Source: RFC 9113 section 5.1.1 (stream identifiers).
+//! Invariants:
+//! - Each ID is in exactly one of the array and the tree.
+//! - ID 0 is never stored.
+//!
+//! Source: RFC 9113, section 5.1.1.
 
 use std::collections::BTreeMap;
 
 use super::limits::RECYCLED_STREAMS_MAX;
 
-/// The slots that streams have in a table.
+/// Maps stream IDs to slot numbers.
 #[derive(Debug, Default)]
 pub(super) struct SlotIndex {
-    /// By the low bits of their identifiers. None before the first stream, else a power of two.
+    /// Buckets indexed by the low bits of the ID. The length is 0 or a power of two.
     array: Vec<Entry>,
-    /// Ordered, not hashed: a peer chooses its identifiers.
+    /// Streams evicted from `array`. Not a hash map, because the client chooses the IDs.
     overflow: BTreeMap<u32, u32>,
     count: usize,
 }
 
-/// A free one has the identifier 0.
+/// A bucket of the array. An empty bucket has ID 0.
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     id: u32,
     slot: u32,
 }
 
-/// Places of the array at first, and at most: with more streams at a time the tree takes the older ones.
+/// The initial and maximum length of the array. With more concurrent streams, older ones overflow
+/// to the tree.
 const ARRAY_LEN_MIN: usize = 16;
 const ARRAY_LEN_MAX: usize = 4 * RECYCLED_STREAMS_MAX;
 const _: () = assert!(ARRAY_LEN_MIN.is_power_of_two() && ARRAY_LEN_MAX.is_power_of_two());
 
 impl SlotIndex {
-    /// Streams entered.
+    /// The number of streams.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -49,13 +53,13 @@ impl SlotIndex {
         }
     }
 
-    /// Apart, so that callers have only the short way in them.
+    /// Kept out of line, so that callers inline only the fast path.
     #[cold]
     fn get_overflow(&self, id: u32) -> Option<usize> {
         self.overflow.get(&id).map(|slot| *slot as usize)
     }
 
-    /// Enters a stream.
+    /// Adds a stream.
     #[inline]
     pub fn insert(&mut self, id: u32, slot: usize) {
         assert!(id != 0 && self.get(id).is_none(), "identifiers are not used twice");
@@ -68,7 +72,8 @@ impl SlotIndex {
         self.count += 1;
     }
 
-    /// Frees the place of a new stream: by a wider array where many are open, else an older one goes.
+    /// Frees the bucket for `id`: grows the array if it is at least half full, and otherwise moves
+    /// the occupant to the tree.
     #[cold]
     fn free_bucket(&mut self, id: u32) {
         if self.array.is_empty() {
@@ -78,7 +83,7 @@ impl SlotIndex {
             && self.array.len() <= 2 * self.count
             && self.array.len() < ARRAY_LEN_MAX
         {
-            // Identifiers that had places of their own still have them.
+            // IDs that were in different buckets still are, so nothing is overwritten.
             let wider = vec![Entry::default(); 2 * self.array.len()];
             for entry in std::mem::replace(&mut self.array, wider) {
                 let place = self.bucket(entry.id);
@@ -94,7 +99,7 @@ impl SlotIndex {
         }
     }
 
-    /// Forgets a stream; returns the slot that it had.
+    /// Removes a stream and returns its slot.
     #[inline]
     pub fn remove(&mut self, id: u32) -> Option<usize> {
         let place = self.bucket(id);
@@ -111,22 +116,22 @@ impl SlotIndex {
         self.overflow.remove(&id)
     }
 
-    /// All of them with their slots, in no order.
+    /// Iterates over all IDs and their slots, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, usize)> {
         let near = self.array.iter().filter(|entry| entry.id != 0);
         let near = near.map(|entry| (entry.id, entry.slot as usize));
         near.chain(self.overflow.iter().map(|(id, slot)| (*id, *slot as usize)))
     }
 
-    /// No place at all while there is no array.
+    /// The bucket for `id`. It is out of bounds while the array is empty.
     #[inline]
     fn bucket(&self, id: u32) -> usize {
-        // They are odd.
+        // The lowest bit of a client's ID is always 1.
         (id >> 1) as usize & self.array.len().wrapping_sub(1)
     }
 }
 
-/// What a program keeps of the streams of a connection.
+/// A map from stream ID to the application's state for that stream.
 #[derive(Debug)]
 pub struct StreamMap<T> {
     slots: Vec<Option<T>>,
@@ -141,19 +146,19 @@ impl<T> Default for StreamMap<T> {
 }
 
 impl<T> StreamMap<T> {
-    /// What there is of a stream.
+    /// Returns a stream's value.
     #[inline]
     pub fn get(&self, id: u32) -> Option<&T> {
         self.slots[self.index.get(id)?].as_ref()
     }
 
-    /// The same, to be changed.
+    /// Returns a stream's value mutably.
     #[inline]
     pub fn get_mut(&mut self, id: u32) -> Option<&mut T> {
         self.slots[self.index.get(id)?].as_mut()
     }
 
-    /// Enters a stream, which must not be there.
+    /// Adds a stream, which must not be in the map.
     #[inline]
     pub fn insert(&mut self, id: u32, value: T) {
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -164,7 +169,7 @@ impl<T> StreamMap<T> {
         self.slots[slot] = Some(value);
     }
 
-    /// Takes a stream out.
+    /// Removes a stream and returns its value.
     pub fn remove(&mut self, id: u32) -> Option<T> {
         let slot = self.index.remove(id)?;
         let value = self.slots[slot].take();
@@ -172,7 +177,7 @@ impl<T> StreamMap<T> {
         value
     }
 
-    /// Drops what there is of a stream, where it lies.
+    /// Removes a stream and drops its value without moving it.
     #[inline]
     pub fn forget(&mut self, id: u32) {
         if let Some(slot) = self.index.remove(id) {
@@ -181,7 +186,7 @@ impl<T> StreamMap<T> {
         }
     }
 
-    /// What many streams took is given back with the last of them.
+    /// Frees a slot. A large map releases its memory when its last stream ends.
     #[inline]
     fn free_slot(&mut self, slot: usize) {
         self.free.push(slot);
@@ -190,7 +195,7 @@ impl<T> StreamMap<T> {
         }
     }
 
-    /// All of them, in no order.
+    /// Iterates over all streams, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.index.iter().filter_map(move |(id, slot)| Some((id, self.slots[slot].as_ref()?)))
     }
@@ -202,8 +207,8 @@ mod tests {
 
     use super::*;
 
-    /// Streams come and go as `is_over` says of each that is open, `open_max` of them at a time; the
-    /// map must say what an ordinary one does.
+    /// Opens the streams `ids` and compares the map with a `BTreeMap` after each. A stream closes
+    /// when `is_over` says so, or when more than `open_max` would be open.
     #[track_caller]
     fn check(ids: impl Iterator<Item = u32>, open_max: usize, is_over: impl Fn(u32, u32) -> bool) {
         let mut map: StreamMap<u64> = StreamMap::default();

@@ -1,9 +1,12 @@
-//! What happens to a connection with time, which is handed in.
+//! The timers of an HTTP/2 connection: handshake and stall timeouts, keep-alive pings, the limit on
+//! client pings, and refilling the frame budget.
 //!
-//! Invariants: times are those that were told last, so that everything is as exact as that is
-//! frequent; before the first tick no time passes.
-//! Source: grpc-go's keep-alive enforcement as etcd configures it (fact sheet of the etcd v3 API,
-//! "Transport facts"); gRPC page, "Bounds" (deadlines, stalls).
+//! The ping rules are grpc-go's keep-alive enforcement, as etcd configures it.
+//!
+//! Invariants:
+//! - Every timestamp is the time that the caller last passed in, so timers are only as precise as
+//!   ticks are frequent.
+//! - No time passes before the first tick.
 
 use super::application::Application;
 use super::connection::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
@@ -15,39 +18,39 @@ use super::limits::{
 };
 use crate::grpc::status;
 
-/// When things happened, by the last tick.
+/// The current time and the times of recent events.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    /// None before the first tick.
+    /// The time of the first tick.
     started: Option<u64>,
     now_ms: u64,
     input_ms: u64,
     block_begun_ms: u64,
     drain_ms: u64,
-    /// Output was last taken away, or began to wait.
+    /// When output was last taken, or started to wait.
     output_ms: u64,
     output_waits: bool,
-    /// Something that was stuck went on.
+    /// When stalled input or output last made progress.
     progress_ms: u64,
-    /// Bytes of unfinished messages since then.
+    /// Bytes of partial messages received since `progress_ms`.
     progress_bytes: usize,
-    /// The last full second that was paid out.
+    /// The time up to which the frame budget has been refilled.
     refilled_ms: u64,
-    /// The server's ping under way.
+    /// When the server sent the keep-alive ping that is still outstanding.
     ping_sent_ms: Option<u64>,
     client_ping_ms: Option<u64>,
     client_ping_strikes: u32,
-    /// The peer was being answered when it pinged.
+    /// When the client last sent a ping while it was receiving responses.
     responding_ms: Option<u64>,
 }
 
 impl Clock {
-    /// The time, by the last tick.
+    /// The time of the last tick.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// What has passed since then.
+    /// The time elapsed since `then_ms`.
     pub(super) fn since(&self, then_ms: u64) -> u64 {
         self.now_ms.saturating_sub(then_ms)
     }
@@ -75,7 +78,7 @@ impl Clock {
         self.progress_bytes = 0;
     }
 
-    /// Unfinished messages grow: that is progress when it is not a trickle.
+    /// Records bytes of a partial message. A trickle of a few bytes does not count as progress.
     pub(super) fn on_message_bytes(&mut self, size_bytes: usize) {
         self.progress_bytes += size_bytes;
         if MESSAGE_PROGRESS_BYTES_MIN <= self.progress_bytes {
@@ -85,8 +88,8 @@ impl Clock {
 }
 
 impl Connection {
-    /// Hands in the time (monotonic, any origin) and does what is due: deadlines of the peer,
-    /// keep-alive, budgets. To be called at least each second, best before each `feed`.
+    /// Advances the time, which is monotonic with any origin, and runs the timers that are due.
+    /// Call this at least once per second, ideally before each `feed`.
     pub fn tick(&mut self, now_ms: u64, app: &mut impl Application) {
         if self.is_closed() {
             return;
@@ -118,7 +121,7 @@ impl Connection {
         }
     }
 
-    /// The time, for what is fed next; what is due comes with the next tick.
+    /// Sets the time for the next input without running any timers.
     pub fn set_time(&mut self, now_ms: u64) {
         if self.clock.started.is_some() {
             assert!(self.clock.now_ms <= now_ms);
@@ -126,7 +129,7 @@ impl Connection {
         }
     }
 
-    /// The transport took some of what it was given: the peer reads.
+    /// Records that the transport accepted some output, which shows that the client is reading.
     pub fn on_transmitted(&mut self) {
         self.clock.output_ms = self.clock.now_ms;
     }
@@ -135,7 +138,7 @@ impl Connection {
         self.clock.since(then_ms)
     }
 
-    /// Time earns the peer some of its budget back.
+    /// Refills the frame budget for the time that has passed.
     fn refill_budget(&mut self) {
         let earned = self.since(self.clock.refilled_ms) * BUDGET_PER_SECOND / 1000;
         if 0 < earned {
@@ -147,7 +150,7 @@ impl Connection {
         }
     }
 
-    /// An idle connection gives its wide window back to the core.
+    /// Returns an idle connection's enlarged window to the core's input budget.
     fn narrow_window(&mut self, app: &mut impl Application) {
         let is_idle = WINDOW_IDLE_MS_MAX <= self.since(self.clock.input_ms);
         if is_idle && 0 < self.window_reserved_bytes {
@@ -174,7 +177,7 @@ impl Connection {
         Ok(())
     }
 
-    /// A transport that takes nothing, or a peer that answers no ping, is gone.
+    /// Aborts the connection if the transport accepts no output or a keep-alive ping times out.
     fn check_transport(&mut self, app: &mut impl Application) {
         let has_output = !self.transmit.output.is_empty();
         if has_output && !self.clock.output_waits {
@@ -192,8 +195,9 @@ impl Connection {
         }
     }
 
-    /// Memory that is held for a peer must move: answers it does not take, messages it does not
-    /// complete, grants that the core does not have.
+    /// Limits how long memory stays tied up without progress: by responses that the client does not
+    /// read, by messages that it does not complete, or by messages that wait for the core's input
+    /// budget.
     fn check_progress(&mut self, app: &mut impl Application) {
         let is_starved = !self.transmit.awaiting_grant.is_empty();
         let is_stuck = is_starved || self.transmit.is_full() || 0 < self.held_bytes();
@@ -210,7 +214,7 @@ impl Connection {
             let text = "no progress";
             return self.fail(ConnectionError::new(ErrorCode::EnhanceYourCalm, text), app);
         };
-        // The core's fault, not the peer's: only the message fails that found no room.
+        // The core is short of memory, which is not the client's fault, so only this call fails.
         let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
         self.clock.on_progress();
         let text = "no room for the rest of the message";
@@ -227,8 +231,9 @@ impl Connection {
         }
     }
 
-    /// The peer's pings must not come closer than etcd allows, unless it is being answered: grpc-go
-    /// pings to measure the way while it reads, and may read for long what was sent at once.
+    /// Enforces etcd's minimum interval between client pings. Pings are exempt while the client
+    /// receives responses: grpc-go pings to measure the bandwidth-delay product as it reads, and
+    /// may still be reading long after the server sent the data.
     pub(super) fn check_ping_interval(&mut self) -> Outcome {
         let last_ms = self.clock.client_ping_ms.replace(self.clock.now_ms);
         if std::mem::take(&mut self.transmit.sent_since_ping) {

@@ -1,10 +1,14 @@
-//! The sending half of a connection: messages and status into frames, as far as windows allow.
+//! The sending half of an HTTP/2 connection: the interface through which the application sends gRPC
+//! messages, statuses and plain HTTP responses.
 //!
-//! Invariants: bytes of one stream leave in the order they were sent, its status after them;
-//! `pending_total` is the sum of what waits on all streams; a stream is in `waiting` at most once,
-//! and only while it has pending bytes and window; output is a sequence of whole frames, the last
-//! of which may grow while the transport has taken none of it.
-//! Source: RFC 9113 sections 5.2 and 6.9; gRPC over HTTP/2, "Responses"; gRPC page, "Traps met".
+//! Response bytes go straight into the output buffer if the flow-control windows allow it.
+//! Otherwise they wait in their stream as *pending* bytes.
+//!
+//! Invariants:
+//! - The bytes of a stream are sent in order, and its status follows them.
+//! - `pending_total` is the sum of the pending bytes of all streams.
+//!
+//! Source: RFC 9113, sections 5.2 and 6.9; gRPC over HTTP/2, "Responses".
 
 mod unary;
 
@@ -32,17 +36,18 @@ pub struct Transmit {
     pub(super) streams: Streams,
     pub(super) budget: FrameBudget,
     pub(super) headers: ResponseHeaders,
-    /// Streams whose producers were told to stop.
+    /// Streams for which `congested` returned true and that wait for a `writable` callback.
     pub(super) blocked: VecDeque<StreamId>,
-    /// Streams with an unfinished message that want a grant of the core's input budget.
+    /// Streams whose partial message waits for a grant from the core's input budget.
     pub(super) awaiting_grant: VecDeque<StreamId>,
-    /// Streams with messages that wait for room in the pending bytes.
+    /// Streams whose messages are held back until the client has read some responses.
     pub(super) held_back: VecDeque<StreamId>,
-    /// What the peer may send on the connection.
+    /// The connection's receive window.
     pub(super) receive_window: ReceiveWindow,
-    /// Grants that ended and are still to be given back to the core.
+    /// Grants that have ended but have not been released to the core's input budget yet.
     pub(super) release_due_bytes: usize,
-    /// HEADERS or DATA went out, or the peer took some, since its last ping.
+    /// Since the client's last ping, the server has sent a response or the client has shown that it
+    /// is reading one.
     pub(super) sent_since_ping: bool,
     /// Pending bytes were framed since this was last cleared.
     pub(super) progressed: bool,
@@ -92,8 +97,8 @@ impl Transmit {
         }
     }
 
-    /// Sends one gRPC message, which `encode` appends to the buffer it is given (and must not
-    /// otherwise touch). Ignored for a stream that is gone or finished.
+    /// Sends one gRPC message. `encode` must append the message to the buffer and leave the rest of
+    /// it alone. Does nothing if the stream is closed or finished.
     pub fn send(&mut self, stream: StreamId, encode: impl FnOnce(&mut Vec<u8>)) {
         let Some(slot) = self.open_slot(stream) else { return };
         if !self.streams[slot].headers_sent {
@@ -114,8 +119,8 @@ impl Transmit {
         self.on_sent(slot, size_bytes);
     }
 
-    /// As [`Transmit::send`], for a message that ends with `tail`. The tail is not copied until the peer
-    /// has window for it, so many streams can wait with one buffer.
+    /// Like [`Transmit::send`], for the message `head` followed by `tail`. The tail is not copied
+    /// until the client has window for it, so many streams can share one buffer.
     pub fn send_shared(&mut self, stream: StreamId, head: &[u8], tail: Bytes) {
         let Some(slot) = self.open_slot(stream) else { return };
         if !self.streams[slot].headers_sent {
@@ -133,7 +138,7 @@ impl Transmit {
         self.on_sent(slot, PREFIX_SIZE_BYTES + size_bytes);
     }
 
-    /// What follows when a message was framed or put behind others; `size_bytes` with its prefix.
+    /// Bookkeeping after a message has been framed or queued. `size_bytes` includes its prefix.
     #[inline]
     fn on_sent(&mut self, slot: usize, size_bytes: usize) {
         self.budget.refill_for_sent(1);
@@ -144,8 +149,9 @@ impl Transmit {
         self.pump();
     }
 
-    /// Begins a gRPC message of `size_bytes`, which [`Transmit::go_on`] sends in pieces. False if
-    /// nothing is to follow: the stream is gone or finished, or the message above the limit.
+    /// Starts a gRPC message of `size_bytes`, to be sent in pieces with
+    /// [`Transmit::continue_message`]. Returns false if no pieces may follow, because the stream is
+    /// closed or finished or the message is too large.
     pub fn begin_message(&mut self, stream: StreamId, size_bytes: usize) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
         assert!(self.streams[slot].message_left_bytes == 0, "one message after the other");
@@ -168,8 +174,8 @@ impl Transmit {
         true
     }
 
-    /// Sends the next piece of the message begun, which `encode` appends; ask
-    /// [`Transmit::congested`] before. False for a stream that is gone.
+    /// Sends the next piece of the current message, which `encode` appends. Check
+    /// [`Transmit::congested`] first. Returns false if the stream is closed.
     pub fn continue_message(
         &mut self,
         stream: StreamId,
@@ -190,9 +196,9 @@ impl Transmit {
         true
     }
 
-    /// Ends the call with a gRPC status, after everything sent before. Trailers-only when nothing
-    /// was sent. Ignored for a stream that is finished. For one that is gone it says that its
-    /// lingering work is over.
+    /// Ends a call with a gRPC status, which follows all messages sent before. Without any message,
+    /// the response is trailers-only. Does nothing if the stream is already finished. For an
+    /// aborted stream, this reports that its lingering work is done.
     pub fn finish(&mut self, stream: StreamId, status: u32, message: &str) {
         let Some(slot) = self.streams.find(stream) else { return };
         if self.streams[slot].lingers {
@@ -205,7 +211,8 @@ impl Transmit {
         self.finish_open(slot, status, message);
     }
 
-    /// Answers a plain HTTP request in full. Ignored for a stream that is gone or answered.
+    /// Sends a complete response to a plain HTTP request. Does nothing if the stream is closed or
+    /// finished.
     pub fn respond(&mut self, stream: StreamId, status: u16, content_type: &str, body: &[u8]) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].exchange != Exchange::Call, "calls end with finish");
@@ -226,7 +233,7 @@ impl Transmit {
         self.pump();
     }
 
-    /// Begins the answer to a plain HTTP request whose size is not known.
+    /// Starts a plain HTTP response of unknown size.
     pub fn begin_body(&mut self, stream: StreamId, status: u16, content_type: &str) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].exchange != Exchange::Call && !self.streams[slot].headers_sent);
@@ -236,7 +243,7 @@ impl Transmit {
         self.headers.write_plain(stream, status, content_type, None, false, &mut self.output);
     }
 
-    /// Goes on with it.
+    /// Sends part of the body that [`Transmit::begin_body`] started.
     pub fn send_body(&mut self, stream: StreamId, bytes: &[u8]) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].headers_sent, "a body follows its headers");
@@ -251,7 +258,7 @@ impl Transmit {
         self.pump();
     }
 
-    /// Ends it.
+    /// Ends the body that [`Transmit::begin_body`] started.
     pub fn end_body(&mut self, stream: StreamId) {
         let Some(slot) = self.open_slot(stream) else { return };
         assert!(self.streams[slot].headers_sent, "a body follows its headers");
@@ -276,12 +283,12 @@ impl Transmit {
         true
     }
 
-    /// Bytes of this stream that wait for the peer's window or for room in the output.
+    /// Bytes of this stream that wait for flow-control window or for space in the output buffer.
     pub fn pending_bytes(&self, stream: StreamId) -> usize {
         self.streams.find(stream).map_or(0, |slot| self.streams[slot].pending.size_bytes())
     }
 
-    /// The same for all streams of the connection together.
+    /// The pending bytes of all streams together.
     pub fn pending_bytes_total(&self) -> usize {
         self.pending_total
     }
@@ -291,23 +298,24 @@ impl Transmit {
         self.open_slot(stream).is_some()
     }
 
-    /// While memory is low, pending bytes are framed one frame ahead of the transport and no further.
-    /// Otherwise many peers that open their windows at once would each get a copy of shared bytes.
+    /// While memory is low, at most one frame of pending bytes is copied to the output ahead of the
+    /// transport. Otherwise many clients that open their windows at once would each get a copy of a
+    /// shared buffer.
     pub fn set_memory_low(&mut self, is_low: bool) {
         self.is_memory_low = is_low;
     }
 
-    /// Fields of every answer that is plain HTTP.
+    /// Sets the headers that are added to every plain HTTP response.
     pub fn set_plain_fields(&mut self, fields: HttpFields) {
         self.headers.plain_fields = fields;
     }
 
-    /// Whether so much waits for this peer that nothing more is executed for it.
+    /// Whether so much output is unsent that no more requests are delivered.
     pub fn is_full(&self) -> bool {
         self.limits.pending_bytes_max <= self.pending_total + self.output.len()
     }
 
-    /// Ends an open stream; whether it lingers has been noted before.
+    /// Ends an open stream with a gRPC status. The caller has already set `lingers` if needed.
     pub(super) fn finish_open(&mut self, slot: usize, status: u32, message: &str) {
         assert!(self.streams[slot].app_state == AppState::Open);
         assert!(self.streams[slot].message_left_bytes == 0, "a message is sent to its end");
@@ -328,8 +336,8 @@ impl Transmit {
         (self.streams[slot].app_state == AppState::Open).then_some(slot)
     }
 
-    /// Whether the stream that had this slot has it still and can be sent on: the program behind,
-    /// called meanwhile, may have ended it.
+    /// Whether `stream` still occupies `slot` and is open. The application may have ended it during
+    /// a callback.
     #[inline]
     pub(super) fn is_still_open(&self, slot: usize, stream: StreamId) -> bool {
         let found = self.streams.get(slot);
@@ -345,9 +353,10 @@ impl Transmit {
             && self.output.len() < self.limits.output_bytes_max
     }
 
-    /// Encodes a message into the output, behind the last message of its stream if that is the
-    /// last frame there: h2 clients end connections on which many small DATA frames wait unread.
-    /// What does not fit in a frame or a window moves to the pending bytes.
+    /// Encodes a message into the output. If the last frame there is a DATA frame of the same
+    /// stream, the message is appended to that frame, because h2 clients close a connection on
+    /// which many small DATA frames wait unread. Whatever exceeds the frame size or a window
+    /// becomes pending.
     fn send_directly(&mut self, slot: usize, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
         let stream = self.streams[slot].id;
         let end = self.output.len();
@@ -370,8 +379,9 @@ impl Transmit {
         size_bytes
     }
 
-    /// Frames the message that the output ends with, as much of it as a frame and the windows take;
-    /// the rest moves to the pending bytes. `has_room` if that for the frame's header is in front.
+    /// Frames as much of the message at the end of the output as the frame size and the windows
+    /// allow. The rest becomes pending. `has_header_space` means that space for the frame header
+    /// precedes the message.
     fn frame_message(&mut self, slot: usize, begin: usize, has_room: bool) {
         let size_bytes = self.output.len() - begin;
         let first = size_bytes.min(self.frame_size_bytes_max()).min(self.allowed_bytes(slot));
@@ -400,14 +410,14 @@ impl Transmit {
         }
     }
 
-    /// What both windows allow a stream that may send.
+    /// The smaller of the stream's and the connection's send window. Both must be positive.
     #[inline]
     fn allowed_bytes(&self, slot: usize) -> usize {
         self.streams[slot].send_window.min(self.window) as usize
     }
 
-    /// Writes the header of the DATA frame that now reaches from `begin` to the end of the output,
-    /// `added_bytes` of it not yet paid for from the windows.
+    /// Writes the header of the DATA frame that spans from `begin` to the end of the output, and
+    /// deducts `added_bytes` from the windows.
     #[inline]
     fn close_frame(&mut self, slot: usize, begin: usize, added_bytes: usize) {
         let stream = self.streams[slot].id;
@@ -419,7 +429,7 @@ impl Transmit {
         self.tail = Some(Tail { stream, begin, end: self.output.len() });
     }
 
-    /// Takes what a stream sent from its window and from that of the connection.
+    /// Deducts sent bytes from the stream's and the connection's send window.
     #[inline]
     fn consume_window(&mut self, slot: usize, added_bytes: usize) {
         self.streams[slot].send_window -= added_bytes as i64;
@@ -431,7 +441,7 @@ impl Transmit {
         self.peer_frame_size_bytes_max.min(DATA_SIZE_BYTES_MAX)
     }
 
-    /// A message above the limit of answers: what is left of it is dropped, and the call with it.
+    /// Drops the unsent part of an oversized response and fails the call.
     fn refuse_response(&mut self, slot: usize, size_bytes: usize) {
         let stream = self.streams[slot].id;
         let size_bytes = size_bytes - PREFIX_SIZE_BYTES;
@@ -442,7 +452,7 @@ impl Transmit {
         self.finish(stream, status::RESOURCE_EXHAUSTED, &text);
     }
 
-    /// Puts the stream into the queue of those that can send, if it can.
+    /// Adds the stream to `ready` if it has pending bytes and window.
     fn enqueue(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
         if !stream.queued && !stream.pending.is_empty() && 0 < stream.send_window {
@@ -451,7 +461,8 @@ impl Transmit {
         }
     }
 
-    /// Frames pending bytes, one frame a stream in turn, as far as windows and output allow.
+    /// Frames pending bytes round-robin, one frame per stream, as far as the windows and the output
+    /// limit allow.
     #[inline]
     pub(super) fn pump(&mut self) {
         if !self.ready.is_empty() {
@@ -464,7 +475,8 @@ impl Transmit {
             if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max };
         while 0 < self.window && self.output.len() < output_bytes_max {
             let Some(id) = self.ready.pop_front() else { return };
-            // One that was reset, or dropped what it had, stands there still.
+            // The queue may hold stale entries for streams that were reset or dropped their pending
+            // bytes.
             let Some(slot) = self.streams.find(id) else { continue };
             if !std::mem::take(&mut self.streams[slot].queued) {
                 continue;
@@ -492,7 +504,8 @@ impl Transmit {
         }
     }
 
-    /// The last pending byte is out: what ends the answer follows.
+    /// Ends the response, if the application has finished it, now that its last pending byte is
+    /// framed.
     fn end(&mut self, slot: usize) {
         match self.streams[slot].ending.take() {
             None => {}
@@ -517,7 +530,7 @@ impl Transmit {
         self.on_local_end(slot);
     }
 
-    /// Refuses a request before any application saw it.
+    /// Refuses a request that the application has not seen.
     pub(super) fn refuse(&mut self, slot: usize, http_status: u16, status: u32, message: &str) {
         let stream = self.streams[slot].id;
         assert!(!self.streams[slot].headers_sent);
@@ -527,16 +540,16 @@ impl Transmit {
         self.on_local_end(slot);
     }
 
-    /// END_STREAM went out. The peer's own end is awaited: a reset now would cancel calls of
-    /// clients that still have it under way.
+    /// Records that END_STREAM was sent. The stream then waits for the client's END_STREAM: a reset
+    /// now would cancel the call on a client that is still sending.
     fn on_local_end(&mut self, slot: usize) {
         self.streams[slot].local_closed = true;
         self.maybe_stop_upload(slot);
         self.maybe_remove(slot);
     }
 
-    /// A peer that goes on sending what nobody reads is told to stop (RFC 9113 section 8.1), once
-    /// it has used up half its window: short requests have ended by then.
+    /// Resets a stream whose client keeps sending after the response has ended (RFC 9113, section
+    /// 8.1). This waits until half the window is used, by which time a short request has ended.
     #[inline]
     pub(super) fn maybe_stop_upload(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
@@ -550,7 +563,7 @@ impl Transmit {
         }
     }
 
-    /// Forgets the stream if nothing of it is left to do.
+    /// Removes the stream if both sides have closed it and no work lingers.
     pub(super) fn maybe_remove(&mut self, slot: usize) {
         if self.streams[slot].is_closed() {
             self.detach(slot);
@@ -558,7 +571,8 @@ impl Transmit {
         }
     }
 
-    /// Takes the stream out of every queue. Mostly it is in none.
+    /// Drops the stream's buffered data and removes it from every queue. Usually there is nothing
+    /// to do.
     #[inline]
     pub(super) fn detach(&mut self, slot: usize) {
         let stream = &self.streams[slot];
@@ -579,7 +593,7 @@ impl Transmit {
         }
     }
 
-    /// Empties every queue, before all streams go: each of very many would be looked for in them.
+    /// Empties every queue before all streams are removed, which avoids a linear search per stream.
     pub(super) fn clear_queues(&mut self) {
         self.blocked.clear();
         self.awaiting_grant.clear();
@@ -587,7 +601,7 @@ impl Transmit {
         self.ready.clear();
     }
 
-    /// Forgets what was received of a message, and the grant for it.
+    /// Drops the stream's buffered request bytes and its grant.
     #[inline]
     pub(super) fn abandon_message(&mut self, slot: usize) {
         let stream = &self.streams[slot];
@@ -608,7 +622,7 @@ impl Transmit {
         }
     }
 
-    /// Takes the bytes held for a stream out of it, and gives back the grant for them.
+    /// Takes the stream's buffered request bytes and ends its grant.
     pub(super) fn take_message(&mut self, slot: usize) -> Vec<u8> {
         let stream = &mut self.streams[slot];
         let held_bytes = stream.message.len();
@@ -634,7 +648,8 @@ impl Transmit {
         self.pending_total -= stream.pending.size_bytes();
         self.shared_total -= stream.pending.shared_bytes();
         stream.pending.clear();
-        // It is not looked for in the queue: thousands may be reset at once.
+        // Thousands of streams may be reset at once, so stale entries are removed from the queue in
+        // batches.
         if std::mem::take(&mut stream.queued)
             && 2 * self.streams.count() + READY_CLEANUP_LEN_MIN < self.ready.len()
         {
@@ -645,18 +660,18 @@ impl Transmit {
         }
     }
 
-    /// The window that the peer gave new streams.
+    /// The initial send window of a new stream.
     pub(super) fn peer_initial_window(&self) -> i64 {
         self.peer_initial_window
     }
 
-    /// The peer widens the connection's window; false when it overflows.
+    /// Adds to the connection's send window. Returns false on overflow.
     pub(super) fn widen(&mut self, increment_bytes: i64) -> bool {
         self.window += increment_bytes;
         self.window <= WINDOW_BYTES_MAX
     }
 
-    /// The peer widens a stream's window; false when it overflows.
+    /// Adds to a stream's send window. Returns false on overflow.
     pub(super) fn widen_stream(&mut self, slot: usize, increment_bytes: i64) -> bool {
         self.streams[slot].send_window += increment_bytes;
         if WINDOW_BYTES_MAX < self.streams[slot].send_window {
@@ -666,8 +681,8 @@ impl Transmit {
         true
     }
 
-    /// The peer changed the initial window: all streams move by the difference, perhaps below 0
-    /// (RFC 9113 section 6.9.2); false when one overflows.
+    /// Applies a new initial window size. Every stream's window changes by the difference and may
+    /// become negative (RFC 9113, section 6.9.2). Returns false if one overflows.
     pub(super) fn set_peer_initial_window(&mut self, window_bytes: i64) -> bool {
         assert!(0 <= window_bytes && window_bytes <= WINDOW_BYTES_MAX);
         let difference = window_bytes - self.peer_initial_window;
@@ -675,22 +690,22 @@ impl Transmit {
         self.streams.in_order().into_iter().all(|slot| self.widen_stream(slot, difference))
     }
 
-    /// The peer changed the largest frame it takes.
+    /// Applies the client's maximum frame size.
     pub(super) fn set_peer_frame_size(&mut self, size_bytes: usize) {
         assert!(FRAME_SIZE_BYTES_MAX <= size_bytes);
         self.peer_frame_size_bytes_max = size_bytes;
     }
 
-    /// The output is about to be taken away: its last frame must not grow any more.
+    /// Stops the last frame from growing, because the caller may now take the output.
     pub(super) fn freeze_output(&mut self) {
         self.tail = None;
     }
 }
 
-/// Below this many, what is left of streams that are gone stays in the queue of those that can send.
+/// A `ready` queue shorter than this is never searched for stale entries.
 const READY_CLEANUP_LEN_MIN: usize = 64;
 
-/// Appends prefix and message.
+/// Appends a message with its gRPC prefix.
 fn append_message(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let begin = out.len();
     out.extend_from_slice(&[0; PREFIX_SIZE_BYTES]);

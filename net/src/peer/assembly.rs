@@ -1,31 +1,34 @@
-//! Puts the received stream together to frames, however it was cut.
+//! Reassembles peer protocol frames from a byte stream that may be split anywhere.
 //!
-//! Invariants: only one unfinished frame is held, of a size that its header, checked, says; a frame
-//! that came whole is not copied here.
+//! Invariants:
+//! - At most one partial frame is buffered, and memory is reserved for it only after its header has
+//!   been verified.
+//! - A frame that arrives in one piece is not copied.
 
 use super::error::PeerError;
 use super::frame::CheckedHeader;
 use super::limits::FRAME_HEADER_SIZE_BYTES;
 
-/// A whole frame whose header was checked; the body's checksum was not.
+/// A complete frame. Its header has been verified, but its body checksum has not.
 #[derive(Debug)]
 pub(super) enum Assembled<'a> {
-    /// It lies in the received bytes.
+    /// The frame is a slice of the input.
     Borrowed(CheckedHeader, &'a [u8]),
-    /// It came in pieces. The buffer may be given back.
+    /// The frame arrived in pieces. Its buffer may be passed to [`Assembly::recycle`].
     Buffered(CheckedHeader, Vec<u8>),
 }
 
-/// See the file's head.
+/// The reassembly state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Assembly {
-    /// The beginning of a frame.
+    /// The start of an incomplete frame.
     partial: Vec<u8>,
     frames_count: u64,
 }
 
 impl Assembly {
-    /// The next frame, or `None` when all of `bytes` is used up. `bytes` goes on behind the frame.
+    /// Returns the next frame and advances `bytes` past it. Returns `None` once all of `bytes` is
+    /// consumed.
     pub(super) fn next_frame<'a>(
         &mut self,
         bytes: &mut &'a [u8],
@@ -47,7 +50,7 @@ impl Assembly {
         Ok(Some(Assembled::Borrowed(header, frame)))
     }
 
-    /// Lends the memory of a frame's buffer to the next one that comes in pieces.
+    /// Reuses a frame's buffer for the next frame that arrives in pieces.
     pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
         assert!(self.partial.is_empty());
         buffer.clear();
@@ -78,7 +81,7 @@ impl Assembly {
         Ok(Some(Assembled::Buffered(header, std::mem::take(&mut self.partial))))
     }
 
-    /// Moves bytes over until `size_bytes` of the frame are there.
+    /// Moves input into `partial` until that holds `size_bytes`.
     fn fill_to(&mut self, size_bytes: usize, bytes: &mut &[u8]) {
         let missing = size_bytes.saturating_sub(self.partial.len());
         let (taken, rest) = bytes.split_at(missing.min(bytes.len()));

@@ -1,5 +1,7 @@
-//! What is encoded comes back; what is not whole, not meant or not in bounds is refused. No bytes,
-//! whatever their checksum says, make a panic or a second form of a message.
+//! Tests the encoding of peer messages and handshakes.
+//!
+//! Every message must round-trip. Truncated, altered and oversized input must be refused without a
+//! panic, and no message may have two encodings.
 
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
@@ -57,7 +59,7 @@ proptest! {
         let mut bytes = encoded(1, &message);
         let kept = usize::from(cut) % bytes.len();
         prop_assert!(decoded(&bytes[..kept]).is_err());
-        // A size that agrees with the cut changes nothing.
+        // Adjusting the size field to the truncated length must not make it decode.
         if size_of::<u32>() <= kept {
             let mut lying = bytes[..kept].to_vec();
             lying[..4].copy_from_slice(&(kept as u32).to_le_bytes());
@@ -67,7 +69,7 @@ proptest! {
         prop_assert_eq!(decoded(&bytes), Err(PeerError::Trailing));
     }
 
-    /// The checksum cannot help here: these bytes are as a hostile member would send them.
+    /// A malicious member can send altered bytes with a valid checksum.
     #[test]
     fn altered_messages_are_refused_or_are_other_messages_in_their_only_form(seed: u64) {
         let mut sample = Sample(seed);
@@ -201,7 +203,7 @@ fn partial_pages_and_oversized_runs_are_refused() {
     }
 }
 
-/// An entry's bytes are neither copied one by one nor kept apart from their neighbours'.
+/// The entries of a message share one copy of the frame.
 #[test]
 fn kept_bytes_are_slices_of_one_copy() {
     let mut sample = Sample(5);
@@ -251,7 +253,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Meta
             | MessageKind::Pages
             | MessageKind::Entries => Lane::Bulk,
-            // Long with its keys, short without: by the answer.
+            // The lane depends on the response: a TTL response can carry many keys.
             MessageKind::Reply => continue,
             _ => Lane::Control,
         };

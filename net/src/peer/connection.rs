@@ -1,10 +1,16 @@
-//! One connection between two members: bytes become messages, messages become bytes.
+//! One end of a sans-IO connection between two members: performs the handshake, then converts
+//! between bytes and peer messages.
 //!
-//! The dialer says hello, the acceptor answers with its own hello or a refusal; from then on both
-//! send frames of messages. Invariants: nothing but the handshake is understood before it is over;
-//! a frame's messages come out all or not at all; after the first error nothing is taken any more;
-//! how the stream was cut into pieces changes nothing.
-//! Source: docs/format/peer.md; replication.md, "Proposals from any member", rule 2.
+//! The dialer sends a hello, and the acceptor responds with its own hello or a refusal. After that,
+//! both sides send frames of messages.
+//!
+//! Invariants:
+//! - Messages are refused until the handshake is complete.
+//! - Either all messages of a frame are delivered or none are.
+//! - No input is accepted after the first error.
+//! - The result does not depend on how the input was split.
+//!
+//! Source: docs/format/peer.md.
 
 use bytes::Bytes;
 use raft::ReplicaId;
@@ -22,63 +28,63 @@ use super::message::{Lane, PeerMessage};
 use super::outbox::Outbox;
 use super::reader::Reader;
 
-/// What came in.
+/// Something received from the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The other side's hello. An acceptor answers it with [`PeerConnection::accept`] or
-    /// [`PeerConnection::refuse`]; for a dialer the connection is open now.
+    /// The peer's hello. An acceptor must call [`PeerConnection::accept`] or
+    /// [`PeerConnection::refuse`]. For a dialer, the connection is now open.
     Hello(Hello),
-    /// The other side does not want this connection; it is at its end.
+    /// The peer refused the connection, which is now closed.
     Refused(Refusal),
     /// A message for the replica of `group`.
     Message {
-        /// Which group.
+        /// The ID of the Raft group.
         group: u64,
-        /// What it says.
+        /// The decoded message.
         message: PeerMessage,
     },
 }
 
-/// See the file's head.
+/// One end of a connection between two members.
 #[derive(Debug)]
 pub struct PeerConnection {
     phase: Phase,
-    /// Bytes of the other side's magic that came.
+    /// How many bytes of the peer's magic have arrived.
     magic_size_bytes: usize,
     assembly: Assembly,
     outbox: Outbox,
-    /// The version spoken; 0 before the handshake is over.
+    /// The negotiated protocol version; 0 until the peer's hello arrives.
     version: u16,
-    /// This side and the other one; 0 before they are known.
+    /// The member IDs of the two ends; 0 until they are known.
     own_member: u64,
     peer_member: u64,
-    /// Sequence of the last proposal sent, and of the last one received.
+    /// Sequence numbers of the last proposal sent and the last one received.
     sequence_sent: u64,
     sequence_received: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The dialer waits for the answer to its hello.
+    /// The dialer waits for the response to its hello.
     AwaitResponse,
     /// The acceptor waits for the dialer's hello.
     AwaitHello,
-    /// The acceptor has the hello and has not answered it.
+    /// The acceptor has received the hello and has not responded yet.
     Deciding,
     Open,
-    /// After a refusal or an error; output may be left.
+    /// Closed by a refusal or an error. Some output may remain to be sent.
     Closed,
 }
 
 impl PeerConnection {
-    /// A connection that this side dialed. Its hello is in the output at once.
+    /// Creates the dialing end of a connection, with its hello already in the output.
     pub fn dialer(mine: &Hello) -> PeerConnection {
         let mut connection = PeerConnection::new(Phase::AwaitResponse);
         connection.push_hello(mine);
         connection
     }
 
-    /// A connection that this side accepted.
+    /// Creates the accepting end of a connection.
     pub fn acceptor() -> PeerConnection {
         PeerConnection::new(Phase::AwaitHello)
     }
@@ -97,11 +103,11 @@ impl PeerConnection {
         }
     }
 
-    /// Takes received bytes; what they mean is appended to `events`.
+    /// Processes received bytes and appends the resulting events to `events`.
     ///
     /// # Errors
-    /// The bytes are damaged or not meant here. Send what output there is and close; what was
-    /// appended before is good.
+    /// The bytes are corrupt or violate the protocol. The caller must send the remaining output and
+    /// close the connection. Events appended before the error are valid.
     pub fn receive(&mut self, bytes: &[u8], events: &mut Vec<Event>) -> Result<(), PeerError> {
         if self.phase == Phase::Closed {
             return Err(PeerError::Phase);
@@ -113,25 +119,26 @@ impl PeerConnection {
         result
     }
 
-    /// Accepts the connection, which is open then: an acceptor's answer to [`Event::Hello`].
+    /// Accepts the connection in response to [`Event::Hello`], which opens it.
     pub fn accept(&mut self, mine: &Hello) {
         assert!(self.phase == Phase::Deciding);
         self.push_hello(mine);
         self.phase = Phase::Open;
     }
 
-    /// Refuses the connection: an acceptor's answer to [`Event::Hello`]. Send the output and close.
+    /// Refuses the connection in response to [`Event::Hello`]. The caller must send the output and
+    /// close the connection.
     pub fn refuse(&mut self, refusal: Refusal) {
         assert!(self.phase == Phase::Deciding);
         self.push_refusal(refusal);
         self.phase = Phase::Closed;
     }
 
-    /// Takes a message for the replica of `group` on the other side; it leaves with
-    /// [`PeerConnection::take_frame`]. A proposal carries [`PeerConnection::next_sequence`].
+    /// Queues a message for the peer's replica of `group`; [`PeerConnection::take_frame`] returns
+    /// it in a frame. A proposal must carry [`PeerConnection::next_sequence`].
     ///
     /// # Errors
-    /// It was not taken, and nothing changed.
+    /// The message was not queued, and the connection is unchanged.
     pub fn send(&mut self, group: u64, message: &PeerMessage) -> Result<(), SendError> {
         if self.phase != Phase::Open {
             return Err(SendError::NotOpen);
@@ -158,14 +165,14 @@ impl PeerConnection {
         self.sequence_sent + 1
     }
 
-    /// The next frame to be sent, if there is one: control frames first. `empty` is a buffer whose
-    /// memory is used again.
+    /// Returns the next frame to send, if any. Control frames come first. `empty` is a buffer for
+    /// reuse.
     #[must_use]
     pub fn take_frame(&mut self, empty: Vec<u8>) -> Option<Vec<u8>> {
         self.outbox.take_frame(empty)
     }
 
-    /// Whether [`PeerConnection::take_frame`] has something.
+    /// Whether [`PeerConnection::take_frame`] would return a frame.
     pub fn has_output(&self) -> bool {
         self.outbox.has_output()
     }
@@ -175,7 +182,7 @@ impl PeerConnection {
         self.outbox.unsent_size_bytes()
     }
 
-    /// Bytes of a frame that has not come to its end.
+    /// Buffered bytes of a partly received frame.
     pub fn pending_size_bytes(&self) -> usize {
         self.assembly.pending_size_bytes()
     }
@@ -185,7 +192,7 @@ impl PeerConnection {
         self.outbox.is_full(lane)
     }
 
-    /// Whether the handshake is over and the connection lives.
+    /// Whether the handshake is complete and the connection has not been closed.
     pub fn is_open(&self) -> bool {
         self.phase == Phase::Open
     }
@@ -195,7 +202,7 @@ impl PeerConnection {
         self.phase == Phase::Closed
     }
 
-    /// The version spoken, once the other side's hello is there.
+    /// The negotiated protocol version, once the peer's hello has arrived.
     pub fn version(&self) -> Option<u16> {
         (self.version != 0).then_some(self.version)
     }
@@ -235,7 +242,8 @@ impl PeerConnection {
         Ok(())
     }
 
-    /// A large frame's buffer is handed to its messages as it is; a small one is used again.
+    /// Handles a frame that arrived in pieces. A large frame's buffer is shared with its messages
+    /// without a copy; a small frame's buffer is reused.
     #[inline(never)]
     fn on_buffered_frame(
         &mut self,
@@ -315,7 +323,7 @@ impl PeerConnection {
         reader.finish()
     }
 
-    /// Checks a message against what the connection knows.
+    /// Checks a Raft message's sender and recipient, and a proposal's sequence number.
     fn check_message(&mut self, message: &PeerMessage) -> Result<Delivery, PeerError> {
         match message {
             PeerMessage::Raft(message) => {

@@ -1,4 +1,5 @@
-//! Two ends of a connection, and what happens to the bytes between them.
+//! Tests a pair of peer connections: the handshake, lanes and limits, and byte streams that are
+//! split, corrupted or reordered.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -33,7 +34,8 @@ fn dialer() -> PeerConnection {
     PeerConnection::dialer(&hello(TO, FROM))
 }
 
-/// The two ends of an open connection; the acceptor, who sends in most tests, comes first.
+/// Returns the acceptor and the dialer of an open connection. The acceptor is the sender in most
+/// tests.
 fn open() -> (PeerConnection, PeerConnection) {
     let (mut acceptor, mut dialer) = (accepted(), dialer());
     received(&mut dialer, &output(&mut acceptor));
@@ -57,8 +59,8 @@ fn message_event(message: &PeerMessage) -> Event {
     Event::Message { group: 1, message: message.clone() }
 }
 
-/// What the acceptor says: its hello and frames of random messages, and what the dialer should
-/// make of it, frame by frame.
+/// Returns an acceptor's hello and `frames` frames of random messages, each with the events that
+/// the dialer should report for it.
 fn stream(seed: u64, frames: usize) -> Vec<(Vec<u8>, Vec<Event>)> {
     let mut sample = Sample(seed);
     let mut acceptor = accepted();
@@ -69,7 +71,7 @@ fn stream(seed: u64, frames: usize) -> Vec<(Vec<u8>, Vec<Event>)> {
         let lane = messages[0].lane();
         let mut events = Vec::new();
         for message in messages.iter().filter(|message| message.lane() == lane) {
-            // Two proposals were made with one number.
+            // Two proposals of this batch were generated with the same sequence number.
             if let PeerMessage::Propose { sequence, .. } = message
                 && *sequence != acceptor.next_sequence()
             {
@@ -96,7 +98,7 @@ fn assert_prefix(events: &[Event], stream: &[(Vec<u8>, Vec<Event>)]) {
     assert!((0..=stream.len()).any(|count| events_of(&stream[..count]) == events));
 }
 
-/// Bytes that a receiver needs to tell that something is missing from `start` on.
+/// How many bytes the receiver needs before it can detect that bytes were removed at `start`.
 fn needed_size_bytes(stream: &[(Vec<u8>, Vec<Event>)], start: usize) -> usize {
     let mut frame_start = 0;
     for (bytes, _) in stream {
@@ -164,7 +166,7 @@ proptest! {
             let result = dialer.receive(&cut, &mut events);
             prop_assert_ne!(&events, &events_of(&stream));
             assert_prefix(&events, &stream);
-            // What is left may begin as the piece did: the cut lies where it shows.
+            // The bytes after the cut may equal those removed, so find the first byte that differs.
             let start = bytes.iter().zip(&cut).take_while(|(byte, cut)| byte == cut).count();
             let is_told = start < cut.len() && needed_size_bytes(&stream, start) <= cut.len();
             prop_assert_eq!(result.is_err(), is_told);
@@ -243,10 +245,10 @@ fn a_refusal_ends_the_dialer_and_the_acceptor() {
     }
 }
 
-/// What a dialer says first that speaks these versions.
+/// Returns the first bytes sent by a dialer that supports versions `min` to `max`.
 fn hello_of_versions(min: u8, max: u8) -> Vec<u8> {
     let mut first = output(&mut dialer());
-    // The versions stand behind magic and header; the frame is sealed anew.
+    // The versions follow the magic and the frame header. Changing them needs new checksums.
     let frame = &mut first[MAGIC.len()..];
     frame[limits::FRAME_HEADER_SIZE_BYTES..][..4].copy_from_slice(&[min, 0, max, 0]);
     super::frame::finish_frame(frame, 0, super::frame::FrameKind::Hello);
@@ -281,14 +283,14 @@ fn frames_in_the_wrong_phase_are_refused() {
     let (mut acceptor, mut dialing) = open();
     acceptor.send(1, &PeerMessage::MetaRequest).unwrap();
     let message = output(&mut acceptor);
-    // A hello after the hello.
+    // A second hello.
     let hello_again = {
         let mut frame = output(&mut dialer())[MAGIC.len()..].to_vec();
         super::frame::finish_frame(&mut frame, 1, super::frame::FrameKind::Hello);
         frame
     };
     assert_eq!(refused(&mut dialing, &hello_again), PeerError::Phase);
-    // A message in place of the hello.
+    // A message instead of the hello.
     let too_early = {
         let mut frame = message.clone();
         let kind = super::frame::FrameKind::Messages { count: 1 };
@@ -297,7 +299,8 @@ fn frames_in_the_wrong_phase_are_refused() {
     };
     assert_eq!(refused(&mut PeerConnection::acceptor(), &too_early), PeerError::Phase);
     assert_eq!(refused(&mut dialer(), &too_early), PeerError::Phase);
-    // A message before the hello was answered, in one piece with it and behind it.
+    // A message before the acceptor has responded, both separately and in the same read as the
+    // hello.
     let first = output(&mut dialer());
     let mut undecided = PeerConnection::acceptor();
     received(&mut undecided, &first);
@@ -307,7 +310,7 @@ fn frames_in_the_wrong_phase_are_refused() {
     let mut undecided = PeerConnection::acceptor();
     assert_eq!(undecided.receive(&both, &mut events), Err(PeerError::Phase));
     assert_eq!(events.len(), 1);
-    // A refusal for an acceptor.
+    // A refusal sent to an acceptor.
     let mut refusing = PeerConnection::acceptor();
     received(&mut refusing, &output(&mut dialer()));
     refusing.refuse(Refusal::Removed);
@@ -360,7 +363,7 @@ fn a_frame_with_one_bad_message_gives_none() {
     let seal = |frame: &mut [u8], count| {
         super::frame::finish_frame(frame, 1, super::frame::FrameKind::Messages { count });
     };
-    // One message more than there is, or less.
+    // The header's count is one too high, then one too low.
     seal(&mut frame, 3);
     assert_eq!(refused(&mut dialing, &frame), PeerError::Truncated);
     seal(&mut frame, 1);
@@ -381,7 +384,7 @@ fn raft_messages_must_name_both_ends_of_the_connection() {
     let (mut acceptor, mut dialing) = open();
     acceptor.send(1, &message(FROM, TO)).unwrap();
     assert_eq!(received(&mut dialing, &output(&mut acceptor)), [message_event(&message(FROM, TO))]);
-    // An end that thinks it is somebody else, or talks to somebody else.
+    // The sender uses the wrong member ID for itself, then for the receiver.
     for (from, to) in [(FROM + 1, TO), (FROM, TO + 1)] {
         let mut acceptor = PeerConnection::acceptor();
         let theirs = Hello { from_member: to, ..hello(TO, FROM) };
@@ -407,7 +410,7 @@ fn proposals_are_numbered_and_a_repeated_one_is_dropped() {
     }
     let events = received(&mut dialing, &output(&mut acceptor));
     assert_eq!(events, [1, 2, 3].map(|sequence| message_event(&propose(sequence))));
-    // The messages of a frame in the wrong order, as a faulty member might send them.
+    // Builds a frame with arbitrary sequence numbers, as a faulty member might.
     let frame = |sequences: &[u64], number| {
         let mut frame = vec![0; limits::FRAME_HEADER_SIZE_BYTES];
         for sequence in sequences {
@@ -450,7 +453,7 @@ fn control_leaves_before_bulk_and_each_keeps_its_order() {
     let frames: Vec<Vec<u8>> = std::iter::from_fn(|| {
         acceptor.take_frame(Vec::new()).inspect(|_| {
             if acceptor.unsent_size_bytes() < large && acceptor.next_sequence() == 1 {
-                // Once the large one left, one more of each comes.
+                // Once the large message has left, queue one more message in each lane.
                 let sequence = acceptor.next_sequence();
                 let command = Bytes::from_static(b"late");
                 acceptor.send(1, &PeerMessage::Propose { sequence, term: None, command }).unwrap();
@@ -513,7 +516,8 @@ fn the_largest_message_passes_and_a_larger_one_is_not_taken() {
     let (mut acceptor, mut dialing) = open();
     assert_eq!(acceptor.send(1, &append(2, around + 1)), Err(SendError::TooLarge));
     assert!(!acceptor.has_output());
-    // Behind a frame that is almost at its target, so that the frame is the largest possible.
+    // The first message brings the frame to just below its target size, so the frame is the largest
+    // possible.
     let first = append(1, limits::FRAME_BODY_BYTES_TARGET - 97);
     let largest = append(2, around);
     acceptor.send(1, &first).unwrap();

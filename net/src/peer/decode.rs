@@ -1,8 +1,13 @@
-//! Bytes to messages. The bytes passed their frame's checksum, yet another member may be of another
-//! version, or hostile: everything is checked, nothing is guessed, nothing panics.
+//! Decodes peer messages from the body of a frame.
 //!
-//! What is checked here are bounds; whether a message makes sense is for Raft and the shard.
-//! Invariant: a number that the encoder never writes is an error, so each message has one form.
+//! The frame's checksum has been verified, but the peer may be faulty or malicious, so every size
+//! and value is checked. Whether a message makes sense is for Raft and the shard to decide.
+//!
+//! Invariants:
+//! - No input causes a panic.
+//! - A value that the encoder never writes is an error, so each message has exactly one encoding.
+//!
+//! Source: docs/format/peer.md.
 
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
@@ -22,7 +27,7 @@ use super::message::{
 use super::reader::{Reader, check_index, check_reserved, check_term};
 use super::watermark::Watermark;
 
-/// The next message in a frame's body, and its group.
+/// Decodes the next message in a frame's body and returns it with its group ID.
 pub(super) fn decode(body: &mut Reader<'_>, version: u16) -> Result<(u64, PeerMessage), PeerError> {
     let fields: &MessageFields = body.fixed()?;
     check_reserved(&fields.reserved)?;

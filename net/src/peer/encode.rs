@@ -1,7 +1,10 @@
-//! Messages to bytes. The data of entries and pages is copied once, as it is.
+//! Encodes peer messages. The data of entries and pages is copied once.
 //!
-//! Invariant: `check_size_bytes` says what `encode` appends, so that a message too large is refused
-//! before a byte of it is copied, and the output grows once.
+//! Invariants:
+//! - `check_size_bytes` returns exactly the size that `encode` appends. An oversized message is
+//!   therefore refused before any of it is copied, and the output buffer grows only once.
+//!
+//! Source: docs/format/peer.md.
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use raft::{
@@ -19,7 +22,7 @@ use super::message::{
     PageRunRequest, PeerMessage,
 };
 
-/// Bytes that a message takes in a frame, or `None` if it exceeds a bound of the protocol.
+/// Returns the encoded size of a message, or `None` if it exceeds a limit of the protocol.
 pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
     let runs_count = match message {
         PeerMessage::PageRequest { pages, .. } => pages.len(),
@@ -107,7 +110,7 @@ fn keys_size_bytes(answer: &LeaderResponse) -> usize {
     }
 }
 
-/// Appends a message, `size_bytes` long, of which the caller made sure that it is in bounds.
+/// Appends a message. `size_bytes` is the result of [`check_size_bytes`] for it.
 pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, output: &mut Vec<u8>) {
     let start = output.len();
     output.reserve(size_bytes);
@@ -437,7 +440,7 @@ fn lease_number(lease: LeaseReads) -> u8 {
     }
 }
 
-/// A count or size of something that lies in a message of bounded size.
+/// Converts a count or size. The limit on message size ensures that it fits.
 fn count(number: usize) -> U32 {
     U32::new(u32::try_from(number).expect("messages are bounded far below 4 GiB"))
 }

@@ -1,56 +1,56 @@
-//! What can be wrong with received bytes, and why a message cannot be sent.
+//! The errors of receiving from and sending to a peer.
 
 use std::fmt;
 
-/// Bytes that do not belong to the protocol, or not here and now. The connection ends with it:
-/// after it nothing on the stream can be trusted to be where it should be.
+/// A protocol violation in the received bytes. It closes the connection, because the rest of the
+/// stream cannot be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerError {
-    /// The stream does not begin as this protocol does.
+    /// The stream does not start with the protocol's magic bytes.
     Magic,
-    /// The header's checksum is wrong: a damaged or displaced stream.
+    /// The header checksum is wrong: the stream is corrupt or misaligned.
     HeaderChecksum,
     /// The body's checksum is wrong.
     BodyChecksum,
     /// A frame larger than the bound, or smaller than its header.
     FrameSize,
-    /// A frame is missing or came again.
+    /// A frame is missing or repeated.
     FrameNumber,
-    /// A frame or a message of a kind that is not known in the version spoken.
+    /// The kind of a frame or message does not exist in the negotiated version.
     Kind,
     /// A message's size or a frame's count does not fit the body.
     Count,
-    /// A byte that must be zero is not.
+    /// A reserved byte is not zero.
     Reserved,
     /// A message ends too early.
     Truncated,
-    /// A message goes on after its end.
+    /// A message or frame has extra bytes at its end.
     Trailing,
-    /// A field holds a number without a meaning; its name.
+    /// The named field has an invalid value.
     Field(&'static str),
     /// A text is not UTF-8.
     Text,
-    /// Not the time for this: a second hello, a message before the handshake is over, anything
-    /// after the end.
+    /// A frame is not allowed in the current phase: a second hello, a message during the handshake,
+    /// or any input after the connection closed.
     Phase,
-    /// Both sides speak no common version.
+    /// The two sides have no protocol version in common.
     Version,
-    /// A Raft message from or to somebody else than the two ends.
+    /// A Raft message's sender or recipient does not match the ends of the connection.
     Member,
-    /// A proposal is missing.
+    /// A proposal's sequence number skips ahead.
     Sequence,
 }
 
 /// Why a message was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// The handshake is not over, or the connection is at its end.
+    /// The handshake is not complete, or the connection is closed.
     NotOpen,
-    /// Too much waits to be sent in the message's lane.
+    /// The message's lane is full.
     Full,
-    /// The message exceeds a bound of the protocol.
+    /// The message exceeds a limit of the protocol.
     TooLarge,
-    /// The other side speaks a version that does not know the message.
+    /// The negotiated protocol version does not have this kind of message.
     Version,
 }
 

@@ -1,8 +1,12 @@
-//! The frame: the unit of integrity between members. A header with a checksum of its own, so that
-//! its size can be trusted before the body is there, and the body's checksum in it.
+//! The frame header of the peer protocol: writes it, and verifies its checksums, number and size.
 //!
-//! Invariants: each side numbers its frames from 0, so that one that was cut out of the stream is
-//! missed at once; a frame is taken whole or not at all. The header is the same in every version.
+//! The header has its own checksum, so the frame size can be trusted before the body arrives.
+//!
+//! Invariants:
+//! - Each side numbers its frames from 0, so a missing frame is detected at the next one.
+//! - A frame is accepted whole or not at all.
+//! - The header layout is the same in every protocol version.
+//!
 //! Source: docs/format/peer.md.
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,7 +23,7 @@ struct FrameHeader {
     header_checksum: U64,
     /// xxh3 of the body.
     body_checksum: U64,
-    /// Number of the frame among those of its sender on the connection.
+    /// The number of frames that the sender has sent on this connection before this one.
     number: U64,
     /// Size of the whole frame.
     size_bytes: U32,
@@ -31,7 +35,7 @@ struct FrameHeader {
 
 const _: () = assert!(size_of::<FrameHeader>() == FRAME_HEADER_SIZE_BYTES);
 
-/// What a frame's body is.
+/// What a frame's body contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameKind {
     Hello,
@@ -39,7 +43,7 @@ pub(super) enum FrameKind {
     Messages { count: u16 },
 }
 
-/// A header whose checksum holds and whose size is in bounds.
+/// A header whose checksum, number and size have been verified.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CheckedHeader {
     pub(super) kind: FrameKind,
@@ -48,7 +52,7 @@ pub(super) struct CheckedHeader {
 }
 
 impl CheckedHeader {
-    /// The header at the start of `bytes`, or `None` if it is not all there yet.
+    /// Verifies the header at the start of `bytes`. Returns `None` if it is incomplete.
     pub(super) fn check(
         bytes: &[u8],
         number: u64,
@@ -81,7 +85,7 @@ impl CheckedHeader {
         Ok(Some(CheckedHeader { kind, size_bytes, body_checksum }))
     }
 
-    /// The body of `frame`, which is the whole frame.
+    /// Verifies the body checksum of a complete frame and returns the body.
     pub(super) fn check_body<'a>(&self, frame: &'a [u8]) -> Result<&'a [u8], PeerError> {
         assert!(frame.len() == self.size_bytes);
         let body = &frame[FRAME_HEADER_SIZE_BYTES..];
@@ -89,12 +93,12 @@ impl CheckedHeader {
     }
 }
 
-/// Leaves room for a header; the body is written behind it.
+/// Reserves space for a header. The caller appends the body.
 pub(super) fn begin_frame(output: &mut Vec<u8>) {
     output.resize(output.len() + FRAME_HEADER_SIZE_BYTES, 0);
 }
 
-/// Fills in the header of `frame`, which is the whole frame.
+/// Fills in the header of a complete frame.
 pub(super) fn finish_frame(frame: &mut [u8], number: u64, kind: FrameKind) {
     assert!(FRAME_HEADER_SIZE_BYTES <= frame.len());
     let (kind, count) = match kind {

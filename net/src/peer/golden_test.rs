@@ -1,5 +1,7 @@
-//! Bytes of every version, written down: whoever changes one of these breaks clusters whose members
-//! are of different age.
+//! Compares the encoding of every peer message with the golden files in `net/testdata`, one file
+//! per protocol version.
+//!
+//! A change to these bytes would break clusters whose members run different releases.
 
 use std::fmt::Write;
 
@@ -21,7 +23,7 @@ use super::{
     PageRunRequest, VERSION_MAX,
 };
 
-/// One line a message or handshake: its name, then the bytes.
+/// Each line is the name of a message or handshake, followed by its bytes in hex.
 const GOLDEN: [&str; 4] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
@@ -150,13 +152,14 @@ fn messages() -> Vec<PeerMessage> {
 }
 
 fn line(text: &mut String, name: &str, bytes: &[u8]) {
-    // A page of zeros is told by its length.
+    // Abbreviate a page of zeros.
     let zeros = "00".repeat(PAGE_SIZE_BYTES);
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     writeln!(text, "{name} {}", hex.replace(&zeros, "(4096 zeros)")).unwrap();
 }
 
-/// Handshake and frames; the hello names the versions that this code speaks.
+/// Appends the lines for a hello, a refusal and a frame. The hello names the versions that this
+/// build supports.
 fn frames(text: &mut String) {
     let mut dialer = PeerConnection::dialer(&hello(TO, FROM));
     let first = dialer.take_frame(Vec::new()).unwrap();
@@ -188,7 +191,7 @@ fn every_version_stays_as_it_is() {
             encode(1, message, check_size_bytes(message).unwrap(), &mut bytes);
             line(&mut text, &format!("{:?}", MessageKind::of(message)), &bytes);
         }
-        // An older hello is another one.
+        // Skip the hello in older files: it names an older maximum version.
         let skipped = usize::from(version < VERSION_MAX);
         let known = |text: &str| text.lines().skip(skipped).collect::<Vec<_>>().join("\n");
         assert_eq!(known(&text), known(golden), "version {version} changed; now it is:\n{text}");

@@ -1,11 +1,13 @@
-//! The first message of each side: who it is, of which cluster and life, and which versions it
-//! speaks; and the refusal that may come in place of the second one.
+//! The handshake of the peer protocol: the hello, in which each side gives its identity and
+//! protocol versions, and the refusal that an acceptor may send instead.
 //!
-//! Invariants: the magic, the frame around a hello, its first four bytes (the versions), the place of
-//! the cluster's id and the whole of a refusal never change: an old member must be able to tell a new
-//! one that it is too new, and whose connection it is. What a newer hello says behind what is known here
-//! is skipped.
-//! Source: replication.md, "Membership", rules 2, 4 and 5, and "Cores".
+//! Invariants:
+//! - These parts never change: the magic, the frame header, the first four bytes of a hello (its
+//!   version range), the offset of its cluster ID, and the whole refusal. An old member can
+//!   therefore always route a newer member's connection and refuse it intelligibly.
+//! - Bytes after the known fields of a hello are ignored, so later versions can add fields.
+//!
+//! Source: docs/format/peer.md.
 
 use std::mem::offset_of;
 
@@ -17,56 +19,58 @@ use super::limits::{FRAME_HEADER_SIZE_BYTES, PEER_URLS_MAX, TEXT_SIZE_BYTES_MAX}
 use super::reader::{Reader, check_reserved};
 use super::watermark::Watermark;
 
-/// What both sides send before anything else: the port is shared with HTTP/1.1.
+/// The first bytes that each side sends. They distinguish the protocol from HTTP/1.1 on the same
+/// port.
 pub const MAGIC: [u8; 8] = *b"corepeer";
 
-/// Oldest version of the protocol that this code speaks.
+/// Oldest protocol version that this build supports.
 pub const VERSION_MIN: u16 = 1;
 
-/// Newest version of the protocol that this code speaks.
+/// Newest protocol version that this build supports.
 pub const VERSION_MAX: u16 = 4;
 
-/// The version since which a hello names a cluster version and a watermark.
+/// The first protocol version whose hello has a cluster version and a watermark.
 const VERSION_WITH_WATERMARKS: u16 = 4;
 
-/// Whether a connection that was just accepted speaks the peer protocol.
+/// Whether a newly accepted connection uses the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sniff {
-    /// It does.
+    /// The stream starts with [`MAGIC`].
     Yes,
-    /// It does not.
+    /// The stream starts with something else.
     No,
-    /// Too few bytes to tell.
+    /// More bytes are needed to decide.
     NeedMore,
 }
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Raft, forwarded proposals and questions: one connection for each pair of members.
+    /// Raft messages, forwarded proposals and requests to the leader. Each pair of members has one
+    /// such connection.
     Raft,
-    /// One state transfer, dialed by who receives it.
+    /// One snapshot. The member that receives the snapshot dials.
     Snapshot,
 }
 
-/// Who one side of a connection is.
+/// The identity of one end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The cluster that it belongs to.
+    /// The sender's cluster.
     pub cluster_id: u64,
-    /// Raised by each forced new cluster.
+    /// Incremented each time the cluster is restarted with `--force-new-cluster`.
     pub epoch: u64,
-    /// The sender.
+    /// The sender's member ID.
     pub from_member: u64,
-    /// Who the sender thinks it talks to.
+    /// The member ID that the sender expects the receiver to have.
     pub to_member: u64,
-    /// Random number of the sender's data directory.
+    /// The random ID of the sender's data directory.
     pub birth_id: u64,
-    /// Number of the sender's start.
+    /// Incremented each time the sender starts.
     pub incarnation: u64,
-    /// What the connection is for; the answer repeats it.
+    /// What the connection is for. The acceptor's hello repeats it.
     pub purpose: Purpose,
-    /// Cores of the sender, at least 1: which shard owns which group follows from it.
+    /// The sender's number of cores, at least 1. It determines which shard owns each group.
     pub cores: u16,
     /// The sender's name.
     pub name: String,
@@ -74,42 +78,43 @@ pub struct Hello {
     pub peer_urls: Vec<String>,
     /// The highest cluster version that the sender supports; 1 before protocol version 4.
     pub cluster_version_max: u16,
-    /// The last watermark that the sender has of the receiver; zeros if it has none.
+    /// The last watermark that the sender received from the receiver; all zeros if there is none.
     pub witnessed: Watermark,
 }
 
-/// Why a connection is not wanted.
+/// Why an acceptor refuses a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The sender of the refusal belongs to another cluster.
+    /// The acceptor belongs to another cluster.
     Cluster {
-        /// That one.
+        /// The acceptor's cluster ID.
         cluster_id: u64,
     },
-    /// It lives in another epoch.
+    /// The acceptor is in another epoch.
     Epoch {
-        /// That one.
+        /// The acceptor's epoch.
         epoch: u64,
     },
-    /// It is not the member that was meant.
+    /// The acceptor is not the member that the dialer expected.
     WrongMember {
-        /// It is this one.
+        /// The acceptor's member ID.
         member_id: u64,
     },
-    /// The member that asks was removed from the cluster.
+    /// The dialer was removed from the cluster.
     Removed,
-    /// The member that asks is known with another data directory.
+    /// The acceptor knows the dialer's member ID with a different data directory.
     DataDirectory,
-    /// The member that asks is known in a later life: its data directory is an old copy.
+    /// The acceptor has seen a later incarnation of the dialer, so the dialer's data directory is
+    /// an old copy.
     Incarnation {
-        /// The highest one known.
+        /// The highest incarnation that the acceptor has seen.
         known: u64,
     },
-    /// No version is spoken by both.
+    /// The two sides have no version in common.
     Version {
-        /// Oldest version that the sender of the refusal speaks.
+        /// Oldest version that the acceptor supports.
         min: u16,
-        /// Newest one.
+        /// Newest version that the acceptor supports.
         max: u16,
     },
     /// Both sides dialed, and the other connection is kept.
@@ -152,7 +157,7 @@ struct RefusalFields {
 
 const _: () = assert!(size_of::<RefusalFields>() == 24);
 
-/// Tells from a stream's first bytes whether it is a peer's.
+/// Detects the peer protocol from the first bytes of a stream.
 pub fn is_hello(first_bytes: &[u8]) -> Sniff {
     let size = first_bytes.len().min(MAGIC.len());
     if first_bytes[..size] != MAGIC[..size] {
@@ -164,8 +169,9 @@ pub fn is_hello(first_bytes: &[u8]) -> Sniff {
     }
 }
 
-/// The cluster that a dialer means, from the first bytes of its stream; `None` if too few came. Nothing is
-/// checked here: that is for who gets the connection.
+/// Reads the cluster ID from the first bytes of a dialer's stream, so that the connection can be
+/// routed. Returns `None` if too few bytes have arrived. Nothing is verified until the hello is
+/// decoded.
 pub fn peek_cluster_id(first_bytes: &[u8]) -> Option<u64> {
     let at = MAGIC.len()
         + FRAME_HEADER_SIZE_BYTES
@@ -175,12 +181,12 @@ pub fn peek_cluster_id(first_bytes: &[u8]) -> Option<u64> {
 }
 
 impl Hello {
-    /// Compares what the other side says with what this side is; `self` is this side's own hello,
-    /// whose `to_member` does not matter. What a member remembers of others (removals, births,
-    /// incarnations) is for the caller to check.
+    /// Checks the peer's hello against this side's own, whose `to_member` is ignored. The caller
+    /// must also check what it has recorded about the peer: removal, data-directory ID and
+    /// incarnation.
     ///
     /// # Errors
-    /// The refusal that `theirs` gets.
+    /// The refusal to send to the peer.
     pub fn check(&self, theirs: &Hello) -> Result<(), Refusal> {
         if theirs.cluster_id != self.cluster_id {
             return Err(Refusal::Cluster { cluster_id: self.cluster_id });
@@ -229,7 +235,7 @@ impl Hello {
         output.extend_from_slice(&self.witnessed.to_bytes());
     }
 
-    /// The version that both sides speak, and who the other side is.
+    /// Decodes a hello and returns it with the negotiated protocol version.
     pub(super) fn decode(body: &[u8]) -> Result<(u16, Hello), PeerError> {
         let mut nothing_shared = None;
         let mut reader = Reader::new(body, &mut nothing_shared);
@@ -314,7 +320,7 @@ impl Refusal {
     }
 }
 
-/// The newest version that both sides speak.
+/// Returns the newest version that both sides support.
 fn choose_version(min: u16, max: u16) -> Result<u16, PeerError> {
     if max < min {
         return Err(PeerError::Field("version"));
@@ -338,7 +344,7 @@ fn purpose(number: u8) -> Result<Purpose, PeerError> {
     }
 }
 
-/// Appends a text that [`text`] takes back, cut to its bound at a character's edge.
+/// Appends a length-prefixed string, truncated to the size limit at a character boundary.
 fn push_text(output: &mut Vec<u8>, text: &str) {
     let mut size = text.len().min(TEXT_SIZE_BYTES_MAX);
     while !text.is_char_boundary(size) {

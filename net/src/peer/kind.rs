@@ -1,4 +1,10 @@
-//! The numbers of the messages, and since which version of the protocol each is spoken.
+//! The table of peer message kinds: the number of each kind on the wire, and the protocol version
+//! that introduced it.
+//!
+//! Invariants:
+//! - The meaning of a number never changes. A new or changed message gets a new row.
+//!
+//! Source: docs/format/peer.md.
 
 use raft::Body;
 
@@ -7,8 +13,7 @@ use super::message::PeerMessage;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal since $version:literal,)*) => {
-        /// What a message is. A version is a row more here, or a new meaning under a new number:
-        /// the meaning of a number never changes.
+        /// The kind of a peer message.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
         pub enum MessageKind {
@@ -16,10 +21,10 @@ macro_rules! kinds {
         }
 
         impl MessageKind {
-            /// Every kind there is.
+            /// All kinds.
             pub const ALL: &'static [MessageKind] = &[$(MessageKind::$name,)*];
 
-            /// The first version of the protocol that knows it.
+            /// The protocol version that introduced this kind.
             pub fn since(self) -> u16 {
                 match self {
                     $(MessageKind::$name => $version,)*
@@ -37,67 +42,67 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// Raft: would you vote for me?
+    /// Raft: pre-vote request.
     PreVoteRequest = 0x01 since 1,
-    /// Raft: answer to that.
+    /// Raft: pre-vote response.
     PreVoteAnswer = 0x02 since 1,
-    /// Raft: vote for me.
+    /// Raft: vote request.
     VoteRequest = 0x03 since 1,
-    /// Raft: answer to that.
+    /// Raft: vote response.
     VoteAnswer = 0x04 since 1,
-    /// Raft: entries.
+    /// Raft: entries to append.
     Append = 0x05 since 1,
-    /// Raft: answer to entries or a snapshot.
+    /// Raft: response to entries or to a snapshot.
     AppendAnswer = 0x06 since 1,
     /// Raft: heartbeat.
     Heartbeat = 0x07 since 1,
-    /// Raft: answer to a heartbeat.
+    /// Raft: heartbeat response.
     HeartbeatAnswer = 0x08 since 1,
-    /// Raft: a state is there to be transferred.
+    /// Raft: the leader offers a snapshot.
     Snapshot = 0x09 since 1,
-    /// Raft: campaign at once.
+    /// Raft: the receiver should start an election at once.
     TimeoutNow = 0x0a since 1,
-    /// Raft: hand leadership over.
+    /// Raft: request for a leadership transfer.
     TransferRequest = 0x0b since 1,
-    /// Raft: which commit index must my reads wait for?
+    /// Raft: request for the commit index that a linearizable read must wait for.
     ReadIndexRequest = 0x0c since 1,
-    /// Raft: answer to that.
+    /// Raft: read index response.
     ReadIndexAnswer = 0x0d since 1,
-    /// Raft: your term is over.
+    /// Raft: the receiver's term is stale.
     StaleTerm = 0x0e since 1,
-    /// Raft: the commit index alone, which needs no answer.
+    /// Raft: a commit notice, which needs no response.
     Commit = 0x0f since 1,
     /// A forwarded proposal.
     Propose = 0x20 since 1,
-    /// It was not appended.
+    /// A forwarded proposal was not appended.
     NotAppended = 0x21 since 1,
-    /// A forwarded proposal for one term.
+    /// A forwarded proposal that is valid in one term only.
     ProposeInTerm = 0x24 since 3,
-    /// How soon a follower wants to hear of commits.
+    /// How soon a follower wants commit notices.
     CommitNews = 0x25 since 3,
-    /// A question to the leader.
+    /// A request that only the leader can serve.
     Ask = 0x22 since 1,
-    /// Answer to a question.
+    /// The leader's response to such a request.
     Reply = 0x23 since 1,
-    /// Which checkpoint can be transferred?
+    /// Request for the newest checkpoint's meta page.
     MetaRequest = 0x30 since 1,
-    /// The newest checkpoint.
+    /// The newest checkpoint's meta page.
     Meta = 0x31 since 1,
     /// Request for pages.
     PageRequest = 0x32 since 1,
-    /// Pages.
+    /// The requested pages.
     Pages = 0x33 since 1,
     /// Request for entries of the log.
     EntriesRequest = 0x34 since 1,
-    /// Entries of the log.
+    /// The requested log entries.
     Entries = 0x35 since 1,
     /// The sender has a checkpoint.
     Checkpoint = 0x36 since 2,
-    /// How far the sender's durable state has come.
+    /// The sender's durable progress.
     Watermark = 0x37 since 4,
-    /// The sender may have forgotten votes or entries.
+    /// The sender may have lost votes or entries and requests a recovery report.
     RecoveryRequest = 0x38 since 4,
-    /// Response to that.
+    /// The response to a recovery request.
     RecoveryReport = 0x39 since 4,
 }
 
@@ -145,7 +150,7 @@ impl MessageKind {
         }
     }
 
-    /// The kind of that number, if `version` knows it.
+    /// Returns the kind with this number, if it exists in protocol `version`.
     pub(super) fn check(number: u8, version: u16) -> Result<MessageKind, PeerError> {
         let kind = MessageKind::of_number(number).ok_or(PeerError::Kind)?;
         if kind.since() <= version { Ok(kind) } else { Err(PeerError::Kind) }

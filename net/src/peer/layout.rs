@@ -1,7 +1,11 @@
-//! The fixed parts of messages, as they lie in a frame.
+//! The fixed-size parts of peer messages as zero-copy structs, and the numbers that encode their
+//! enum fields.
 //!
-//! Invariants: little-endian, no padding, reserved bytes are zero; variable parts follow in the
-//! order of their counts and sizes. Source: docs/format/peer.md.
+//! Invariants:
+//! - Integers are little-endian, there is no padding, and reserved bytes are zero.
+//! - Variable-size parts follow in the order of their count and size fields.
+//!
+//! Source: docs/format/peer.md.
 
 use raft::{EntryId, EntryKind};
 use zerocopy::little_endian::{I64, U16, U32, U64};
@@ -23,19 +27,19 @@ macro_rules! layouts {
 }
 
 layouts! {
-    /// In front of every message; `size_bytes` is all of the message, this included.
+    /// Starts every message. `size_bytes` includes these fields.
     MessageFields(16) { size_bytes: U32, kind: u8, reserved: [u8; 3], group: U64, }
-    /// In front of what follows of a Raft message.
+    /// Follows `MessageFields` in every Raft message.
     RaftFields(24) { from: U64, to: U64, term: U64, }
     EntryIdFields(16) { index: U64, term: U64, }
-    /// Its data follows.
+    /// The entry's data follows.
     EntryFields(24) { term: U64, index: U64, size_bytes: U32, kind: u8, reserved: [u8; 3], }
     /// The ids of the four lists follow.
     ConfigurationFields(16) {
         voters: U16, voters_outgoing: U16, learners: U16, learners_next: U16,
         is_auto_leave: u8, reserved: [u8; 7],
     }
-    /// (pre-)vote request; a pre-vote has no cause.
+    /// A vote or pre-vote request. A pre-vote request has `CAUSE_NONE`.
     VoteRequestFields(40) {
         last: EntryIdFields, committed: EntryIdFields, cause: u8, reserved: [u8; 7],
     }
@@ -54,22 +58,22 @@ layouts! {
     }
     HeartbeatAnswerFields(16) { round: U64, sync_age_us: U32, is_stuck: u8, reserved: [u8; 3], }
     ReadIndexAnswerFields(16) { round: U64, index: U64, }
-    /// `leader` is 0 if none is known or it does not matter.
+    /// `leader` is 0 if the leader is unknown or irrelevant.
     NotAppendedFields(24) { sequence: U64, leader: U64, reason: u8, reserved: [u8; 7], }
     CommitNewsFields(8) { news: u8, reserved: [u8; 7], }
-    /// `subject` is the lease or the member.
+    /// `subject` is a lease ID or a member ID.
     AskFields(24) { sequence: U64, subject: U64, question: u8, keys: u8, reserved: [u8; 6], }
-    /// The keys follow, each behind its size.
+    /// The keys follow, each preceded by its size.
     ReplyFields(32) {
         sequence: U64, ttl_s: I64, granted_ttl_s: I64, count: U32, answer: u8, failure: u8,
         reserved: [u8; 2],
     }
-    /// The runs wanted follow.
+    /// The requested runs follow.
     PageRequestFields(16) { sequence: U64, count: U32, reserved: [u8; 4], }
     PageWantedFields(24) { first: U64, checksum: U64, count: U32, reserved: [u8; 4], }
     /// The runs follow.
     PagesFields(16) { sequence: U64, count: U32, reserved: [u8; 4], }
-    /// Its bytes follow.
+    /// The run's bytes follow.
     PageRunFields(16) { first: U64, size_bytes: U32, state: u8, reserved: [u8; 3], }
     EntriesRequestFields(24) { sequence: U64, first: U64, last: U64, }
     /// The entries follow.
@@ -82,7 +86,7 @@ impl From<EntryId> for EntryIdFields {
     }
 }
 
-/// The number of a kind of entry.
+/// The number that encodes an entry kind.
 pub(super) fn entry_kind_number(kind: EntryKind) -> u8 {
     match kind {
         EntryKind::Empty => 0,
@@ -115,7 +119,7 @@ pub(super) const CHANGE_REFUSED: u8 = 6;
 pub(super) const ASK_KEEP_ALIVE: u8 = 1;
 pub(super) const ASK_TIME_TO_LIVE: u8 = 2;
 pub(super) const ASK_MOVE_LEADER: u8 = 3;
-/// An answer has the number of its question, or this.
+/// A response has the number of its request, or this number if the request failed.
 pub(super) const ASK_FAILED: u8 = 4;
 
 pub(super) const FAILURE_NONE: u8 = 0;

@@ -1,4 +1,4 @@
-//! Bounds of the peer protocol, and how they relate.
+//! The size limits of the peer protocol, with compile-time checks that they are consistent.
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
@@ -6,51 +6,50 @@ use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
 /// Size of the header of every frame.
 pub const FRAME_HEADER_SIZE_BYTES: usize = 32;
 
-/// Messages join a frame until its body holds this much. Small enough that a heartbeat does not
-/// wait long behind a frame that has begun to leave.
+/// Messages are added to a frame until its body reaches this size. It is small enough that a
+/// heartbeat does not wait long behind a frame that is being sent.
 pub const FRAME_BODY_BYTES_TARGET: usize = 256 * 1024;
 
 /// Most messages in one frame.
 pub const FRAME_MESSAGES_MAX: usize = 4096;
 
-/// Largest message: the largest entry, or a full append, and what surrounds it.
+/// Largest message: the largest entry or a full append, plus overhead.
 pub const MESSAGE_SIZE_BYTES_MAX: usize = ENTRY_DATA_BYTES_MAX + (4 << 20);
 
-/// Largest frame: one message comes on top of the target.
+/// Largest frame. Its last message may exceed the target size.
 pub const FRAME_SIZE_BYTES_MAX: usize =
     FRAME_HEADER_SIZE_BYTES + FRAME_BODY_BYTES_TARGET + MESSAGE_SIZE_BYTES_MAX;
 
-/// Largest frame before both sides know each other.
+/// Largest frame during the handshake.
 pub const HELLO_SIZE_BYTES_MAX: usize = 64 * 1024;
 
-/// Longest name or URL in a hello. A longer name is cut, a longer URL left out.
+/// Longest name or URL in a hello. A longer name is truncated, and a longer URL is omitted.
 pub const TEXT_SIZE_BYTES_MAX: usize = 2048;
 
 /// Most peer URLs in a hello; more are left out.
 pub const PEER_URLS_MAX: usize = 16;
 
-/// A frame that came in pieces and has at least this size is kept by its messages as it is; of a
-/// smaller one they keep a copy, so that the buffer is used again.
+/// Messages share the buffer of a reassembled frame of at least this size. A smaller frame is
+/// copied, so that its buffer can be reused.
 pub const SHARED_SIZE_BYTES_MIN: usize = 16 * 1024;
 
-/// Most runs in a page request and in its answer.
+/// Most runs in a page request or its response.
 pub const PAGE_RUNS_MAX: usize = 4096;
 
 /// Most pages in one run: the largest value has a run of its own.
 pub const PAGE_RUN_PAGES_MAX: u32 = (ENTRY_DATA_BYTES_MAX / PAGE_SIZE_BYTES) as u32 + 1;
 
-/// Unsent bytes of the control lane at which it is full. What is lost then is repeated by Raft, or
-/// times out at its asker.
+/// The control lane is full at this many unsent bytes. Raft resends the messages that are dropped
+/// then, and other requests time out.
 pub const CONTROL_UNSENT_BYTES_MAX: usize = 1 << 20;
 
-/// Unsent bytes of the bulk lane at which it is full. One message may overdraw it. Above the 16 MiB
-/// that Raft by default keeps on its way to one follower, so that only a caller that also sends
-/// something else in bulk meets it.
+/// The bulk lane is full at this many unsent bytes; one message may exceed the limit. It is above
+/// Raft's default of 16 MiB in flight per follower, so replication alone does not reach it.
 pub const BULK_UNSENT_BYTES_MAX: usize = 24 << 20;
 
-/// Buffers that a connection keeps for the next frames, and the largest of them.
+/// Number of empty frame buffers that a connection keeps for reuse.
 pub const SPARE_FRAMES_MAX: usize = 4;
-/// A larger buffer is given back to the allocator.
+/// Largest frame buffer that is kept for reuse.
 pub const SPARE_FRAME_SIZE_BYTES_MAX: usize = 2 * FRAME_BODY_BYTES_TARGET;
 
 const _: () = {

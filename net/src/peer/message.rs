@@ -1,10 +1,12 @@
-//! What members say to each other once they have shaken hands, as plain values.
+//! The messages that members exchange after the handshake: Raft messages, forwarded proposals,
+//! requests to the leader, and the messages for snapshots and repair.
 //!
-//! Invariants: a proposal's sequence rises by one within a connection, over all its groups; the
-//! sequence of a question or a request is the asker's own, and comes back in the answer. Bytes that
-//! were received are slices of the frame they came in.
-//! Source: replication.md, "Proposals from any member", "Reads and leases", "Damage"; storage.md,
-//! "State transfer".
+//! Invariants:
+//! - Proposal sequence numbers increase by one on each connection, across all its groups.
+//! - Any other sequence number is chosen by the requester and repeated in the response.
+//! - The byte fields of a received message are slices of its frame.
+//!
+//! Source: docs/format/peer.md.
 
 use bytes::Bytes;
 use engine::page::map::{Checksum, PageNumber};
@@ -12,47 +14,49 @@ use raft::{Body, CommitNoticeMode, Configuration, Entry, EntryId, Index, Replica
 
 use super::watermark::Watermark;
 
-/// One message of a group to the replica of that group on the other member.
+/// A message from one replica of a Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Raft's own. `from` and `to` are the members of the two ends of the connection.
+    /// A Raft message. `from` and `to` must be the two ends of the connection.
     Raft(raft::Message),
-    /// Please append this to the log, once: for the leader, who never hands it on.
+    /// Asks the leader to append a command to the log, at most once. The receiver never forwards
+    /// it.
     Propose {
-        /// Number of the proposal within the connection, from 1 without a gap.
+        /// The proposal's number on this connection, counted from 1 without gaps.
         sequence: u64,
-        /// It may be appended in this term only; a member of before version 3 says none.
+        /// The only term in which the command may be appended. `None` before protocol version 3.
         term: Option<Term>,
         /// The entry's data.
         command: Bytes,
     },
-    /// A proposal was not appended and never will be by this copy of it.
+    /// A forwarded proposal was not appended, and that copy of it never will be.
     NotAppended {
-        /// Which proposal.
+        /// The sequence number of the proposal.
         sequence: u64,
-        /// Why.
+        /// Why it was not appended.
         reason: NotAppended,
     },
-    /// A follower says how soon it wants to hear of commits; before it does, at once.
+    /// A follower sets how soon it wants commit notices. Until it does, the leader sends them
+    /// immediately.
     CommitNoticeMode {
-        /// So.
+        /// The requested mode.
         mode: CommitNoticeMode,
     },
-    /// A question that only the leader answers and that leaves no entry.
+    /// A request that only the leader can serve.
     LeaderRequest {
-        /// The asker's number for it.
+        /// A number chosen by the requester.
         sequence: u64,
-        /// What is asked.
+        /// The operation requested.
         request: LeaderRequest,
     },
-    /// Answer to a question.
+    /// The response to a [`PeerMessage::LeaderRequest`].
     LeaderResponse {
-        /// Which question.
+        /// The sequence number of the request.
         sequence: u64,
-        /// What is answered.
+        /// The result.
         response: LeaderResponse,
     },
-    /// Which checkpoint can be transferred?
+    /// Requests the meta page of the receiver's newest checkpoint, to start a snapshot.
     MetaRequest,
     /// The newest durable checkpoint of the sender.
     Meta {
@@ -63,46 +67,46 @@ pub enum PeerMessage {
         /// Its meta page, which names the roots of its trees.
         meta: Bytes,
     },
-    /// Please send these pages.
+    /// Requests pages, for a snapshot or a repair.
     PageRequest {
-        /// The asker's number for it.
+        /// A number chosen by the requester.
         sequence: u64,
         /// At most [`limits::PAGE_RUNS_MAX`](super::limits::PAGE_RUNS_MAX) runs.
         pages: Vec<PageRunRequest>,
     },
-    /// Answer to a page request, a run for each one asked for, in the same order.
+    /// The response to a page request, with one run per requested run in the same order.
     Pages {
-        /// Which request.
+        /// The sequence number of the request.
         sequence: u64,
         /// The runs.
         pages: Vec<PageRun>,
     },
-    /// Please send these entries of the log: the asker's own are damaged.
+    /// Requests log entries to replace corrupt ones.
     EntriesRequest {
-        /// The asker's number for it.
+        /// A number chosen by the requester.
         sequence: u64,
         /// First index.
         first: Index,
         /// Last index.
         last: Index,
     },
-    /// How far the sender's durable state has come; the receiver repeats it in its next hello.
+    /// The sender's durable progress. The receiver repeats it in its next hello.
     Watermark(Watermark),
-    /// The sender may have forgotten votes or entries, and asks for a report.
+    /// The sender may have lost votes or entries and requests a recovery report.
     RecoveryRequest,
-    /// The response to that.
+    /// The response to a [`PeerMessage::RecoveryRequest`].
     RecoveryReport(Box<raft::RecoveryReport>),
-    /// The sender has a durable checkpoint; with index 0, none.
+    /// Announces the sender's durable checkpoint. Index 0 means that it has none.
     Checkpoint {
         /// The last entry it contains.
         last: EntryId,
-        /// Of its meta page, which names the checksums of all others.
+        /// The checksum of its meta page, which transitively covers all other pages.
         checksum: Checksum,
     },
-    /// Answer to a request for entries: those from the first one on that the sender holds and that
-    /// fit a message, none if it does not hold the first.
+    /// The response to a request for entries: as many as the sender has and one message holds,
+    /// starting at the first requested index. Empty if the sender lacks that entry.
     Entries {
-        /// Which request.
+        /// The sequence number of the request.
         sequence: u64,
         /// In log order.
         entries: Vec<Entry>,
@@ -112,12 +116,13 @@ pub enum PeerMessage {
 /// Why a proposal was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotAppended {
-    /// The receiver does not lead.
+    /// The receiver is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if the receiver knows it.
         leader: Option<ReplicaId>,
     },
-    /// Leadership is being handed over: hold the proposal for the next leader.
+    /// A leadership transfer is in progress. The sender should hold the proposal for the next
+    /// leader.
     TransferRunning,
     /// The leader's queue is full.
     Full,
@@ -125,116 +130,116 @@ pub enum NotAppended {
     Stopping,
     /// A learner to be promoted has not caught up.
     LearnerNotReady,
-    /// The change of members asked for leads nowhere, now or later.
+    /// The requested membership change is invalid, and retrying will not help.
     ChangeRefused,
 }
 
-/// What a follower asks the leader.
+/// An operation that a follower forwards to the leader without proposing an entry itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderRequest {
     /// Renew a lease.
     LeaseKeepAlive {
-        /// Which one.
+        /// The lease's ID.
         id: i64,
     },
-    /// How much time is left of a lease?
+    /// Get the remaining time of a lease.
     LeaseTimeToLive {
-        /// Which one.
+        /// The lease's ID.
         id: i64,
-        /// Whether its keys are wanted too.
+        /// Whether to list the attached keys.
         keys: KeysWanted,
     },
-    /// Hand leadership over.
+    /// Transfer leadership.
     MoveLeader {
-        /// To whom.
+        /// The new leader.
         target: ReplicaId,
     },
 }
 
-/// Whether the keys of a lease are wanted.
+/// Whether a TTL response should list the keys attached to the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysWanted {
-    /// They are.
+    /// List the keys.
     Yes,
-    /// Only its times.
+    /// Return only the remaining and granted time.
     No,
 }
 
-/// What the leader answers.
+/// The leader's response to a [`LeaderRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaderResponse {
     /// The lease was renewed.
     KeepAlive {
-        /// Its time to live from now, seconds; as etcd: 0 if there is no such lease.
+        /// The new TTL in seconds. As in etcd, 0 if the lease does not exist.
         ttl_s: i64,
     },
-    /// The lease's time.
+    /// The remaining time of a lease.
     TimeToLive {
-        /// What is left, seconds; as etcd: -1 if there is no such lease.
+        /// Seconds left. As in etcd, -1 if the lease does not exist.
         ttl_s: i64,
-        /// What was granted, seconds.
+        /// Seconds granted.
         granted_ttl_s: i64,
-        /// Its keys in order, if they were asked for.
+        /// The attached keys in order, if they were requested.
         keys: Vec<Bytes>,
     },
-    /// Leadership was handed over.
+    /// Leadership was transferred.
     Moved,
-    /// No answer can be given.
+    /// The request failed.
     Failed {
-        /// Why.
+        /// Why it failed.
         reason: LeaderRequestError,
     },
 }
 
-/// Why a question was not answered.
+/// Why a [`LeaderRequest`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderRequestError {
-    /// Nobody leads.
+    /// The cluster has no leader.
     NoLeader,
-    /// Leadership changed meanwhile.
+    /// The leader changed while the request was in progress.
     LeaderChanged,
-    /// It took too long.
+    /// The request timed out.
     TimedOut,
-    /// Too many questions wait, or the answer is too large.
+    /// Too many requests are waiting, or the response is too large.
     TooMany,
     /// The leader is shutting down.
     Stopped,
-    /// The receiver does not lead.
+    /// The receiver is not the leader.
     NotLeader,
 }
 
-/// A run of pages that one parent names.
+/// A request for a run of consecutive pages that one parent page refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageRunRequest {
     /// Its first page.
     pub first: PageNumber,
     /// Pages in it, at least 1.
     pub count: u32,
-    /// What the parent says of its bytes.
+    /// The checksum that the parent page records for the run.
     pub checksum: Checksum,
 }
 
-/// A run of pages, or that it is not held any more.
+/// A run of consecutive pages in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageRun {
     /// Its first page.
     pub first: PageNumber,
-    /// Its bytes; `None` if the sender holds it no longer in the state that was asked for.
+    /// The pages' contents; `None` if the sender no longer has the requested version of them.
     pub bytes: Option<Bytes>,
 }
 
-/// Which messages of a connection leave first.
+/// The send queue of a message. Control messages are sent before bulk messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Votes, heartbeats, answers: small, and an election hangs on them.
+    /// Small messages on which elections depend, such as votes, heartbeats and responses.
     Control,
-    /// Everything whose size or order matters: it leaves in the order it was sent in.
+    /// Messages that are large or must stay in order with appends.
     Bulk,
 }
 
 impl PeerMessage {
-    /// The lane that a message takes. Appends keep their order even when they are empty: one that
-    /// overtook another would look like a gap in the log.
+    /// Returns the message's lane. Even an empty append uses the bulk lane: if it overtook another
+    /// append, the follower would see a gap in the log.
     pub fn lane(&self) -> Lane {
         match self {
             PeerMessage::Raft(message) => raft_lane(message),
@@ -264,7 +269,7 @@ impl PeerMessage {
 
 fn raft_lane(message: &raft::Message) -> Lane {
     match message.body {
-        // The commit index keeps its place behind the entries that it speaks of.
+        // A commit notice must not overtake the entries that it refers to.
         Body::Append { .. } | Body::Commit { .. } | Body::Snapshot { .. } => Lane::Bulk,
         Body::PreVoteRequest { .. }
         | Body::PreVoteResponse { .. }

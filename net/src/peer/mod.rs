@@ -1,12 +1,14 @@
-//! The peer protocol: what members say to each other, bytes in and bytes out.
+//! The peer protocol, which members use to talk to each other, as a sans-IO codec.
 //!
-//! A frame (`frame`) is the unit of integrity and carries many messages (`message`). The dialer
-//! opens with a hello, the acceptor answers with its own or a refusal (`hello`). `connection` is
-//! one side of a connection; `outbox` holds what it has to send, in two lanes.
+//! [`PeerConnection`] is one end of a connection. It starts with an exchange of [`Hello`]s and then
+//! carries [`PeerMessage`]s, batched into checksummed frames.
 //!
-//! The byte tables are in docs/format/peer.md. Invariants: the data of entries and pages is copied
-//! once into the output and sliced out of the received frame; a frame without such data is taken
-//! apart without allocating.
+//! Invariants:
+//! - The data of entries and pages is copied once when sent. When received, it is sliced from one
+//!   shared copy of the frame.
+//! - A frame without such data is decoded without allocating.
+//!
+//! Source: docs/format/peer.md.
 
 mod assembly;
 mod connection;

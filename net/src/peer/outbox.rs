@@ -1,9 +1,11 @@
-//! What one side has to send: messages are laid out in frames as they come, two lanes of them, and
-//! the frames are sealed as they leave.
+//! The send queue of a peer connection. It batches messages into frames in two lanes: control and
+//! bulk.
 //!
-//! Invariants: control frames leave before bulk ones, within a lane the order is kept; a frame's
-//! number is its place in the stream, so it gets it last; a lane that is full takes nothing, and a
-//! single message may overdraw it, else a large one could never be sent.
+//! Invariants:
+//! - Control frames are sent before bulk frames, and each lane keeps its order.
+//! - A frame's header is filled in when the frame is taken, because only then is its number known.
+//! - A full lane accepts no message. One message may exceed a lane's limit, because otherwise a
+//!   large message could never be sent.
 
 use std::collections::VecDeque;
 
@@ -17,16 +19,16 @@ use super::limits::{
 };
 use super::message::{Lane, PeerMessage};
 
-/// See the file's head.
+/// The unsent frames of one connection.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    /// Magic and hello or refusal, sealed.
+    /// The magic, followed by the finished hello or refusal frame.
     handshake: Vec<u8>,
     control: LaneQueue,
     bulk: LaneQueue,
     /// Empty buffers for the next frames.
     spare: Vec<Vec<u8>>,
-    /// Frames that left, or are sealed in `handshake`.
+    /// The number of frames taken so far, counting the handshake as soon as it is queued.
     frames_count: u64,
 }
 
@@ -37,7 +39,7 @@ struct LaneQueue {
     unsent_size_bytes_max: usize,
 }
 
-/// A frame that waits to leave; messages may still join the last one of a lane.
+/// A frame without a header yet. Messages may still be added to the last draft of a lane.
 #[derive(Debug)]
 struct Draft {
     bytes: Vec<u8>,
@@ -55,7 +57,7 @@ impl Outbox {
         }
     }
 
-    /// Takes a hello or refusal, the first frame of the stream, in front of which `magic` stands.
+    /// Queues `magic` and the first frame of the stream, which is a hello or a refusal.
     pub(super) fn push_handshake(
         &mut self,
         magic: &[u8],
@@ -71,7 +73,7 @@ impl Outbox {
         self.frames_count = 1;
     }
 
-    /// Takes a message, or says why not.
+    /// Queues a message.
     pub(super) fn push(&mut self, group: u64, message: &PeerMessage) -> Result<(), SendError> {
         assert!(0 < self.frames_count);
         let size_bytes = encode::check_size_bytes(message).ok_or(SendError::TooLarge)?;
@@ -90,7 +92,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// The next frame, in exchange for an empty buffer whose memory is used again.
+    /// Returns the next frame and keeps the buffer `empty` for reuse.
     pub(super) fn take_frame(&mut self, empty: Vec<u8>) -> Option<Vec<u8>> {
         assert!(empty.is_empty());
         if !self.handshake.is_empty() {
@@ -114,7 +116,7 @@ impl Outbox {
             || !self.bulk.drafts.is_empty()
     }
 
-    /// Bytes of messages, and of the handshake, that wait; the headers of frames do not count.
+    /// The queued bytes of messages and of the handshake, excluding the headers of message frames.
     pub(super) fn unsent_size_bytes(&self) -> usize {
         self.handshake.len() + self.control.unsent_size_bytes + self.bulk.unsent_size_bytes
     }
@@ -126,7 +128,7 @@ impl Outbox {
         }
     }
 
-    /// Drops the messages that wait; a handshake may still leave.
+    /// Drops the queued messages but keeps a queued handshake.
     pub(super) fn drop_messages(&mut self) {
         self.control = LaneQueue::new(CONTROL_UNSENT_BYTES_MAX);
         self.bulk = LaneQueue::new(BULK_UNSENT_BYTES_MAX);
@@ -150,7 +152,7 @@ impl LaneQueue {
         self.unsent_size_bytes_max <= self.unsent_size_bytes
     }
 
-    /// The frame that the next message joins.
+    /// Returns the frame to which the next message is added.
     fn draft(&mut self, spare: &mut Vec<Vec<u8>>) -> &mut Draft {
         let is_open = self.drafts.back().is_some_and(|draft| {
             draft.bytes.len() - FRAME_HEADER_SIZE_BYTES < FRAME_BODY_BYTES_TARGET
@@ -175,5 +177,5 @@ impl LaneQueue {
     }
 }
 
-/// Room of a new frame: its header and a message or two without entries.
+/// Initial capacity of a frame: enough for its header and one or two messages without entries.
 const DRAFT_SIZE_BYTES_MIN: usize = 256;

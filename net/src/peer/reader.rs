@@ -1,8 +1,8 @@
-//! A walk over the body of a received frame: each step takes what it names, or says that it is not
-//! there.
+//! A bounds-checked cursor over the body of a received peer frame.
 //!
-//! Invariant: bytes that outlive the frame are slices of one shared copy of it, made when the first
-//! such piece is met and never for frames without any.
+//! Invariants:
+//! - Bytes that must outlive the frame are slices of one shared copy of it. That copy is made on
+//!   first use, so frames without such bytes are never copied.
 
 use bytes::Bytes;
 use raft::{INDEX_MAX, Index, TERM_MAX, Term};
@@ -10,9 +10,9 @@ use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
 
 use super::error::PeerError;
 
-/// See the file's head.
+/// A cursor over all or part of a frame's body.
 pub(super) struct Reader<'a> {
-    /// All of the frame's body: what `shared` is a copy of.
+    /// The whole body of the frame. `shared` is a copy of it.
     body: &'a [u8],
     offset: usize,
     end: usize,
@@ -20,20 +20,21 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A walk over all of `body`, of which `shared` is or will be the copy.
+    /// Starts at the beginning of `body`. `shared` holds its shared copy, or receives it on first
+    /// use.
     pub(super) fn new(body: &'a [u8], shared: &'a mut Option<Bytes>) -> Reader<'a> {
         assert!(shared.as_ref().is_none_or(|shared| shared.len() == body.len()));
         Reader { body, offset: 0, end: body.len(), shared }
     }
 
-    /// A walk over the next `size_bytes` bytes only; this one goes on behind them.
+    /// Splits off a reader for the next `size_bytes` bytes, and advances past them.
     pub(super) fn part(&mut self, size_bytes: usize) -> Result<Reader<'_>, PeerError> {
         let start = self.offset;
         self.bytes(size_bytes)?;
         Ok(Reader { body: self.body, offset: start, end: self.offset, shared: self.shared })
     }
 
-    /// The next fixed structure.
+    /// Reads a fixed-size struct.
     pub(super) fn fixed<T>(&mut self) -> Result<&'a T, PeerError>
     where
         T: FromBytes + KnownLayout + Immutable + Unaligned,
@@ -53,7 +54,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next `size_bytes` bytes, to be kept.
+    /// Reads the next `size_bytes` bytes as a slice of the shared copy.
     pub(super) fn shared_bytes(&mut self, size_bytes: usize) -> Result<Bytes, PeerError> {
         let start = self.offset;
         self.bytes(size_bytes)?;
@@ -65,8 +66,8 @@ impl<'a> Reader<'a> {
         Ok(shared.slice(start..self.offset))
     }
 
-    /// A list's count, if that many items of at least `item_size_bytes_min` bytes can still follow:
-    /// memory is reserved only for what was really sent.
+    /// Checks that `count` items of at least `item_size_bytes_min` bytes fit in the remaining
+    /// input, so that a forged count cannot cause a large allocation.
     pub(super) fn check_count(
         &self,
         count: u32,
@@ -80,24 +81,24 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Ends the walk: nothing may be left.
+    /// Checks that all input has been consumed.
     pub(super) fn finish(self) -> Result<(), PeerError> {
         if self.offset == self.end { Ok(()) } else { Err(PeerError::Trailing) }
     }
 }
 
-/// Reserved bytes, which must be zero.
+/// Checks that reserved bytes are zero.
 pub(super) fn check_reserved(reserved: &[u8]) -> Result<(), PeerError> {
     if reserved.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(PeerError::Reserved) }
 }
 
-/// A position in the log that Raft can reckon with.
+/// Checks that a log index is within the range that Raft supports.
 pub(super) fn check_index(number: u64) -> Result<Index, PeerError> {
     let index = Index(number);
     if index <= INDEX_MAX { Ok(index) } else { Err(PeerError::Field("index")) }
 }
 
-/// A term that Raft can reckon with.
+/// Checks that a term is within the range that Raft supports.
 pub(super) fn check_term(number: u64) -> Result<Term, PeerError> {
     let term = Term(number);
     if term <= TERM_MAX { Ok(term) } else { Err(PeerError::Field("term")) }

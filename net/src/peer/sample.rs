@@ -1,4 +1,4 @@
-//! Messages of every kind from a seed, for the tests beside.
+//! Generates random peer messages of every kind from a seed, for the tests of the peer protocol.
 
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
@@ -14,11 +14,11 @@ use super::message::{
     PageRunRequest, PeerMessage,
 };
 
-/// Who sends in the tests, and who receives.
+/// The member IDs of the sender and the receiver in the tests.
 pub(super) const FROM: u64 = 0xf00;
 pub(super) const TO: u64 = 0x70;
 
-/// A stream of numbers that depends on the seed alone (splitmix64).
+/// A seeded generator of messages.
 pub(super) struct Sample(pub(super) u64);
 
 impl Sample {
@@ -42,7 +42,7 @@ impl Sample {
         choices[self.below(choices.len())]
     }
 
-    /// A number that fits an index or a term: mostly small.
+    /// Returns a valid index or term, usually a small one.
     fn number(&mut self) -> u64 {
         match self.below(4) {
             0 => 0,
@@ -213,7 +213,8 @@ impl Sample {
         })
     }
 
-    /// A message of that kind, from [`FROM`] to [`TO`]; a proposal has the sequence given.
+    /// Returns a message of `kind` from [`FROM`] to [`TO`]. A proposal gets the sequence number
+    /// `proposal`.
     pub(super) fn message_of(&mut self, kind: MessageKind, proposal: u64) -> PeerMessage {
         if let Some(body) = self.raft_body(kind) {
             let (from, to) = (ReplicaId(FROM), ReplicaId(TO));
@@ -287,7 +288,7 @@ impl Sample {
     }
 }
 
-/// A hello of `from` to `to`.
+/// Returns a hello from member `from` to member `to`.
 pub(super) fn hello(from: u64, to: u64) -> Hello {
     Hello {
         cluster_version_max: 2,

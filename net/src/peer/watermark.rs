@@ -1,18 +1,19 @@
-//! A member's statement of how far its durable state has come.
+//! The watermark, with which a member reports how far its durable state has advanced.
 //!
-//! Peers store the last one and repeat it in their hellos. A member whose data directory is behind its
-//! own watermark was put back from an older copy.
+//! Each peer stores the last watermark that it received and repeats it in its next hello. If a
+//! member's data directory is behind its own watermark, the directory has been rolled back to an
+//! older copy.
 
-/// A point that a member's data directory has durably reached. All zeros says nothing.
+/// A point that a member's data directory has durably reached. All zeros means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermark {
-    /// The number of the member's start.
+    /// Incremented each time the member starts.
     pub incarnation: u64,
-    /// Random for each start: tells apart two starts that got the same number. 0 if unknown.
+    /// A random ID that distinguishes two starts with the same incarnation; 0 if unknown.
     pub start_id: u64,
     /// The member's Raft term.
     pub term: u64,
-    /// A committed index that its log holds.
+    /// A committed index that the member's log holds.
     pub index: u64,
 }
 
@@ -20,7 +21,7 @@ impl Watermark {
     /// The size of its encoding.
     pub const SIZE_BYTES: usize = 32;
 
-    /// Its four numbers, little-endian.
+    /// Encodes the four fields as little-endian integers.
     pub fn to_bytes(self) -> [u8; Watermark::SIZE_BYTES] {
         let words = [self.incarnation, self.start_id, self.term, self.index];
         zerocopy::transmute!(words.map(u64::to_le_bytes))

@@ -1,5 +1,5 @@
-//! What the tests of the HTTP/2 server share: an application that echoes, counts and records, raw
-//! frames, and the parsing of what the server sends.
+//! Shared helpers for the HTTP/2 tests: a test application that records its callbacks, builders for
+//! raw frames, and a parser for the server's output.
 #![allow(dead_code)]
 
 use std::collections::BTreeMap;
@@ -11,16 +11,16 @@ use net::http2::{
     Application, Connection, HttpRequest, InputBudget, InputPurpose, StreamId, Transmit, Work,
 };
 
-/// Answers each message with eight bytes and OK at once, before the client's END_STREAM.
+/// Responds to the first message at once with eight bytes and OK, before the client's END_STREAM.
 pub const PUT: u32 = 1;
-/// The message is a size; answers with one message of it when the client has ended: an odd size in
-/// pieces, obeying `congested`.
+/// Reads the request as a size, and responds with a message of that size after END_STREAM. An odd
+/// size is sent in pieces, obeying `congested`.
 pub const RANGE: u32 = 2;
-/// Each message is a count; answers with so many small messages, obeying `congested`.
+/// Reads each request as a count, and responds with that many small messages, obeying `congested`.
 pub const WATCH: u32 = 3;
-/// Answers only when the test does.
+/// Does not respond; the test does.
 pub const LATER: u32 = 4;
-/// Answers with the size and a checksum of each message, and OK when the client has ended.
+/// Responds to each message with its size and checksum, and with OK after END_STREAM.
 pub const DIGEST: u32 = 5;
 
 pub const PATHS: [(&str, u32); 5] = [
@@ -44,18 +44,18 @@ pub struct Echo {
     pub log: Vec<String>,
     pub watches: BTreeMap<StreamId, Watch>,
     pub range_sizes: BTreeMap<StreamId, usize>,
-    /// Answers in pieces: their size, and what of them was sent.
+    /// Responses that are being sent in pieces: the total size and the bytes sent so far.
     pub pieces: BTreeMap<StreamId, (usize, usize)>,
     /// Streams of [`LATER`] that wait for the test.
     pub waiting: Vec<StreamId>,
     pub gone: usize,
     pub messages: usize,
     pub budget: InputBudget,
-    /// What `gone` answers.
+    /// The value that the `aborted` callback returns.
     pub work: Work,
     pub records: bool,
     pub stopped: usize,
-    /// A compressed message that became so much lets the rest of its input wait.
+    /// A message that inflates to at least this size interrupts `feed`.
     pub inflated_bytes_max: usize,
 }
 
@@ -84,7 +84,7 @@ pub fn digest(bytes: &[u8]) -> u64 {
     })
 }
 
-/// The bytes of a [`RANGE`] answer.
+/// Returns the contents of a [`RANGE`] response.
 pub fn blob(size_bytes: usize) -> Vec<u8> {
     (0..size_bytes).map(|place| (place / 7 + place) as u8).collect()
 }
@@ -133,7 +133,7 @@ impl Echo {
     }
 }
 
-/// A piece of an answer in pieces.
+/// The piece size of a response that is sent in pieces.
 pub const PIECE_BYTES: usize = 20_000;
 
 fn number(body: &[u8]) -> u32 {
@@ -275,7 +275,7 @@ pub fn hello(settings: &[(u16, u32)]) -> Vec<u8> {
     [&PREFACE[..], &frame(kind::SETTINGS, 0, 0, &payload)].concat()
 }
 
-/// The header block of a call, in literals; `more` is put behind.
+/// Encodes the header block of a call as literals, followed by the fields in `more`.
 pub fn call_block(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     let fields = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "h")];
     let grpc = [("content-type", "application/grpc"), ("te", "trailers")];
@@ -300,7 +300,7 @@ pub fn message(body: &[u8]) -> Vec<u8> {
     [&[0][..], &(body.len() as u32).to_be_bytes(), body].concat()
 }
 
-/// The same, compressed.
+/// A gzip-compressed gRPC message with its prefix.
 pub fn gzip_message(body: &[u8]) -> Vec<u8> {
     let crc = body.iter().fold(!0u32, |crc, byte| {
         let step = |crc: u32, _| if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 };
@@ -315,7 +315,7 @@ pub fn gzip_message(body: &[u8]) -> Vec<u8> {
     message
 }
 
-/// A whole unary call in the shape of tonic's: END_STREAM in an empty frame of its own.
+/// Encodes a unary call as tonic does, with END_STREAM in a separate empty frame.
 pub fn call(stream: u32, path: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = headers(stream, &call_block(path, &[]));
     let message = message(body);
@@ -335,7 +335,7 @@ pub struct Sent {
     pub payload: Vec<u8>,
 }
 
-/// What the server sent, taken apart.
+/// Splits the server's output into frames.
 pub fn parse(mut bytes: &[u8]) -> Vec<Sent> {
     let mut frames = Vec::new();
     while let Some((header, behind)) = bytes.split_first_chunk::<HEADER_SIZE_BYTES>() {
@@ -424,7 +424,8 @@ impl Server {
         self.sent.iter().filter(is_data).flat_map(|frame| frame.payload.clone()).collect()
     }
 
-    /// All header fields sent so far, by stream; to be called once, since blocks refer back.
+    /// Decodes all header fields sent so far, by stream. Call this only once, because decoding
+    /// changes the HPACK table.
     pub fn fields(&mut self) -> BTreeMap<u32, Vec<(String, String)>> {
         let mut fields: BTreeMap<u32, Vec<(String, String)>> = BTreeMap::new();
         for frame in self.sent.iter().filter(|frame| frame.kind == kind::HEADERS) {
@@ -438,7 +439,7 @@ impl Server {
         fields
     }
 
-    /// The status line of a stream's answer: `:status`, `grpc-status`, `grpc-message`.
+    /// Returns the `:status`, `grpc-status` and `grpc-message` of a stream's response.
     pub fn status(&mut self, stream: u32) -> (String, String, String) {
         let fields = self.fields().remove(&stream).unwrap_or_default();
         let value = |name: &str| {

@@ -1,23 +1,23 @@
-//! The sum behind a saved backup.
+//! The SHA-256 checksum that etcd appends to a backup. It covers the whole database file.
 //!
-//! Source: fact sheet of etcd's behaviour, maintenance: SHA-256 over the whole file.
+//! Source: etcd's server/etcdserver/api/v3rpc/maintenance.go.
 
 use sha2::{Digest, Sha256};
 
-/// Size of the sum.
+/// Size of the checksum.
 pub const CHECKSUM_SIZE_BYTES: usize = 32;
 
-/// A sum under way.
+/// An incremental checksum computation.
 #[derive(Clone, Debug, Default)]
 pub struct Checksum(Sha256);
 
 impl Checksum {
-    /// Takes in more of the file.
+    /// Adds the next bytes of the file.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The sum of all that was taken in.
+    /// Returns the checksum of all bytes added.
     pub fn finish(self) -> [u8; CHECKSUM_SIZE_BYTES] {
         self.0.finalize().into()
     }

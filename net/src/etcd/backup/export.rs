@@ -1,13 +1,18 @@
-//! Turns a store's newest revision into a backup, in slices of work and pieces of output.
+//! Exports the store's newest revision as an etcd backup file, in bounded steps that each yield at
+//! most one piece of the file.
 //!
-//! The file is what etcd holds after a compaction at that revision: the live versions that were
-//! written earlier, then every event of the revision itself, deletions included, because a watch may
-//! start there. If the revision has no events, a deletion without a key takes their place: etcd's
-//! tools read the store's revision from the last record.
+//! The file holds what etcd would hold after a compaction at that revision: the live versions
+//! written earlier, then every event of the revision itself. Deletions are included because a watch
+//! may start at that revision. If the revision has no events, a deletion without a key is written
+//! instead, because etcd's tools read the store's revision from the last record.
 //!
-//! The file's first pages name its last, so the store is read twice: once to measure, once to write.
-//! Invariants: both passes see the same versions; a step that meets a corrupt page can be repeated
-//! after the page is repaired; a compaction beyond the revision ends the export with an error.
+//! The first pages of the file refer to its last page, so the store is read twice: once to measure
+//! the file and once to write it.
+//!
+//! Invariants:
+//! - Both passes see the same versions.
+//! - A step that hits a corrupt page can be repeated after the page is repaired.
+//! - A compaction past the backup's revision ends the export with an error.
 
 use api::{Event, EventType, KeyValue, Reject};
 use engine::auth::Auth;
@@ -46,7 +51,7 @@ pub struct Export {
     sent_bytes: u64,
 }
 
-/// What is written beside the versions, captured once for both passes.
+/// Everything in the backup except the key versions. Captured once for both passes.
 #[derive(Debug)]
 struct Metadata {
     leases: Vec<Lease>,
@@ -56,7 +61,7 @@ struct Metadata {
     storage_version: String,
 }
 
-/// The file of one pass.
+/// The output of one pass.
 #[derive(Debug)]
 struct Output {
     writer: Writer,
@@ -72,9 +77,9 @@ struct Output {
 struct EventsRead {
     /// Where the next scan of history starts.
     from: Position,
-    /// Events before `from`.
+    /// Number of events before `from`.
     scanned: i64,
-    /// Events written. More than `passed` after a scan that ended at a corrupt page.
+    /// Number of events written. Exceeds `scanned` after a scan that stopped at a corrupt page.
     written: i64,
 }
 
@@ -137,7 +142,7 @@ impl Export {
         }
     }
 
-    /// Continues the bucket of keys; true when it is complete.
+    /// Continues writing the key bucket. Returns true when it is complete.
     fn write_keys<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
@@ -272,7 +277,7 @@ impl EventSink for EventWriter<'_> {
     }
 }
 
-/// Keys held at a time. Each pass reads all keys once per window.
+/// Memory for the keys of one window. Each pass scans all keys once per window.
 const WINDOW_SIZE_BYTES_MAX: usize = 64 << 20;
 /// Usual size of a piece; a large value makes it larger.
 const PIECE_SIZE_BYTES: usize = 256 << 10;

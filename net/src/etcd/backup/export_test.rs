@@ -1,3 +1,6 @@
+//! Tests that an exported backup holds the right records and is unaffected by page repairs during
+//! the export.
+
 use std::ops::ControlFlow;
 
 use api::{Command, DeleteRangeRequest, ProposalId, PutRequest, VersionLayout};
@@ -50,7 +53,8 @@ fn flip(engine: &mut Engine<HeapPages>, page: PageNumber) {
     engine.store_mut().map_mut().page_mut(page)[2_000] ^= 1;
 }
 
-/// The file, and how many corrupt pages were met. Each is repaired when it is met.
+/// Runs an export, repairing each corrupt page that it hits. Returns the file and the number of
+/// repairs.
 fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Vec<u8>, usize) {
     let (mut file, mut repaired) = (Vec::new(), 0);
     while !export.is_finished() {

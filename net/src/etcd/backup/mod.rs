@@ -1,10 +1,11 @@
-//! etcd's backup: the database file that `snapshot save` writes and `snapshot restore` reads.
+//! Reads and writes etcd's backup format: the database file of `snapshot save` and `snapshot
+//! restore`.
 //!
-//! It is a bbolt file: pages of a B+tree whose root is a leaf of buckets, each a B+tree of its own.
-//! [`Writer`] makes one in a single pass from its first byte to its last, [`Reader`] goes through
-//! one that anybody wrote, [`record`] knows what etcd keeps in it, and [`Export`] writes a store
-//! into one.
-//! Source: bbolt's file format, version 2; fact sheet of etcd's behaviour, maintenance.
+//! A backup is a bbolt file: a B+tree of named buckets, each of which is a B+tree of its own.
+//! [`Writer`] writes such a file sequentially, [`Reader`] reads one from any source, [`record`]
+//! encodes the records that etcd stores in it, and [`Export`] writes a whole store.
+//!
+//! Source: bbolt's file format, version 2.
 
 mod checksum;
 mod export;

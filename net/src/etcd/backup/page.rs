@@ -1,26 +1,26 @@
-//! The bytes of bbolt's pages. All numbers are little-endian, as on every machine that etcd
-//! supports.
+//! The byte layout of bbolt pages.
 //!
-//! A page begins with its number, kind, count of elements, and how many pages more it takes.
-//! Elements follow, each with the place of its key counted from itself; keys and values stand
-//! behind them.
+//! A page starts with a header: its number, kind, element count and number of overflow pages.
+//! Fixed-size elements follow, then the keys and values. Each element gives the offset of its key
+//! relative to the element itself. All numbers are little-endian, as on every platform that etcd
+//! supports.
 
-/// Size of the pages that are written here. Others are read as well.
+/// Page size of the files written here. The reader accepts other sizes too.
 pub(super) const PAGE_SIZE_BYTES: usize = 4096;
-/// Before the elements.
+/// Size of the page header.
 pub(super) const HEADER_SIZE_BYTES: usize = 16;
-/// Of an element, in leaves and branches.
+/// Size of a leaf or branch element.
 pub(super) const ELEMENT_SIZE_BYTES: usize = 16;
-/// A bucket's value: its root page and a sequence number.
+/// Size of a bucket's value: its root page and a sequence number.
 pub(super) const BUCKET_SIZE_BYTES: usize = 16;
-/// Of what a meta page says, behind the page's header.
+/// Size of a meta page's contents, after the page header.
 const META_SIZE_BYTES: usize = 64;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
-/// The flag of a leaf's element whose value is a bucket.
+/// Flags a leaf element whose value is a bucket.
 pub(super) const ELEMENT_IS_BUCKET: u32 = 1;
 
-/// What a page is.
+/// The type of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Branch = 0x01,
@@ -29,14 +29,14 @@ pub(super) enum Kind {
     Freelist = 0x10,
 }
 
-/// The beginning of a page.
+/// The page header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub number: u64,
-    /// Of [`Kind`]; what is read may be anything.
+    /// A [`Kind`] in a valid file; not validated when decoded.
     pub flags: u16,
     pub count: u16,
-    /// Pages that it takes beside the first.
+    /// Number of pages that it occupies after the first.
     pub overflow: u32,
 }
 
@@ -62,16 +62,16 @@ impl Header {
     }
 }
 
-/// What a meta page says.
+/// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub page_size_bytes: u32,
-    /// The leaf or branch at the top of the buckets.
+    /// Root page of the tree of buckets.
     pub root: u64,
     pub freelist: u64,
-    /// Pages of the file.
+    /// Number of pages in the file.
     pub pages: u64,
-    /// Of two meta pages the one with the higher number counts.
+    /// Of the two meta pages, the one with the higher transaction number is current.
     pub transaction: u64,
 }
 
@@ -106,7 +106,7 @@ impl Meta {
     }
 }
 
-/// The hash of meta pages: FNV-1a with 64 bits.
+/// The checksum of meta pages: 64-bit FNV-1a.
 fn fnv_1a(bytes: &[u8]) -> u64 {
     let step = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)

@@ -1,7 +1,9 @@
-//! Goes through a backup, whoever wrote it.
+//! Reads the buckets of a bbolt backup file, which may come from etcd or from corestone and may be
+//! corrupt.
 //!
-//! Invariants: no byte is believed: every number read is checked against the page that it stands in or
-//! the file's end; no page is looked at twice in a tree, so that a tree in a circle ends.
+//! Invariants:
+//! - Every offset and size read from the file is checked against its page or the end of the file.
+//! - A tree walk visits no page twice, so a cycle of pages ends in an error.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,28 +14,28 @@ use super::page::{
     Meta, u32_at, u64_at,
 };
 
-/// Where the file's bytes come from.
+/// Random access to the bytes of a file.
 pub trait Source {
-    /// Why they do not.
+    /// The error of a failed read.
     type Error;
 
-    /// Fills `out` from a place in the file.
+    /// Fills `out` with the bytes at `offset_bytes`.
     ///
     /// # Errors
-    /// The file ends before, or cannot be read.
+    /// The file is too short or cannot be read.
     fn read_exact_at(&self, offset_bytes: u64, out: &mut [u8]) -> Result<(), Self::Error>;
 }
 
-/// Why a file cannot be gone through.
+/// Why a backup file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupError<E> {
-    /// It cannot be read.
+    /// Reading from the source failed.
     Source(E),
-    /// It has no meta page that is whole.
+    /// Neither meta page is valid.
     NoMeta,
-    /// A page is not what its place in the tree asks for.
+    /// The page with this number is malformed or of the wrong kind.
     CorruptPage(u64),
-    /// The keys of this bucket do not ascend.
+    /// The keys of this bucket are not in ascending order.
     KeyOrder(String),
 }
 
@@ -57,17 +59,18 @@ pub struct Reader<S> {
     meta: Meta,
 }
 
-/// What is done with an entry: key, value, and whether the value is a bucket.
+/// Called for each entry with its key, its value, and whether the value is a bucket.
 type Visit<'v> = dyn FnMut(&[u8], &[u8], bool) -> ControlFlow<()> + 'v;
 
 impl<S: Source> Reader<S> {
     /// Opens a file.
     ///
     /// # Errors
-    /// It is no backup, or cannot be read.
+    /// The file is not a backup or cannot be read.
     pub fn open(source: S) -> Result<Reader<S>, BackupError<S::Error>> {
         let mut newest: Option<Meta> = None;
-        // The second meta page lies behind the first, whose size only a meta page tells.
+        // The second meta page starts at the page size, which only a meta page records, so try
+        // every size.
         let places = PAGE_SIZES_BYTES.iter().map(|size| u64::from(*size));
         for offset in std::iter::once(0).chain(places) {
             let mut bytes = [0; META_END_BYTES];
@@ -89,7 +92,7 @@ impl<S: Source> Reader<S> {
         Ok(Reader { source, meta })
     }
 
-    /// Size of the file that the meta page speaks of.
+    /// The file size that the meta page declares.
     pub fn size_bytes(&self) -> u64 {
         self.meta.pages.saturating_mul(u64::from(self.meta.page_size_bytes))
     }
@@ -100,10 +103,10 @@ impl<S: Source> Reader<S> {
         self.meta.transaction < 2
     }
 
-    /// Names of the buckets, ascending.
+    /// Returns the bucket names in ascending order.
     ///
     /// # Errors
-    /// The file is damaged, or cannot be read.
+    /// The file is corrupt or cannot be read.
     pub fn buckets(&self) -> Result<Vec<String>, BackupError<S::Error>> {
         let mut names = Vec::new();
         self.walk(self.meta.root, &mut |name, _, is_bucket| {
@@ -113,11 +116,11 @@ impl<S: Source> Reader<S> {
         Ok(names)
     }
 
-    /// Shows every key of a bucket with its value, ascending, until `visit` breaks off. Whether
-    /// there is such a bucket.
+    /// Calls `visit` with each key and value of a bucket in ascending order, until `visit` breaks.
+    /// Returns whether the bucket exists.
     ///
     /// # Errors
-    /// The file is damaged, or cannot be read.
+    /// The file is corrupt or cannot be read.
     pub fn for_each(
         &self,
         bucket: &str,
@@ -144,7 +147,7 @@ impl<S: Source> Reader<S> {
         if root != 0 {
             self.walk(root, &mut visit)?;
         } else {
-            // A small bucket stands in its value.
+            // A small bucket is stored inline in its value.
             let page = value.get(BUCKET_SIZE_BYTES..).ok_or_else(damaged)?;
             let header = Header::decode(page).ok_or_else(damaged)?;
             visit_leaf(page, &header, &mut visit).ok_or_else(damaged).map(drop)?;
@@ -152,11 +155,11 @@ impl<S: Source> Reader<S> {
         if is_ordered { Ok(true) } else { Err(BackupError::KeyOrder(bucket.to_owned())) }
     }
 
-    /// Goes through a tree, leaf by leaf.
+    /// Visits the entries of a tree in order.
     fn walk(&self, root: u64, visit: &mut Visit<'_>) -> Result<(), BackupError<S::Error>> {
         // The meta page's count of pages is no bound: it may be far larger than the file.
         let mut seen = BTreeSet::from([root]);
-        // Pages to go through, the next one last.
+        // Stack of pages to visit.
         let mut waiting = vec![root];
         while let Some(number) = waiting.pop() {
             let damaged = || BackupError::CorruptPage(number);
@@ -179,7 +182,7 @@ impl<S: Source> Reader<S> {
         Ok(())
     }
 
-    /// A page with those that it takes more.
+    /// Reads a page together with its overflow pages.
     fn page(&self, number: u64) -> Result<Vec<u8>, BackupError<S::Error>> {
         let page_size = u64::from(self.meta.page_size_bytes);
         let damaged = || BackupError::CorruptPage(number);
@@ -209,7 +212,7 @@ impl<S: Source> Reader<S> {
     }
 }
 
-/// Shows the entries of a leaf; `None` if it is damaged.
+/// Visits the entries of a leaf. Returns `None` if the leaf is corrupt.
 fn visit_leaf(page: &[u8], header: &Header, visit: &mut Visit<'_>) -> Option<ControlFlow<()>> {
     for slot in 0..usize::from(header.count) {
         let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES;
@@ -225,13 +228,13 @@ fn visit_leaf(page: &[u8], header: &Header, visit: &mut Visit<'_>) -> Option<Con
     Some(ControlFlow::Continue(()))
 }
 
-/// Sizes that a page may have.
+/// The page sizes that are accepted.
 const PAGE_SIZES_BYTES: [u32; 7] = [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 15, 1 << 16];
 /// Header and contents of a meta page.
 const META_END_BYTES: usize = HEADER_SIZE_BYTES + 64;
-/// The first page that is no meta page.
+/// The first page after the meta pages.
 const PAGE_FIRST: u64 = 2;
-/// A page with more behind it than any request could bring is damaged.
+/// A page with more overflow than this is corrupt: no request is that large.
 const OVERFLOW_SIZE_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
@@ -302,7 +305,7 @@ mod tests {
         assert_eq!(read(&file, "other"), Ok(None));
     }
 
-    /// etcd merges a page that became small with its neighbour, and ends itself where there is none.
+    /// etcd merges a page that has become small with its sibling, and crashes if there is none.
     #[test]
     fn no_branch_has_one_child_whatever_the_number_of_leaves() {
         let long_keys = |count: u32| {
@@ -357,7 +360,7 @@ mod tests {
     }
 
     proptest! {
-        /// Damage is an error, or goes unnoticed; it never panics, nor runs for ever.
+        /// Corruption is reported or goes unnoticed. It never causes a panic or an endless loop.
         #[test]
         fn a_corrupt_file_never_panics_or_loops(at in 0_usize..60_000, byte: u8, cut in 0_usize..60_000) {
             let mut file = write(&[("many", entries(1_000, 20)), ("large", entries(2, 9_000))]);

@@ -1,6 +1,6 @@
-//! What etcd keeps in a backup: names of buckets, and the bytes of their keys and values.
+//! The bucket names and record encodings that etcd uses inside a backup (storage schema 3.6).
 //!
-//! Source: etcd's storage schema 3.6; fact sheet of etcd's behaviour, sections 12 and 13.
+//! Source: etcd's server/storage/schema/bucket.go.
 
 use api::KeyValue;
 use prost::Message;
@@ -14,45 +14,45 @@ use crate::etcd::protobuf::writer;
 pub const KEYS: &str = "key";
 /// Leases, by id.
 pub const LEASES: &str = "lease";
-/// What is known of the whole.
+/// Store-wide metadata.
 pub const META: &str = "meta";
-/// Whether authentication is on.
+/// Whether authentication is enabled.
 pub const AUTH: &str = "auth";
 /// The other buckets that etcd expects, in order; most are empty here.
 pub const OTHERS: [&str; 7] =
     ["alarm", AUTH, "authRoles", "authUsers", "cluster", "members", "members_removed"];
 
-/// Versions below this revision are gone, under this key of [`META`].
+/// Key in [`META`]: the revision of the last finished compaction.
 pub const COMPACTED: &[u8] = b"finishedCompactRev";
-/// Versions below this revision are to go.
+/// Key in [`META`]: the revision of the last scheduled compaction.
 pub const COMPACTING: &[u8] = b"scheduledCompactRev";
-/// Index of the last entry applied, eight bytes, big-endian.
+/// Key in [`META`]: the index of the last applied entry, as eight big-endian bytes.
 pub const APPLIED_INDEX: &[u8] = b"consistent_index";
-/// Its term.
+/// Key in [`META`]: the term of the last applied entry.
 pub const APPLIED_TERM: &[u8] = b"term";
 /// Corestone's own record. Its presence means that the deletions of the compact revision are in the file.
 pub const KEEPS_DELETIONS: &[u8] = b"corestoneKeepsDeletions";
-/// The schema, as a version.
+/// Key in [`META`]: the version of the storage schema.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The place of a version among all: its revision, and the order of the change within it.
+/// The key of a record in [`KEYS`]: a revision and the position of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevisionKey {
     /// Main revision.
     pub main: i64,
-    /// From 0.
+    /// Position within the revision, from 0.
     pub sub: i64,
 }
 
 impl RevisionKey {
-    /// The key of a deletion.
+    /// Encodes the key of a deletion, which is that of a put followed by `t`.
     pub fn encode_deletion(&self) -> [u8; 18] {
         let mut key = [b't'; 18];
         key[..17].copy_from_slice(&self.encode());
         key
     }
 
-    /// The key of a put; that of a deletion has a `t` more.
+    /// Encodes the key of a put.
     pub fn encode(&self) -> [u8; 17] {
         let mut key = [b'_'; 17];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -60,7 +60,7 @@ impl RevisionKey {
         key
     }
 
-    /// The place, and whether it is a deletion's; `None` for what is no place.
+    /// Decodes a key and returns whether it marks a deletion. `None` if the key is malformed.
     pub fn decode(key: &[u8]) -> Option<(RevisionKey, bool)> {
         let (main, rest) = key.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
@@ -74,20 +74,20 @@ impl RevisionKey {
     }
 }
 
-/// Writes a version's value.
+/// Encodes the value of a record in [`KEYS`].
 pub fn encode_key_value(out: &mut Vec<u8>, kv: &KeyValue<'_>) {
     encode::encode_key_value(out, kv);
 }
 
-/// Reads a version's value.
+/// Decodes the value of a record in [`KEYS`].
 ///
 /// # Errors
-/// It is no `mvccpb.KeyValue`.
+/// The value is not a `mvccpb.KeyValue`.
 pub fn decode_key_value(value: &[u8]) -> Result<mvccpb::KeyValue, prost::DecodeError> {
     mvccpb::KeyValue::decode(value)
 }
 
-/// A lease's key and value.
+/// Encodes the key and value of a record in [`LEASES`].
 pub fn encode_lease(id: i64, ttl_s: i64) -> ([u8; 8], Vec<u8>) {
     let mut value = Vec::new();
     writer::int64(&mut value, 1, id);
@@ -95,10 +95,10 @@ pub fn encode_lease(id: i64, ttl_s: i64) -> ([u8; 8], Vec<u8>) {
     (id.to_be_bytes(), value)
 }
 
-/// Id and time to live of a lease.
+/// Decodes the ID and TTL of a lease.
 ///
 /// # Errors
-/// It is no `leasepb.Lease`.
+/// The value is not a `leasepb.Lease`.
 pub fn decode_lease(value: &[u8]) -> Result<(i64, i64), Malformed> {
     let (mut id, mut ttl_s) = (0, 0);
     let mut fields = Fields::new(value);

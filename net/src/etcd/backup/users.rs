@@ -1,6 +1,7 @@
-//! Users and roles in a backup: three buckets of etcd's.
+//! Encodes and decodes the three buckets in which an etcd backup stores users, roles and the
+//! authentication state.
 //!
-//! Source: etcd's storage schema 3.6; package authpb.
+//! Source: etcd's server/storage/schema/bucket.go.
 
 use engine::auth::Auth;
 use prost::Message;
@@ -12,12 +13,12 @@ use crate::etcd::proto::authpb;
 pub const USERS: &str = "authUsers";
 /// Roles, by name.
 pub const ROLES: &str = "authRoles";
-/// Under this key of [`AUTH`]: 1 when authentication is on.
+/// Key in [`AUTH`]: 1 if authentication is enabled.
 pub const ENABLED: &[u8] = b"authEnabled";
-/// Under this key of [`AUTH`]: how often users and roles changed.
+/// Key in [`AUTH`]: the auth revision, which counts changes to users and roles.
 pub const REVISION: &[u8] = b"authRevision";
 
-/// Keys and values of one of the three buckets, in order; of any other there are none.
+/// Returns the sorted entries of one of the three buckets. Any other bucket has none.
 pub fn entries_of(bucket: &str, auth: &Auth) -> Vec<(Vec<u8>, Vec<u8>)> {
     match bucket {
         AUTH => vec![
@@ -50,18 +51,18 @@ pub fn entries_of(bucket: &str, auth: &Auth) -> Vec<(Vec<u8>, Vec<u8>)> {
     }
 }
 
-/// Reads a value of [`ROLES`].
+/// Decodes a value of [`ROLES`].
 ///
 /// # Errors
-/// It is no `authpb.Role`.
+/// The value is not an `authpb.Role`.
 pub fn decode_role(value: &[u8]) -> Result<authpb::Role, prost::DecodeError> {
     authpb::Role::decode(value)
 }
 
-/// Reads a value of [`USERS`].
+/// Decodes a value of [`USERS`].
 ///
 /// # Errors
-/// It is no `authpb.User`.
+/// The value is not an `authpb.User`.
 pub fn decode_user(value: &[u8]) -> Result<authpb::User, prost::DecodeError> {
     authpb::User::decode(value)
 }

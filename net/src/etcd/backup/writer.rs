@@ -1,12 +1,16 @@
-//! Writes a backup from its first byte to its last.
+//! Writes a bbolt file sequentially from sorted keys, without seeking.
 //!
-//! The file's first pages name the root, which is its last one: so it is written twice, the first
-//! time to learn the [`Plan`], with the bytes thrown away. Leaves are full, each followed, where it
-//! fills one, by the branch over it and its brothers; so no more than a row of children is held
-//! a level.
-//! Invariants: pages are written in the order of their numbers; keys of a bucket ascend; a branch has
-//! two children at least, since etcd ends itself when it merges a child that has no neighbour; the second
-//! pass ends where the first one did.
+//! The meta pages at the start refer to the root page at the end, so the caller writes the file
+//! twice: the first pass only computes the [`Plan`] and its output is discarded. Trees are built
+//! bottom-up. A page is written as soon as it is full, so only one partial page per level is in
+//! memory.
+//!
+//! Invariants:
+//! - Pages are written in the order of their numbers.
+//! - The keys of a bucket ascend.
+//! - A branch has at least two children, because etcd crashes when it merges a child that has no
+//!   sibling.
+//! - The second pass produces the same plan as the first.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +19,7 @@ use super::page::{
     Meta, PAGE_SIZE_BYTES,
 };
 
-/// Where the file's root is, and its end.
+/// The root page and size of the file, as measured by the first pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     root: u64,
@@ -36,16 +40,16 @@ pub struct Writer {
     next_page: u64,
     /// The leaf that is being filled.
     leaf: Elements,
-    /// Children that have no branch over them yet, a row a level, leaves first.
+    /// The children that have no parent yet: one row per level, leaves first.
     rows: Vec<Elements>,
     /// Finished buckets with their values.
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-/// Elements of a page to come.
+/// The elements of a page that has not been written yet.
 #[derive(Debug, Default)]
 struct Elements {
-    /// Size of the key and what else the element says: a child's page, or flags and the value's size.
+    /// Per element, the key size and either the child's page number or the flags and value size.
     heads: Vec<(u32, u64)>,
     /// Keys, each with its value.
     bytes: Vec<u8>,
@@ -72,7 +76,7 @@ impl Elements {
         self.bytes.extend_from_slice(value);
     }
 
-    /// Takes the last child out again.
+    /// Removes and returns the last child.
     fn pop_child(&mut self) -> (Vec<u8>, u64) {
         let (key_size, page) = self.heads.pop().expect("there is one");
         let key = self.bytes.split_off(self.bytes.len() - key_size as usize);
@@ -85,7 +89,7 @@ impl Elements {
 }
 
 impl Writer {
-    /// Begins a file in `out`. The first pass has no plan, and what it writes is no file.
+    /// Starts a file in `out`. The first pass has no plan, and its output is not a valid file.
     pub fn new(plan: Option<Plan>, out: &mut Vec<u8>) -> Writer {
         let plan = plan.unwrap_or_default();
         for number in 0..2 {
@@ -114,7 +118,7 @@ impl Writer {
         writer
     }
 
-    /// Adds to the bucket under way; its keys ascend.
+    /// Adds an entry to the current bucket. Keys must ascend.
     pub fn put(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         assert!(!key.is_empty());
         if !self.leaf.heads.is_empty() && !self.leaf.has_space_for(key.len() + value.len()) {
@@ -123,10 +127,10 @@ impl Writer {
         self.leaf.push_value(0, key, value);
     }
 
-    /// Ends the bucket under way, which may be empty, and names it.
+    /// Finishes the current bucket, which may be empty, under `name`.
     pub fn end_bucket(&mut self, name: &str, out: &mut Vec<u8>) {
         let value = if self.leaf.heads.is_empty() && self.rows.is_empty() {
-            // An empty one stands in its value, page and all.
+            // An empty bucket is stored inline in its value.
             let header = Header { number: 0, flags: Kind::Leaf as u16, count: 0, overflow: 0 };
             [[0; BUCKET_SIZE_BYTES], header.encode()].concat()
         } else {
@@ -137,7 +141,7 @@ impl Writer {
         assert!(known.is_none(), "a bucket is written once");
     }
 
-    /// Ends the file.
+    /// Finishes the file.
     pub fn finish(mut self, out: &mut Vec<u8>) -> Plan {
         assert!(self.leaf.heads.is_empty() && self.rows.is_empty(), "the last bucket is ended");
         for (name, value) in std::mem::take(&mut self.buckets) {
@@ -156,8 +160,9 @@ impl Writer {
         self.add_child(0, leaf.first_key(), page, out);
     }
 
-    /// Enters a child in its row; a row that is full gets a branch. The next row begins with its last
-    /// child, so that none comes to have one alone.
+    /// Adds a child to the row at `level`, first writing the row as a branch page if it is full.
+    /// The full row's last child moves to the new row, so that no branch ends up with a single
+    /// child.
     fn add_child(&mut self, level: usize, key: &[u8], page: u64, out: &mut Vec<u8>) {
         if self.rows.len() <= level {
             self.rows.push(Elements::default());
@@ -177,7 +182,7 @@ impl Writer {
         self.add_child(level + 1, row.first_key(), page, out);
     }
 
-    /// Writes what is left of a tree; its root.
+    /// Writes the remaining pages of a tree and returns its root.
     fn end_tree(&mut self, out: &mut Vec<u8>) -> u64 {
         self.end_leaf(out);
         let mut level = 0;
@@ -219,7 +224,7 @@ impl Writer {
                 out.extend_from_slice(&value_size.to_le_bytes());
                 position += value_size as usize;
             }
-            // Counted from the element itself.
+            // Offsets are relative to the element itself.
             position -= ELEMENT_SIZE_BYTES;
         }
         out.extend_from_slice(&elements.bytes);
@@ -230,5 +235,5 @@ impl Writer {
 }
 
 const FREELIST_PAGE: u64 = 2;
-/// Of a branch.
+/// Minimum number of children of a branch.
 const CHILDREN_MIN: usize = 2;

@@ -1,7 +1,10 @@
-//! What etcd refuses by looking at a request alone, before anything is replicated: the same
-//! faults, in the same order, with the same errors.
+//! Validates requests before they are replicated, using only the request itself.
 //!
-//! Source: fact sheet of etcd's behaviour, sections 2, 3 and 4.3.
+//! Invariants:
+//! - The checks run in etcd's order and return etcd's errors, so a request with several faults gets
+//!   the same error from both servers.
+//!
+//! Source: etcd's server/etcdserver/api/v3rpc/key.go.
 
 use api::status::Status;
 use api::{
@@ -11,18 +14,19 @@ use api::{
 
 mod overlap;
 
-/// etcd's default for the operations of a transaction, per list and nested ones included.
+/// etcd's default limit on the operations in each list of a transaction, including nested ones.
 pub const TXN_OPS_MAX: usize = 128;
 
-/// etcd's default for the size of a request, in bytes.
+/// etcd's default limit on the size of a request.
 pub const REQUEST_SIZE_BYTES_MAX: usize = 1_572_864;
 
-/// What etcd's log entry adds to a request: an id and the field that holds the request. etcd's
-/// limit is on that entry, so a value of exactly the limit is refused.
+/// What etcd's log entry adds to a request: an ID and the field that holds the request. etcd
+/// applies its limit to the entry, so a request of exactly the limit is refused.
 const ENTRY_OVERHEAD_SIZE_BYTES: usize = 18;
 
-/// Placeholders for operations that [`api`] has no word for: ranges without a key, told
-/// apart by their limit. They live from the reading of a transaction to its refusal.
+/// Placeholders for invalid operations that the types of [`api`] cannot represent. Each is a range
+/// without a key, distinguished by its limit. They exist only between decoding a transaction and
+/// refusing it.
 pub(in crate::etcd) mod mark {
     use api::{RangeRequest, SortOrder, SortTarget};
 
@@ -42,13 +46,13 @@ pub(in crate::etcd) mod mark {
         max_create_revision: 0,
     };
 
-    /// A range that has a key but a sort number etcd does not know.
+    /// A range that has a key but an unknown sort order or sort target.
     pub const SORT_UNKNOWN: RangeRequest<'static> = RangeRequest { limit: 1, ..PLAIN };
     /// An operation with no request in it.
     pub const OP_MISSING: RangeRequest<'static> = RangeRequest { limit: 2, ..PLAIN };
 }
 
-/// Refuses a message that as a log entry of etcd would exceed `size_max_bytes`.
+/// Refuses a request whose etcd log entry would exceed `size_max_bytes`.
 pub fn check_request_size(message_size_bytes: usize, size_max_bytes: usize) -> Result<(), Status> {
     if size_max_bytes < message_size_bytes.saturating_add(ENTRY_OVERHEAD_SIZE_BYTES) {
         return Err(status::REQUEST_TOO_LARGE);
@@ -56,7 +60,7 @@ pub fn check_request_size(message_size_bytes: usize, size_max_bytes: usize) -> R
     Ok(())
 }
 
-/// The key; the rest of a range cannot be wrong once it is read.
+/// Checks that a range has a key. The decoder has validated its other fields.
 pub fn check_range(request: &RangeRequest<'_>) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(status::EMPTY_KEY);
@@ -64,8 +68,8 @@ pub fn check_range(request: &RangeRequest<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// A range to be answered as a stream: on top of [`check_range`], no order but by key, and no
-/// filters by revision.
+/// Checks a streamed range: in addition to [`check_range`], it may only be sorted by ascending key
+/// and may not filter by revision.
 pub fn check_range_stream(request: &RangeRequest<'_>) -> Result<(), Status> {
     check_range(request)?;
     let is_default_order = match request.sort_order {
@@ -88,7 +92,7 @@ pub fn check_range_stream(request: &RangeRequest<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// The key, then that what is kept is not given as well.
+/// Checks that a put has a key, and gives no value or lease that it also asks to keep.
 pub fn check_put(request: &PutRequest<'_>) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(status::EMPTY_KEY);
@@ -102,7 +106,7 @@ pub fn check_put(request: &PutRequest<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// The key.
+/// Checks that a delete has a key.
 pub fn check_delete(request: &DeleteRangeRequest<'_>) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(status::EMPTY_KEY);
@@ -110,22 +114,23 @@ pub fn check_delete(request: &DeleteRangeRequest<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Both branches of a transaction and all nested in it: the number of operations, every guard
-/// and operation, then that no key is changed twice where etcd does not allow it.
+/// Checks both branches of a transaction and all nested transactions: first the number of
+/// operations, then each compare and operation, then that no key is changed twice.
 pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
     check_ops(txn, ops_max, Placeholders::None)?;
     overlap::check_overlap(txn)
 }
 
-/// Whether a range without a key may stand for something else.
+/// Whether a range without a key may be a placeholder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Placeholders {
     None,
     Some,
 }
 
-/// The refusal of a transaction that holds a mark. A mark may be gone again, with an operation
-/// that a later one of its union replaced: then this is the first half of [`check_txn`].
+/// Returns the error for a transaction that was decoded with a placeholder. A later field of the
+/// same oneof may have replaced the placeholder; in that case this is just the first half of
+/// [`check_txn`].
 pub(in crate::etcd) fn check_with_placeholders(
     txn: &TxnRequest<'_>,
     ops_max: usize,
@@ -133,8 +138,8 @@ pub(in crate::etcd) fn check_with_placeholders(
     check_ops(txn, ops_max, Placeholders::Some)
 }
 
-/// A nested transaction gets what its parent's longest list leaves of the budget, so the
-/// recursion ends after `ops_max` levels.
+/// A nested transaction's limit is its parent's limit minus the parent's longest list, so the
+/// recursion ends after at most `ops_max` levels.
 fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Placeholders) -> Result<(), Status> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let Some(ops_left) = ops_max.checked_sub(longest) else {
@@ -227,7 +232,7 @@ mod tests {
         assert_eq!(check_txn(&txn_of(vec![range(); 128]), TXN_OPS_MAX), Ok(()));
         let over = txn_of(vec![range(); 129]);
         assert_eq!(check_txn(&over, TXN_OPS_MAX), Err(status::TOO_MANY_OPS));
-        // As seen with etcd: 126 operations and a nested one of one pass, 127 and it do not.
+        // As in etcd, 126 operations plus a nested transaction of one pass, but 127 do not.
         let with_nested = |count: usize| {
             let mut ops = vec![range(); count];
             ops.push(RequestOp::Txn(txn_of(vec![range()])));

@@ -1,17 +1,19 @@
-//! The rule that a transaction changes a key once, as etcd has it.
+//! Checks etcd's rule that a transaction may not change the same key twice.
 //!
-//! In one branch no key is put twice, nor put and deleted, in whatever order; a nested
-//! transaction's puts and deletions count as its parent's. Two things are allowed: the two
-//! branches of one nested transaction may put the same key, since only one of them runs; and a
-//! nested transaction may delete what an *earlier* sibling puts (the reverse is refused), since
-//! etcd looks at siblings in order and compares puts with the deletions seen so far. Deletions may
-//! overlap one another. A deletion to the open end counts against no put: etcd takes its end `\0`
-//! literally here, as an interval that ends before it starts.
+//! Within a branch, no key may be put twice, or both put and deleted in either order. The puts and
+//! deletes of a nested transaction count as its parent's. As in etcd, these cases are allowed:
+//! - The two branches of a nested transaction may put the same key, because only one of them runs.
+//! - A nested transaction may delete a key that an *earlier* sibling puts, but not the reverse.
+//!   etcd compares each sibling's puts only with the deletes that it has seen so far.
+//! - Deletes may overlap each other.
+//! - An open-ended delete conflicts with no put. etcd takes the end `\0` literally here, which
+//!   makes the interval empty.
 //!
-//! A short branch without nested transactions is compared op by op, without memory of its own.
-//! For others there are sets of sorted keys and of disjoint intervals, merged from the smaller
-//! into the larger: the cost is n log^2 n for n operations, however deeply nested.
-//! Source: fact sheet of etcd's behaviour, section 4.3.
+//! A short branch without nested transactions is compared pairwise, without allocating. Other
+//! branches use sets of keys and of disjoint intervals, merging the smaller set into the larger.
+//! That takes O(n log² n) time for n operations at any nesting depth.
+//!
+//! Source: `checkIntervals` in etcd's server/etcdserver/api/v3rpc/key.go.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -20,7 +22,7 @@ use std::ops::Bound;
 use api::status::Status;
 use api::{DeleteRangeRequest, RequestOp, TxnRequest, range_contains, status};
 
-/// Operations of a branch that are compared each with each.
+/// Branches with up to this many operations are compared pairwise.
 const SHORT_OPS_MAX: usize = 16;
 
 /// Refuses a transaction one of whose branches changes a key twice.
@@ -36,7 +38,7 @@ fn check_branch(branch: &[RequestOp<'_>]) -> Result<(), Status> {
     }
     for (position, op) in branch.iter().enumerate() {
         let RequestOp::Put(put) = op else { continue };
-        // A put meets each deletion, and each put once.
+        // Compare the put with every delete and with every earlier put.
         let is_met = branch.iter().enumerate().any(|(at, other)| match other {
             RequestOp::Put(other) => at < position && other.key == put.key,
             RequestOp::DeleteRange(delete) => {
@@ -60,7 +62,7 @@ struct Changes<'a> {
 
 fn changes_of<'a>(branch: &[RequestOp<'a>]) -> Result<Changes<'a>, Status> {
     let mut changes = Changes::default();
-    // This level's deletions first: they count against every put, nested or not.
+    // Collect this level's deletes first: they conflict with every put, nested or not.
     for op in branch {
         if let RequestOp::DeleteRange(delete) = op {
             changes.deletes.insert_request(delete);
@@ -82,7 +84,7 @@ fn changes_of<'a>(branch: &[RequestOp<'a>]) -> Result<Changes<'a>, Status> {
 }
 
 impl<'a> Changes<'a> {
-    /// Takes in the two branches of a nested transaction.
+    /// Merges in the two branches of a nested transaction.
     fn absorb(&mut self, then: Changes<'a>, otherwise: Changes<'a>) -> Result<(), Status> {
         let mut puts = then.puts;
         union(&mut puts, otherwise.puts);
@@ -90,7 +92,7 @@ impl<'a> Changes<'a> {
             return Err(status::DUPLICATE_KEY);
         }
         union(&mut self.puts, puts);
-        // Only now: a deletion does not count against the puts of earlier siblings.
+        // Add the deletes last: they do not conflict with the puts of earlier siblings.
         self.deletes.union(then.deletes);
         self.deletes.union(otherwise.deletes);
         Ok(())
@@ -109,7 +111,7 @@ fn intersects(one: &BTreeSet<&[u8]>, other: &BTreeSet<&[u8]>) -> bool {
     small.iter().any(|key| large.contains(key))
 }
 
-/// A bound between keys: before a key or right behind it. The derived order is that of the keys.
+/// A position just before or just after a key. The derived order is key order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Edge<'a> {
     key: &'a [u8],
@@ -126,10 +128,9 @@ impl<'a> Edge<'a> {
     }
 }
 
-/// Disjoint intervals of keys: first key to end.
+/// A set of disjoint key intervals, as a map from first key to end.
 ///
-/// Invariant: no interval is empty, and of two neighbours the first ends before the second
-/// starts.
+/// No interval is empty, and each one ends before the next starts.
 #[derive(Default)]
 struct Intervals<'a> {
     ends: BTreeMap<&'a [u8], Edge<'a>>,
@@ -156,7 +157,7 @@ impl<'a> Intervals<'a> {
             start = earlier;
             end = end.max(earlier_end);
         }
-        // Each interval swallowed here was inserted once, so this is constant on average.
+        // Each interval removed here was inserted once, so the loop takes amortised constant time.
         while let Some((&later, &later_end)) = self.ends.range(start..).next()
             && Edge::before(later) <= end
         {
@@ -276,7 +277,7 @@ mod tests {
         end != b"\0" && range_contains(start, end, key)
     }
 
-    /// The same rule with lists, each compared with each.
+    /// A naive quadratic implementation of the rule.
     fn reference_check(branch: &[RequestOp<'static>]) -> Option<Named> {
         let (mut puts, mut deletes): Named = Default::default();
         for op in branch {

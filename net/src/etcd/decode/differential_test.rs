@@ -1,5 +1,5 @@
-//! The borrowing readers against the generated types: the same bytes, the same meaning, the same
-//! verdict on bytes that are no message.
+//! Checks the hand-written request decoders against the generated prost types. On random and
+//! corrupted messages, both must decode the same values or both must fail.
 
 use api::{self, Compare, Operand, SortOrder, SortTarget, status};
 use proptest::prelude::*;
@@ -101,7 +101,7 @@ fn txn_of(txn: &pb::TxnRequest) -> api::TxnRequest<'_> {
     }
 }
 
-/// etcd's static checks, written down a second time and plainly, on the generated types.
+/// A second, naive implementation of etcd's request validation, on the generated types.
 mod plainly {
     use pb::request_op::Request;
 
@@ -171,7 +171,7 @@ mod plainly {
         closed.any(|(start, end)| api::range_contains(start, end, key))
     }
 
-    /// One list entry a put or deletion, compared each with each.
+    /// Lists the puts and deletes of a branch and compares them pairwise.
     fn changes(branch: &[pb::RequestOp]) -> Result<(Keys, Ranges), Status> {
         let requests = || branch.iter().filter_map(|op| op.request.as_ref());
         let mut deletes: Ranges = requests()
@@ -208,7 +208,7 @@ mod plainly {
     }
 }
 
-/// The generated type's reading; `None` if the bytes are no such message.
+/// Decodes with the generated type. `None` if the message is malformed.
 fn oracle<M: Message + Default>(message: &[u8]) -> Option<M> {
     M::decode(message).ok()
 }
@@ -353,7 +353,7 @@ fn a_list_that_is_too_long_is_refused_and_not_kept() {
         }
         assert!(decode_txn(&txn, 4).is_ok());
         assert_eq!(decode_txn(&txn, 3), Err(status::TOO_MANY_OPS));
-        // Bytes behind the last one kept are still looked at.
+        // Elements after the last one kept are still parsed.
         writer::bytes_element(&mut txn, field, &[0xff]);
         assert!(is_malformed(&decode_txn(&txn, 3)));
     }
@@ -377,7 +377,7 @@ fn an_error_in_the_failure_branch_is_found() {
     assert_eq!(decode_txn(&txn, 128).err(), Some(status::INVALID_SORT_OPTION));
 }
 
-/// The random transactions above are worth something only if they meet every verdict.
+/// Checks that the generator of the `transactions` test produces every outcome often enough.
 #[test]
 fn random_transactions_cover_every_outcome() {
     use proptest::strategy::ValueTree;

@@ -1,23 +1,23 @@
-//! Reading the requests of the service KV, all but the transaction.
+//! Decodes the requests of the KV service, except transactions.
 //!
-//! Each `merge_x` reads the fields of one message into a request that may have some already:
-//! protobuf merges a message that comes twice, and a default one is the empty message.
+//! Each `merge_*` function decodes fields into an existing request, because protobuf merges an
+//! embedded message that appears twice.
 
 use api::status::Status;
 use api::{DeleteRangeRequest, PutRequest, RangeRequest, SortOrder, SortTarget, status};
 
 use crate::etcd::protobuf::reader::{Fields, Malformed, leading_bytes};
 
-/// A compaction asked for by a client.
+/// A client's compaction request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionRequest {
-    /// Versions no longer needed to read at this revision or later go.
+    /// Versions that no read at this revision or later needs are removed.
     pub revision: i64,
-    /// Whether to answer only once they are gone.
+    /// Whether to delay the response until the versions have been removed.
     pub physical: bool,
 }
 
-/// A range whose sort numbers are not judged yet: a later field may still replace them.
+/// A range whose sort fields are not validated yet, because a later field may replace them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RangeDraft<'a> {
     pub(super) request: RangeRequest<'a>,
@@ -26,7 +26,7 @@ pub(super) struct RangeDraft<'a> {
 }
 
 impl<'a> RangeDraft<'a> {
-    /// The request; `None` if etcd does not know one of the sort numbers.
+    /// Returns the request, or `None` if its sort order or sort target is unknown.
     pub(super) fn finish(self) -> Option<RangeRequest<'a>> {
         let sort_order = match self.sort_order {
             0 => SortOrder::None,
@@ -108,10 +108,11 @@ pub(super) fn merge_delete_range<'a>(
     Ok(())
 }
 
-/// Reads an `etcdserverpb.RangeRequest`.
+/// Decodes an `etcdserverpb.RangeRequest`.
 ///
-/// Errors: malformed bytes; a sort number etcd does not know, unless the key is empty, which is
-/// the error etcd finds first.
+/// # Errors
+/// The message is malformed, or a sort field is unknown. In the second case an empty key is
+/// reported instead, because etcd checks the key first.
 pub fn decode_range(message: &[u8]) -> Result<RangeRequest<'_>, Status> {
     let mut draft = RangeDraft::default();
     merge_range(&mut draft, message)?;
@@ -132,7 +133,8 @@ pub fn decode_put(message: &[u8]) -> Result<PutRequest<'_>, Status> {
     Ok(request)
 }
 
-/// A key, then a value, and nothing else: so are nearly all puts. None for others, right or wrong.
+/// Decodes the usual put: a key, a value and nothing else. Returns `None` for any other message,
+/// valid or not.
 fn decode_put_fast_path(message: &[u8]) -> Option<PutRequest<'_>> {
     let (key, rest) = leading_bytes(message, 1)?;
     let (value, rest) = leading_bytes(rest, 2)?;

@@ -1,19 +1,19 @@
-//! Reading the requests of the service Lease.
+//! Decodes the requests of the Lease service.
 
 use api::status::Status;
 
 use crate::etcd::protobuf::reader::{Fields, Malformed};
 
-/// A lease asked for by a client.
+/// A client's request for a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseGrantRequest {
-    /// Time to live as asked for, in seconds; not clamped yet.
+    /// The requested TTL in seconds, not yet clamped.
     pub ttl_s: i64,
-    /// The id wanted; 0 leaves the choice to the server.
+    /// The requested ID; 0 lets the server choose.
     pub id: i64,
 }
 
-/// A question about a lease.
+/// A client's request for the remaining time of a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTimeToLiveRequest {
     /// The lease's id.

@@ -1,11 +1,13 @@
-//! Requests read from the bytes of a gRPC message.
+//! Decodes etcd requests from their protobuf encoding.
 //!
-//! The hot ones borrow: nothing is copied, and only a transaction allocates (its lists). They
-//! mean what any protobuf implementation reads: fields in any order, the last of a repeated
-//! scalar wins, a message that comes twice is merged, unknown fields are passed over. What the
-//! types of [`api`] cannot say (a sort number that etcd does not know, an operation
-//! without a request) is refused here with etcd's own error; all else is left to
+//! Frequent requests borrow from the message: nothing is copied, and only a transaction allocates
+//! (for its lists). Input that the types of [`api`] cannot represent, such as an unknown sort order
+//! or an empty operation, is refused here with etcd's error. All other validation is in
 //! [`super::check`].
+//!
+//! Invariants:
+//! - Decoding follows the protobuf rules: fields may come in any order, the last value of a scalar
+//!   wins, an embedded message that appears twice is merged, and unknown fields are skipped.
 
 mod kv;
 mod lease;
@@ -24,7 +26,7 @@ pub use lease::{
 pub use txn::{TXN_DEPTH_MAX, decode_txn};
 pub use watch::{WatchCreateRequest, WatchFilters, WatchRequest, decode_watch};
 
-/// Reads a request of a cold path into its generated type.
+/// Decodes an infrequent request into its generated type.
 pub fn decode_message<M: prost::Message + Default>(message: &[u8]) -> Result<M, Status> {
     M::decode(message).map_err(|error| {
         let text = format!("grpc: error unmarshalling request: proto: {error}");

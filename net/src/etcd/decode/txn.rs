@@ -1,38 +1,44 @@
-//! Reading a transaction, nested ones within.
+//! Decodes a `TxnRequest`, including nested transactions.
 //!
-//! What [`api`] has no word for (an operation without a request, a sort number that etcd
-//! does not know) must still be refused in etcd's order among the other faults. Such an operation
-//! is kept as a *mark*, a range that no client can send ([`check::mark`]), and a transaction with
-//! marks never leaves this file: every mark is a fault to the check, and the first is the answer.
-//! So is a list that is too long anyway: one operation more than allowed is kept of it, so that a
-//! message of empty operations does not take fifty times its size.
+//! Some invalid operations cannot be represented in the types of [`api`]: an empty operation, or a
+//! range with an unknown sort order. They must still be reported in etcd's order relative to the
+//! transaction's other faults. The decoder therefore stores a placeholder ([`check::placeholder`])
+//! and runs the validation before it returns.
+//!
+//! Invariants:
+//! - A transaction that contains a placeholder is never returned.
+//! - At most one element beyond the limit is kept of each list. Otherwise a message of empty
+//!   operations would take fifty times its size in memory.
 
 use api::status::Status;
 use api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RequestOp,
     TxnRequest, status,
 };
-/// Transactions within transactions, the outermost counted: as many as a log entry may have. Each level
-/// that has another in it takes an operation of the budget, so at etcd's default of 128 operations this
-/// refuses one thing more: an empty transaction within 128 others.
+/// Maximum nesting depth, counting the outermost transaction; the same as for a log entry. Each
+/// level uses up one operation of the limit, so with etcd's default of 128 operations this refuses
+/// only one additional case: an empty transaction inside 128 others.
 pub use engine::limits::TXN_DEPTH_MAX;
 
 use super::kv::{RangeDraft, merge_delete_range, merge_put, merge_range};
 use crate::etcd::check;
 use crate::etcd::protobuf::reader::{Fields, Malformed};
 
-/// Guards and operations that a transaction may have in all, nested ones within; more where the
-/// operations limit alone allows more. etcd's limit is one of a level: four bytes a nested
-/// transaction would become a hundred in memory, and a million of them fit into a request.
+/// Limit on the compares and operations of a transaction and all nested ones together. It is raised
+/// if the per-list limit alone allows more. etcd only limits each level, but a nested transaction
+/// of four bytes takes a hundred in memory, and a million of them fit in a request.
 pub const TXN_ELEMENTS_MAX: usize = 16 * 1024;
 
 const _: () = assert!(TXN_ELEMENTS_MAX * size_of::<RequestOp<'_>>() <= 4 << 20);
 
-/// Reads an `etcdserverpb.TxnRequest`. `ops_max` is the operations limit of
-/// [`check::check_txn`], which the caller still has to ask.
+/// Decodes an `etcdserverpb.TxnRequest`. The caller must still call [`check::check_txn`] with the
+/// same `ops_max`.
 ///
-/// Errors: malformed bytes; too many levels or elements in all, as too many operations; the first fault in etcd's
-/// order if there is one that the result could not carry.
+/// # Errors
+/// - The message is malformed.
+/// - It has too many levels or elements in total, which is reported as too many operations.
+/// - It contains something that the result cannot represent. The error is then the first one in
+///   etcd's order.
 pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Status> {
     let elements_left = TXN_ELEMENTS_MAX.max(ops_max.saturating_mul(LISTS));
     let mut reading =
@@ -52,14 +58,15 @@ pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Stat
 
 struct TxnDecoder {
     ops_max: usize,
-    /// Whether something was read that must be refused, if it still stands in the end.
+    /// Whether a placeholder or an overlong list was decoded, so that validation must run.
     has_deferred_error: bool,
-    /// Guards and operations that may still be kept.
+    /// How many more compares and operations may be stored.
     elements_left: usize,
     is_too_large: bool,
 }
 
-/// An operation as far as it is read: of a union the last kind stands, the same kind is merged.
+/// A partly decoded operation. In a oneof the last variant wins, and repeats of one variant are
+/// merged.
 #[derive(Default)]
 enum OpDraft<'a> {
     #[default]
@@ -102,7 +109,7 @@ impl TxnDecoder {
         Ok(())
     }
 
-    /// Keeps an element of a list, up to the one that makes it too long.
+    /// Appends an element, unless the list already has one more than the limit.
     fn push<T>(&mut self, list: &mut Vec<T>, element: T) -> Result<(), Malformed> {
         self.has_deferred_error |= self.ops_max <= list.len();
         if self.ops_max < list.len() {
@@ -170,8 +177,8 @@ impl TxnDecoder {
                 self.has_deferred_error = true;
                 RequestOp::Range(check::mark::OP_MISSING)
             }
-            // A range without a key is refused whatever else it says; made plain, it cannot be
-            // taken for a mark.
+            // A range without a key is refused whatever its other fields are. Clear them, so that
+            // it cannot be mistaken for a placeholder.
             OpDraft::Range(range) if range.request.key.is_empty() => {
                 RequestOp::Range(api::RangeRequest::default())
             }
@@ -224,7 +231,7 @@ pub(in crate::etcd) fn compare_target(number: i32) -> CompareTarget {
     }
 }
 
-/// Lists of a transaction: guards, and operations for either outcome.
+/// A transaction has three lists: compares, success operations and failure operations.
 const LISTS: usize = 3;
 
 #[cfg(test)]
@@ -234,7 +241,7 @@ mod tests {
 
     use super::*;
 
-    /// A transaction of `width` nested ones, each of which is the same one level less.
+    /// Encodes a tree of transactions with `width` children per level.
     fn nested(width: usize, levels: usize) -> Vec<u8> {
         let inner = if levels == 0 { Vec::new() } else { nested(width, levels - 1) };
         let field = |number: u8, bytes: &[u8]| {
@@ -253,7 +260,7 @@ mod tests {
 
     #[test]
     fn nesting_deeper_than_a_log_entry_allows_is_refused() {
-        // As many levels as given, and an empty transaction in the last.
+        // `nested` adds an empty transaction below the last level.
         let deepest = nested(1, TXN_DEPTH_MAX - 1);
         let txn = decode_txn(&deepest, 1 << 20).expect("as deep as an entry may be");
         let (mut entry, proposal) = (Vec::new(), ProposalId::default());
@@ -269,11 +276,11 @@ mod tests {
     fn total_size_of_nested_transactions_is_bounded() {
         let wide = nested(64, 2);
         assert_eq!(decode_txn(&wide, 128).expect("4,160 operations").success.len(), 64);
-        // Each level keeps etcd's limit; all together are 27,930 operations in 115 KiB.
+        // Each level is within etcd's limit, but the total is 27,930 operations in 115 KiB.
         let deep = nested(30, 3);
         assert!(deep.len() < 200_000);
         assert_eq!(decode_txn(&deep, 128), Err(status::TOO_MANY_OPS));
-        // Who raises the limit of a level may send that many.
+        // Raising the per-list limit raises the total limit too.
         let flat = nested(20_000, 1);
         assert_eq!(decode_txn(&flat, 20_000).expect("as many as asked for").success.len(), 20_000);
     }

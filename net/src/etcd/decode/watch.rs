@@ -1,10 +1,10 @@
-//! Reading what a client says on a watch stream.
+//! Decodes the requests that a client sends on a watch stream.
 
 use api::status::Status;
 
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 
-/// Events a watch does not want.
+/// The event types that a watch filters out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchFilters {
     /// Puts are left out.
@@ -18,14 +18,14 @@ impl WatchFilters {
         match number {
             0 => self.no_put = true,
             1 => self.no_delete = true,
-            // etcd passes over filters that it does not know.
+            // etcd ignores unknown filters.
             _ => {}
         }
     }
 }
 
-/// A watch asked for, as it came: an empty key is not yet turned into a zero byte, nor are the
-/// revision, range and id judged.
+/// A request to create a watch, as received. An empty key has not been replaced by a zero byte, and
+/// the revision, range and ID have not been validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchCreateRequest<'a> {
     /// First key of the range.
@@ -38,9 +38,9 @@ pub struct WatchCreateRequest<'a> {
     pub progress_notify: bool,
     /// Events left out.
     pub filters: WatchFilters,
-    /// Whether events carry the state before.
+    /// Whether events include the previous version of the key.
     pub prev_kv: bool,
-    /// Id wanted; 0 leaves the choice to the server.
+    /// The requested ID; 0 lets the server choose.
     pub watch_id: i64,
     /// Whether one revision's events may come in several messages.
     pub fragment: bool,
@@ -49,17 +49,17 @@ pub struct WatchCreateRequest<'a> {
 /// One message on a watch stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchRequest<'a> {
-    /// No request at all, or one of a kind not known here: nothing is done.
+    /// An empty request or one of an unknown kind. It is ignored.
     #[default]
     Missing,
-    /// A new watch.
+    /// Creates a watch.
     Create(WatchCreateRequest<'a>),
-    /// The end of a watch.
+    /// Cancels a watch.
     Cancel {
         /// The watch's id on this stream.
         watch_id: i64,
     },
-    /// Asks how far the whole stream is.
+    /// Requests a progress response for the whole stream.
     Progress,
 }
 
@@ -67,7 +67,7 @@ pub enum WatchRequest<'a> {
 pub fn decode_watch(message: &[u8]) -> Result<WatchRequest<'_>, Status> {
     let mut request = WatchRequest::Missing;
     let mut fields = Fields::new(message);
-    // Of a union the last kind stands; the same kind twice is merged.
+    // In a oneof the last variant wins, and repeats of one variant are merged.
     while let Some((number, value)) = fields.next_field()? {
         match number {
             1 => {
@@ -117,7 +117,7 @@ fn merge_create<'a>(
     Ok(())
 }
 
-/// A repeated number comes packed or one by one, whatever the schema says.
+/// A repeated enum may arrive packed or unpacked, regardless of the schema.
 fn merge_filters(filters: &mut WatchFilters, value: Value<'_>) -> Result<(), Malformed> {
     let Value::Length(packed) = value else {
         filters.add(value.enumeration()?);

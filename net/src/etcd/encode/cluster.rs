@@ -1,22 +1,22 @@
-//! Answers about the member and the cluster that are asked for often enough, or are simple
-//! enough, to be written without their generated types.
+//! Encodes the responses of the Maintenance and Health services that are frequent or simple enough
+//! to write without the generated types.
 
 use api::AlarmType;
 
 use super::Header;
 use crate::etcd::protobuf::writer;
 
-/// An alarm that is up, and on which member.
+/// An active alarm and the member that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AlarmMember {
-    /// The member; 0 if nobody knows which one is corrupt.
+    /// The member's ID; 0 if it is unknown which member is corrupt.
     pub member_id: u64,
-    /// What is wrong.
+    /// The type of the alarm.
     pub alarm: AlarmType,
 }
 
-/// Writes an answer that is a header and nothing else, or nothing at all: `None` is how
-/// Defragment and MoveLeader answer.
+/// Writes a response that has only a header. Defragment and MoveLeader pass `None`, because etcd
+/// omits their header.
 pub fn encode_header_only(out: &mut Vec<u8>, header: Option<&Header>) {
     if let Some(header) = header {
         header.encode(out);
@@ -59,8 +59,8 @@ pub fn encode_hash_kv(
     writer::int64(out, 4, hash_revision);
 }
 
-/// Writes an `etcdserverpb.SnapshotResponse`, which has no header: bytes still to come after
-/// these, a piece, and the version of the storage it comes from.
+/// Writes an `etcdserverpb.SnapshotResponse`, which has no header. `remaining_bytes` counts the
+/// bytes that follow `blob`, and `version` is the storage version.
 pub fn encode_snapshot(out: &mut Vec<u8>, remaining_bytes: u64, blob: &[u8], version: &str) {
     out.reserve(blob.len() + version.len() + 32);
     writer::uint64(out, 2, remaining_bytes);
@@ -73,7 +73,7 @@ pub fn encode_health_check(out: &mut Vec<u8>, is_serving: bool) {
     writer::uint64(out, 1, if is_serving { 1 } else { 2 });
 }
 
-/// Writes the `grpc.health.v1.HealthCheckResponse` of a watch on a service that is not there.
+/// Writes the `grpc.health.v1.HealthCheckResponse` for a watch on an unknown service.
 pub fn encode_health_unknown_service(out: &mut Vec<u8>) {
     writer::uint64(out, 1, 3);
 }

@@ -1,4 +1,5 @@
-//! The direct writers against the generated types: the same answer, the same bytes.
+//! Checks the hand-written response encoders against the generated prost types. For random
+//! responses, both must produce the same bytes.
 
 use api::{self, Event, EventList, EventType, KeyValue, KvList};
 use pb::response_op::Response;
@@ -137,7 +138,7 @@ fn txn_of(header: Header, answer: &api::TxnResponse) -> pb::TxnResponse {
     }
 }
 
-/// What a writer adds behind bytes that are there already.
+/// Returns the bytes that `write` appends to a non-empty buffer.
 fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = b"there".to_vec();
     write(&mut out);

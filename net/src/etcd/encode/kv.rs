@@ -1,7 +1,7 @@
-//! Answers of the service KV, all but the transaction's.
+//! Encodes the responses of the KV service, except transactions.
 //!
-//! Their header's revision is the answer's own; only a stream of ranges is told it, since all
-//! its pieces speak of one pinned revision.
+//! The header's revision comes from the response itself. Only a streamed range is given its header
+//! by the caller, because all its pieces are read at one pinned revision.
 
 use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 
@@ -60,8 +60,8 @@ pub fn encode_range(out: &mut Vec<u8>, responder: &Responder, answer: &RangeResp
     range_body(out, &responder.at(answer.revision), answer);
 }
 
-/// Writes an `etcdserverpb.RangeStreamResponse`. Only the last piece has a `header`, and with it
-/// count and `more`; of the others only the key-values are sent.
+/// Writes an `etcdserverpb.RangeStreamResponse`. Only the last piece has a `header`, a count and
+/// `more`; the other pieces hold only key-values.
 pub fn encode_range_stream(out: &mut Vec<u8>, header: Option<&Header>, piece: &RangeResponse) {
     writer::message(out, 1, piece.kvs.size_bytes(), |out| match header {
         Some(header) => range_body(out, header, piece),

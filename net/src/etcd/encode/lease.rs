@@ -1,4 +1,4 @@
-//! Answers of the service Lease.
+//! Encodes the responses of the Lease service.
 
 use super::Header;
 use crate::etcd::protobuf::writer;
@@ -16,21 +16,21 @@ pub fn encode_lease_revoke(out: &mut Vec<u8>, header: &Header) {
 }
 
 /// Writes an `etcdserverpb.LeaseKeepAliveResponse`. The header's revision is the one before the
-/// renewal; `ttl_s` is 0 for a lease that is not there.
+/// renewal. `ttl_s` is 0 if the lease does not exist.
 pub fn encode_lease_keep_alive(out: &mut Vec<u8>, header: &Header, id: i64, ttl_s: i64) {
     header.encode(out);
     writer::int64(out, 2, id);
     writer::int64(out, 3, ttl_s);
 }
 
-/// What is known of a lease.
+/// The remaining and granted time of a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTimeToLive {
     /// The lease's id.
     pub id: i64,
-    /// Whole seconds left; -1 for a lease that is not there.
+    /// Whole seconds left; -1 if the lease does not exist.
     pub ttl_s: i64,
-    /// Seconds granted; 0 for a lease that is not there.
+    /// Seconds granted; 0 if the lease does not exist.
     pub granted_ttl_s: i64,
 }
 

@@ -1,9 +1,11 @@
-//! Answers written straight into an output buffer, as the bytes of a gRPC message.
+//! Encodes etcd responses as protobuf, straight into an output buffer.
 //!
-//! Nothing is built in between: lengths of small messages are computed, those of big ones put
-//! in afterwards. Fields come in the order of their numbers (one exception: a watch response's
-//! `fragment`), so the bytes are those that etcd would send.
-//! Source: fact sheets of the etcd v3 API and of etcd's behaviour (sections 5, 7, 9, 17).
+//! No intermediate message is built. The length of a small embedded message is computed in advance,
+//! and that of a large one is filled in afterwards.
+//!
+//! Invariants:
+//! - Fields are written in the order of their numbers, so the bytes equal etcd's. The only
+//!   exception is the `fragment` field of a watch response.
 
 mod cluster;
 mod kv;
@@ -31,26 +33,26 @@ pub use pieces::ResponsePieces;
 pub use txn::encode_txn;
 pub use watch::{WatchFragments, WatchHead, encode_events, encode_watch, encode_watch_events};
 
-/// Key of the header in every answer that has one: field 1, an embedded message.
+/// The protobuf key of the header in every response: field 1, length-delimited.
 const HEADER_KEY: u8 = 0x0a;
-/// A number of a header takes up to ten bytes, and its key one.
+/// Each header field takes one byte for its key and up to ten for its value.
 const IDS_SIZE_BYTES_MAX: usize = 2 * 11;
 const HEADER_SIZE_BYTES_MAX: usize = 2 + IDS_SIZE_BYTES_MAX + 2 * 11;
 const _: () = assert!(HEADER_SIZE_BYTES_MAX < 128, "its length is one byte");
 
-/// Cluster and member, as every header of a member names them. They are most of a header and never
+/// The cluster ID and member ID of a response header. They make up most of a header and never
 /// change, so they are encoded once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ids {
     cluster_id: u64,
     member_id: u64,
-    /// Both as fields of a header, and how much of it they take.
+    /// Both IDs as protobuf fields, in the first `size_bytes` bytes.
     encoded: [u8; IDS_SIZE_BYTES_MAX],
     size_bytes: u8,
 }
 
 impl Ids {
-    /// Of a cluster and a member of it.
+    /// Encodes the two IDs.
     pub const fn new(cluster_id: u64, member_id: u64) -> Ids {
         let mut coded = [0; IDS_SIZE_BYTES_MAX];
         let size = put_uint64(&mut coded, 0, 1, cluster_id);
@@ -63,13 +65,13 @@ impl Ids {
         self.cluster_id
     }
 
-    /// The answering member's id, never the leader's.
+    /// The ID of the responding member, which need not be the leader.
     pub fn member_id(&self) -> u64 {
         self.member_id
     }
 }
 
-/// Writes a number of a header, which leaves no trace if it is 0; returns where the next one begins.
+/// Writes a header field at `at`, or nothing if it is 0. Returns the offset after it.
 #[inline]
 const fn put_uint64(bytes: &mut [u8], mut at: usize, field: u8, mut number: u64) -> usize {
     if number == 0 {
@@ -86,17 +88,17 @@ const fn put_uint64(bytes: &mut [u8], mut at: usize, field: u8, mut number: u64)
     at + 1
 }
 
-/// Who answers: what all headers of a member have in common for a while.
+/// The header fields that do not depend on the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Responder {
-    /// The cluster and the answering member.
+    /// The cluster and the responding member.
     pub ids: Ids,
-    /// The answering member's Raft term.
+    /// The responding member's Raft term.
     pub raft_term: u64,
 }
 
 impl Responder {
-    /// The header of an answer at a revision; 0 for answers of the service Cluster.
+    /// Returns the header of a response at `revision`. The Cluster service uses revision 0.
     pub fn at(self, revision: i64) -> Header {
         let Responder { ids, raft_term } = self;
         Header { ids, revision, raft_term }
@@ -106,42 +108,42 @@ impl Responder {
 /// An `etcdserverpb.ResponseHeader`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster and the answering member.
+    /// The cluster and the responding member.
     pub ids: Ids,
-    /// The store's revision, by the rules of each call.
+    /// The store's revision. Each RPC defines which one.
     pub revision: i64,
-    /// The answering member's Raft term.
+    /// The responding member's Raft term.
     pub raft_term: u64,
 }
 
 impl Header {
-    /// A header inside a transaction's answer: the revision and nothing else.
+    /// The header of an operation inside a transaction response, which has only a revision.
     fn inner(revision: i64) -> Header {
         Header { revision, ..Header::default() }
     }
 
-    /// Writes it as field 1; a header of zeros is there too, with nothing in it.
+    /// Writes the header as field 1. An all-zero header is written as an empty message.
     fn encode(&self, out: &mut Vec<u8>) {
-        // Every answer has one: it is put together here, so that the output grows once.
+        // This is on the hot path: build the header on the stack, so that `out` grows only once.
         let mut header = [0; HEADER_SIZE_BYTES_MAX];
         header[2..2 + IDS_SIZE_BYTES_MAX].copy_from_slice(&self.ids.encoded);
         let end = 2 + usize::from(self.ids.size_bytes);
         let end = put_uint64(&mut header, end, 3, self.revision.cast_unsigned());
         let end = put_uint64(&mut header, end, 4, self.raft_term);
         (header[0], header[1]) = (HEADER_KEY, (end - 2) as u8);
-        // A copy of a known size is no call.
+        // A fixed-size copy is inlined, unlike a call to `memcpy`.
         let begin = out.len();
         out.extend_from_slice(&header);
         out.truncate(begin + end);
     }
 }
 
-/// Writes an answer of a cold path from its generated type.
+/// Writes an infrequent response from its generated type.
 pub fn encode_message(out: &mut Vec<u8>, message: &impl prost::Message) {
     message.encode(out).expect("a Vec grows as it is written to");
 }
 
-/// A small message as bytes of its own.
+/// Encodes a small message into a new buffer.
 pub fn message_bytes(message: &impl prost::Message) -> Vec<u8> {
     message.encode_to_vec()
 }

@@ -1,10 +1,12 @@
-//! A big answer, encoded a piece at a time.
+//! Encodes a large response incrementally, as fast as the client reads it.
 //!
-//! The lengths inside a message come before what they measure, so all sizes are known first, and
-//! lists of key-values know theirs; then the message leaves in pieces, as far as its reader takes
-//! them. Small fields are bytes already, lists of key-values are encoded when they are due.
-//! Invariant: the pieces in a row are the bytes of the answer encoded at once, and as many as
-//! `size_bytes` said.
+//! Protobuf puts each length before the data, so all sizes are computed first; key-value lists
+//! already know theirs. Small fields are encoded at once, and key-values only when their turn
+//! comes.
+//!
+//! Invariants:
+//! - The concatenated pieces equal the response encoded in one step, and their total size is the
+//!   initial `size_bytes`.
 
 use std::collections::VecDeque;
 
@@ -14,7 +16,7 @@ use super::kv::{delete_range_body, key_value, put_body};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
-/// What is left to encode of an answer.
+/// The part of a response that has not been encoded yet.
 #[derive(Debug, Default)]
 pub struct ResponsePieces {
     parts: VecDeque<Part>,
@@ -24,7 +26,7 @@ pub struct ResponsePieces {
 #[derive(Debug)]
 enum Part {
     Bytes(Vec<u8>),
-    /// Key-values from the one at `offset` on, each a field of this number.
+    /// The key-values from `offset` on, each to be written as field number `field`.
     KeyValues {
         field: u32,
         list: KvList,
@@ -53,8 +55,8 @@ impl ResponsePieces {
         self.size_bytes
     }
 
-    /// Appends about `size_bytes_max` bytes, at least one part of the message unless it is at its
-    /// end.
+    /// Appends the next `size_bytes_max` bytes or so. Always makes progress unless the message is
+    /// complete.
     pub fn encode_some(&mut self, out: &mut Vec<u8>, size_bytes_max: usize) {
         let begin = out.len();
         while out.len() - begin < size_bytes_max {
@@ -99,7 +101,7 @@ impl ResponsePieces {
         }
     }
 
-    /// Adds a message as a field.
+    /// Appends `message` as an embedded message.
     fn message(&mut self, field: u32, mut message: ResponsePieces) {
         self.bytes(|out| writer::message_head(out, field, message.size_bytes));
         self.size_bytes += message.size_bytes;

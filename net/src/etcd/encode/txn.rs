@@ -1,7 +1,7 @@
-//! A transaction's answer, nested ones within.
+//! Encodes a `TxnResponse`, including nested transactions.
 //!
-//! The answers inside carry a header with the revision alone, which old API servers of
-//! Kubernetes read; that of a nested transaction is there but all zero.
+//! As in etcd, the response to each operation has a header with only the revision, which old
+//! Kubernetes API servers read. A nested transaction's header is present but all zero.
 
 use api::{ResponseOp, TxnResponse};
 
@@ -9,7 +9,7 @@ use super::kv::{delete_range_body, put_body, range_body};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
-/// What a small answer takes at most: its length fits one byte then.
+/// Size estimate for a response without key-values. Its length fits in one byte.
 const SMALL_SIZE_BYTES: usize = 64;
 
 /// Writes an `etcdserverpb.TxnResponse`.

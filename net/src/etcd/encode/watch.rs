@@ -1,7 +1,7 @@
-//! What a watch stream says: that a watch is there, that it is over, how far it is, and events.
+//! Encodes the responses on a watch stream: creation, cancellation, progress and events.
 //!
-//! The flag `fragment` is known only once a piece is full, so it follows the events although its
-//! number is smaller; readers of protobuf take fields in any order.
+//! The `fragment` flag is known only once a fragment is full, so it is written after the events
+//! although its field number is smaller. Protobuf decoders accept fields in any order.
 
 use std::iter::Peekable;
 
@@ -15,13 +15,13 @@ use crate::etcd::protobuf::writer;
 const EVENTS_FIELD: u32 = 11;
 const FRAGMENT_FIELD: u32 = 7;
 
-/// Key and value of the flag `fragment`.
+/// Encoded size of the `fragment` field.
 const FRAGMENT_SIZE_BYTES: usize = 2;
 
 /// A watch response without events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchHead<'a> {
-    /// The watch; -1 for a creation that failed and for the progress of a whole stream.
+    /// The watch's ID; -1 for a failed creation and for the progress of a whole stream.
     pub watch_id: i64,
     /// The first response of a watch.
     pub created: bool,
@@ -29,11 +29,11 @@ pub struct WatchHead<'a> {
     pub canceled: bool,
     /// For a watch that compaction has overtaken: the first revision that can still be watched.
     pub compact_revision: i64,
-    /// For a creation that failed: a text of [`crate::etcd::cancel_reason`].
+    /// For a failed creation: one of the texts in [`crate::etcd::cancel_reason`].
     pub cancel_reason: &'a str,
 }
 
-/// Writes an `etcdserverpb.WatchResponse` without events. All flags off it tells of progress up
+/// Writes an `etcdserverpb.WatchResponse` without events. With no flag set, it reports progress up
 /// to the header's revision.
 pub fn encode_watch(out: &mut Vec<u8>, header: &Header, head: &WatchHead<'_>) {
     header.encode(out);
@@ -44,8 +44,8 @@ pub fn encode_watch(out: &mut Vec<u8>, header: &Header, head: &WatchHead<'_>) {
     writer::bytes(out, 6, head.cancel_reason.as_bytes());
 }
 
-/// Writes an `etcdserverpb.WatchResponse` of the events that pass the filters, in one piece
-/// however big. Returns how many there are; with none, nothing is written: nothing must be sent.
+/// Writes one `etcdserverpb.WatchResponse` with all events that pass the filters, however large.
+/// Returns the number of events. If that is 0, nothing is written and nothing must be sent.
 pub fn encode_watch_events<'a>(
     out: &mut Vec<u8>,
     header: &Header,
@@ -75,9 +75,9 @@ pub fn encode_events<'a>(out: &mut Vec<u8>, events: impl IntoIterator<Item = Eve
     }
 }
 
-/// The events of one response in as many pieces as their size asks for, a piece a call.
+/// Splits the events of one response into fragments, encoding one fragment per call.
 ///
-/// A piece stays under the size given, unless a single event is bigger.
+/// A fragment stays below the given size unless a single event is larger.
 pub struct WatchFragments<'a, I: Iterator<Item = Event<'a>>> {
     header: Header,
     watch_id: i64,
@@ -88,8 +88,8 @@ pub struct WatchFragments<'a, I: Iterator<Item = Event<'a>>> {
 }
 
 impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
-    /// Of the events that pass the filters. `size_max_bytes` is the size of a message at which
-    /// etcd splits: its receive limit.
+    /// Prepares to encode the events that pass the filters. `size_max_bytes` is the message size at
+    /// which etcd splits, which is its receive limit.
     pub fn new(
         header: Header,
         watch_id: i64,
@@ -102,7 +102,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
         WatchFragments { header, watch_id, filters, prev_kv, size_max_bytes, events }
     }
 
-    /// Writes the next piece as an `etcdserverpb.WatchResponse`. Returns whether there was one.
+    /// Writes the next fragment as an `etcdserverpb.WatchResponse`. Returns false if none is left.
     pub fn encode_next(&mut self, out: &mut Vec<u8>) -> bool {
         if self.peek_filtered().is_none() {
             return false;
@@ -125,7 +125,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
         true
     }
 
-    /// The next event that passes the filters, left where it is.
+    /// Returns the next event that passes the filters, without consuming it.
     fn peek_filtered(&mut self) -> Option<Event<'a>> {
         loop {
             let event = *self.events.peek()?;
@@ -137,7 +137,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
     }
 }
 
-/// The event as a watch wants to see it.
+/// Returns `None` if the event is filtered out. Drops its previous version unless `prev_kv` is set.
 fn apply_filters<'a>(event: Event<'a>, filters: WatchFilters, prev_kv: bool) -> Option<Event<'a>> {
     let is_left_out = match event.event_type {
         EventType::Put => filters.no_put,

@@ -1,11 +1,11 @@
-//! A command of the log as the JSON of the etcd message that asked for it: for checkers, which read
-//! a log and replay it.
+//! Renders a log command as the JSON of the etcd request behind it, for checkers that replay a log.
 //!
-//! One line's worth of proto3 JSON under the name of the request: `put`, `delete_range`, `txn`,
-//! `compaction`, `lease_grant` (with the id that was given), `lease_revoke` (for an expiry too).
-//! Names are etcd's own; a field that tells nothing by its absence is left out when it is zero, key,
-//! value and lease of a put stand always. What etcd has no request for has no JSON.
-//! Source: proto3's mapping to JSON; fact sheet of the etcd v3 API.
+//! The output is one line of proto3 JSON, keyed by the request's name: `put`, `delete_range`,
+//! `txn`, `compaction`, `lease_grant` (with the granted ID) or `lease_revoke` (also for an expiry).
+//! Field names are etcd's. Optional fields are omitted when zero, but a put always has its key,
+//! value and lease. Commands that match no etcd request are not rendered.
+//!
+//! Source: the proto3 JSON mapping.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -18,8 +18,8 @@ use api::{
 use super::base64;
 use super::response::write_string;
 
-/// Writes `{"put":{...}}` or another request; `false`, and nothing, for a command that is no
-/// request of etcd's.
+/// Writes the command, for example as `{"put":{...}}`. Returns false and writes nothing if the
+/// command matches no etcd request.
 pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
     match command {
         Command::Put(put) => named(out, "put", |out| write_put(out, put)),
@@ -49,7 +49,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
     true
 }
 
-/// An object under way: its brace is closed by `end`.
+/// A JSON object that is being written. `end` closes it.
 struct Object<'a> {
     out: &'a mut Vec<u8>,
     is_empty: bool,
@@ -71,7 +71,7 @@ impl<'a> Object<'a> {
         self.out
     }
 
-    /// 64 bits travel as text.
+    /// 64-bit integers are written as strings.
     fn integer(&mut self, name: &str, number: i64) {
         write_text(self.name(name), format_args!("\"{number}\""));
     }
@@ -180,7 +180,7 @@ fn write_range(out: &mut Vec<u8>, range: &RangeRequest<'_>) {
     object.end();
 }
 
-/// Transactions nest no more deeply than the entry's decoder lets them.
+/// The log entry decoder bounds the depth of this recursion.
 fn write_txn(out: &mut Vec<u8>, txn: &TxnRequest<'_>) {
     let mut object = Object::begin(out);
     object.list("compare", &txn.compare, write_compare);
@@ -202,7 +202,7 @@ fn write_op(out: &mut Vec<u8>, op: &RequestOp<'_>) {
 
 fn write_compare(out: &mut Vec<u8>, compare: &Compare<'_>) {
     let mut object = Object::begin(out);
-    // The log keeps of a number that etcd does not know only that it is one: the first such.
+    // The log records only that an enum value was unknown, so write the lowest unknown number.
     match compare.result {
         CompareResult::Equal => write_string(object.name("result"), "EQUAL"),
         CompareResult::Greater => write_string(object.name("result"), "GREATER"),
@@ -231,9 +231,9 @@ fn write_compare(out: &mut Vec<u8>, compare: &Compare<'_>) {
     object.end();
 }
 
-/// The lowest number of a result that etcd has no name for.
+/// The lowest compare result that etcd does not define.
 const RESULT_UNKNOWN: i32 = 4;
-/// The lowest number of a target that etcd has no name for.
+/// The lowest compare target that etcd does not define.
 const TARGET_UNKNOWN: i32 = 5;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! What is written of a command, read again by the gateway's own reader, is the command.
+//! Tests the JSON rendering of log commands: the gateway's request parser must read it back as the
+//! same command.
 
 use api::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
@@ -20,7 +21,7 @@ fn text(command: &Command<'_>) -> Option<String> {
     is_request.then(|| String::from_utf8(out).unwrap())
 }
 
-/// The message of the one request in `text`, by the gateway.
+/// Parses the request in `text` with the gateway's parser and returns its protobuf encoding.
 fn message(text: &str, name: &str, method: Method) -> Vec<u8> {
     let inner = text.strip_prefix(&format!("{{\"{name}\":")).unwrap();
     let body = inner.strip_suffix('}').unwrap();

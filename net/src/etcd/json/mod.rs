@@ -1,11 +1,12 @@
-//! The JSON gateway: proto3's JSON to the bytes of a gRPC message and back, so that an HTTP call
-//! takes the same way as a gRPC call from there on.
+//! The JSON gateway: converts JSON requests to protobuf and protobuf responses to JSON, so that
+//! HTTP requests share the gRPC code path.
 //!
-//! Names of fields are etcd's own, either spelling is read; zero values are left out; unknown
-//! fields and names of enum values are passed over; 64-bit integers are written as strings, bytes
-//! as base64. The tables of fields are generated (`schema.rs`).
-//! Source: fact sheets of the etcd v3 API (section 1, gateway) and of etcd's behaviour (seen with
-//! real clients and applications); proto3's mapping to JSON.
+//! Requests may spell a field as etcd declares it or in lowerCamelCase. Unknown fields and unknown
+//! enum names are ignored. Responses use the declared names, omit zero values, and write 64-bit
+//! integers as strings and bytes as base64. The field tables in `schema.rs` are generated from
+//! `net/proto`.
+//!
+//! Source: the proto3 JSON mapping.
 
 mod command;
 mod reader;
@@ -39,17 +40,17 @@ struct Enum {
 #[derive(Debug)]
 struct Field {
     number: u32,
-    /// As declared; what is written.
+    /// The declared name, which responses use.
     name: &'static str,
-    /// The other spelling that is read, without underscores.
+    /// The lowerCamelCase name, which requests may also use.
     json_name: &'static str,
     kind: Kind,
     is_repeated: bool,
-    /// The full name of the union it belongs to: there a zero value means something.
+    /// The full name of the field's oneof, if any. In a oneof, a zero value is significant.
     union: Option<&'static str>,
 }
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Bool,
@@ -62,7 +63,7 @@ enum Kind {
     Message(&'static Message),
 }
 
-/// What a method is asked and how it answers.
+/// The request and response schemas of a method.
 #[derive(Debug)]
 struct MethodMessages {
     path: &'static str,
@@ -70,7 +71,7 @@ struct MethodMessages {
     response: &'static Message,
 }
 
-/// The messages of a method; `None` for the health service, which has no JSON.
+/// Returns a method's schemas, or `None` for the Health service, which the gateway does not serve.
 fn messages_of(method: Method) -> Option<&'static MethodMessages> {
     let position = usize::try_from(method.id()).ok()?.checked_sub(1)?;
     schema::METHODS.get(position).inspect(|messages| assert!(messages.path == method.path()))

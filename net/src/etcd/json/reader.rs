@@ -1,31 +1,33 @@
-//! Reading JSON one token after the other, with the place of each for error messages.
+//! A JSON tokenizer that tracks positions, so that its error messages match those of etcd's
+//! gateway.
 //!
-//! Nesting is bounded by the callers, who descend one call a level.
-//! Source: RFC 8259; texts of errors as the gateway's clients see them from etcd.
+//! Callers recurse once per nesting level and must enforce [`DEPTH_MAX`].
+//!
+//! Source: RFC 8259.
 
 use std::borrow::Cow;
 
 use api::status::{Code, Status};
 
-/// Objects and arrays within one another. A nested transaction takes three (list, operation,
-/// transaction), so this is room for what etcd's default of 128 operations allows.
+/// Maximum nesting of objects and arrays. A nested transaction takes three levels (list, operation,
+/// transaction), so this covers etcd's default limit of 128 operations.
 pub const DEPTH_MAX: usize = 400;
 
-/// A JSON text and how far it is read.
+/// A cursor in a JSON text.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     text: &'a [u8],
     at: usize,
 }
 
-/// A value without parts, or the beginning of one with parts.
+/// A scalar value, or the start of an object or array.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token<'a> {
     /// `null`
     Null,
     /// `true` or `false`
     Bool(bool),
-    /// A number, as it stands there.
+    /// A number, as written.
     Number(&'a str),
     /// A string, unescaped.
     String(Cow<'a, str>),
@@ -36,7 +38,7 @@ pub enum Token<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// At the beginning of a text.
+    /// Starts at the beginning of `text`.
     pub fn new(text: &'a [u8]) -> Reader<'a> {
         Reader { text, at: 0 }
     }
@@ -58,24 +60,24 @@ impl<'a> Reader<'a> {
         self.at
     }
 
-    /// An error about what was read from `start` on, with its place in front.
+    /// Returns an error about the input at `start`, prefixed with its line and column.
     pub fn error_at(&self, start: usize, text: &str) -> Status {
         let message = format!("proto: {}: {text}", self.line_and_column(start));
         Status::new(Code::InvalidArgument, message)
     }
 
-    /// The same for a text that is not what JSON or the schema has in that place.
+    /// Returns a syntax error about the input at `start`, prefixed with its line and column.
     pub fn syntax_error_at(&self, start: usize, text: &str) -> Status {
         let message = format!("proto: syntax error {}: {text}", self.line_and_column(start));
         Status::new(Code::InvalidArgument, message)
     }
 
-    /// What was read from `start` on, as it stands there.
+    /// Returns the raw input from `start` to the current position.
     pub fn raw_since(&self, start: usize) -> Cow<'a, str> {
         String::from_utf8_lossy(&self.text[start..self.at])
     }
 
-    /// A place as etcd prints it, lines and columns from 1.
+    /// Formats an offset as etcd does, with lines and columns counted from 1.
     fn line_and_column(&self, at: usize) -> String {
         let before = &self.text[..at];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
@@ -103,7 +105,7 @@ impl<'a> Reader<'a> {
         self.syntax_error_at(self.at, &format!("unexpected token {token}"))
     }
 
-    /// Takes a punctuation mark if it comes next.
+    /// Consumes the punctuation character `mark` if it comes next.
     pub fn take(&mut self, mark: u8) -> bool {
         self.skip_space();
         let is_there = self.text.get(self.at) == Some(&mark);
@@ -111,7 +113,7 @@ impl<'a> Reader<'a> {
         is_there
     }
 
-    /// Takes a punctuation mark that must come next.
+    /// Consumes the punctuation character `mark`, or fails.
     pub fn expect(&mut self, mark: u8) -> Result<(), Status> {
         if self.take(mark) { Ok(()) } else { Err(self.unexpected()) }
     }
@@ -173,7 +175,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A string, which must come next.
+    /// Consumes a string, or fails.
     pub fn string(&mut self) -> Result<Cow<'a, str>, Status> {
         self.skip_space();
         let start = self.at;
@@ -200,7 +202,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What stands before the next quote or backslash.
+    /// Consumes the text before the next quote or backslash.
     fn plain_piece(&mut self, string_start: usize) -> Result<&'a str, Status> {
         let rest = &self.text[self.at..];
         let size = rest.iter().position(|byte| *byte < 0x20 || matches!(byte, b'"' | b'\\'));
@@ -217,7 +219,7 @@ impl<'a> Reader<'a> {
         self.syntax_error_at(string_start, "invalid string")
     }
 
-    /// The character behind a backslash; `None` for one that JSON does not know.
+    /// Decodes the escape sequence after a backslash. `None` if it is invalid.
     fn escaped(&mut self) -> Option<char> {
         let byte = *self.text.get(self.at)?;
         self.at += 1;
@@ -233,7 +235,7 @@ impl<'a> Reader<'a> {
                 if !(0xd800..0xdc00).contains(&unit) {
                     return char::from_u32(unit);
                 }
-                // The first half of a pair stands for nothing alone.
+                // A high surrogate must be followed by a low surrogate.
                 if self.text.get(self.at..self.at + 2)? != b"\\u" {
                     return None;
                 }
@@ -251,7 +253,7 @@ impl<'a> Reader<'a> {
         digits.iter().try_fold(0, |unit, digit| Some(unit * 16 + char::from(*digit).to_digit(16)?))
     }
 
-    /// Passes over a value whose first token has been read.
+    /// Skips the rest of a value whose first token has been read.
     pub fn skip_rest(&mut self, first: Token<'a>, depth_left: usize) -> Result<(), Status> {
         let is_object = match first {
             Token::ObjectStart => true,

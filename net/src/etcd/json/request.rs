@@ -1,4 +1,5 @@
-//! A request's JSON to protobuf.
+//! Converts the JSON body of a gateway request to the protobuf encoding of the matching gRPC
+//! request.
 
 use api::status;
 use api::status::Status;
@@ -8,19 +9,21 @@ use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::writer;
 
-/// What most embedded messages take at most; a wrong guess costs a move.
+/// Size estimate for an embedded message. A wrong estimate only costs a move of its bytes.
 const MESSAGE_SIZE_GUESS_BYTES: usize = 64;
 
-/// Digits of the longest number that can be an integer of 64 bits, exponents resolved.
+/// Bound on the zeros that an exponent may add. Any more cannot fit in 64 bits.
 const DIGITS_MAX: usize = 40;
 
-/// Reads the first JSON object of `body` and writes it as the request message of `method`.
+/// Parses the first JSON object in `body` and appends it to `out` as the request message of
+/// `method`.
 ///
-/// Returns how many bytes of the body it took, or `None` if only white space is left: then a
-/// unary call has an empty request, and a stream has no more requests. What follows the object is
-/// the next request of a stream, and nothing to a unary call.
+/// Returns the number of bytes consumed, or `None` if only white space is left. For a unary call
+/// `None` means an empty request; for a stream it means that no request is left. Input after the
+/// object is a stream's next request, and is ignored by a unary call.
 ///
-/// Errors: as etcd's gateway, for bytes that are no JSON and for values that do not fit a field.
+/// # Errors
+/// The body is not JSON, or a value does not fit its field. The texts are those of etcd's gateway.
 pub fn next_request(
     method: Method,
     body: &[u8],
@@ -38,7 +41,7 @@ pub fn next_request(
     Ok(Some(reader.position()))
 }
 
-/// The members of an object whose brace has been read.
+/// Parses the members of an object after its opening brace.
 fn read_object(
     reader: &mut Reader<'_>,
     schema: &'static Message,
@@ -78,7 +81,7 @@ fn read_object(
     }
 }
 
-/// A field is given once, and of a union one.
+/// Refuses a duplicate field, and a second field of the same oneof.
 fn check_seen(
     reader: &Reader<'_>,
     schema: &Message,
@@ -132,7 +135,7 @@ fn read_field(
     }
 }
 
-/// One value, written as a field of its own. Zero is written only where its presence counts.
+/// Converts one value to a protobuf field. Zero is written only in lists and oneofs.
 fn read_value(
     reader: &mut Reader<'_>,
     field: &Field,
@@ -165,7 +168,7 @@ fn read_value(
             return Ok(());
         }
         (Kind::Enum(names), Token::String(name)) => match number_of(names, &name) {
-            // A name that etcd does not know is passed over.
+            // etcd ignores unknown enum names.
             None => return Ok(()),
             number => number,
         },
@@ -201,7 +204,8 @@ fn number_of(names: &Enum, name: &str) -> Option<u64> {
     Some(i64::from(*number).cast_unsigned())
 }
 
-/// A number's text as the varint of the kind; `None` if it is no integer or out of range.
+/// Parses a number into the varint value for `kind`. `None` if it is not an integer or is out of
+/// range.
 fn integer(kind: Kind, text: &str) -> Option<u64> {
     let value = match text.parse() {
         Ok(value) => value,
@@ -216,7 +220,7 @@ fn integer(kind: Kind, text: &str) -> Option<u64> {
     }
 }
 
-/// A number with a fraction or an exponent, if it is an integer all the same: `1.50e2` is 150.
+/// Parses an integer that is written with a fraction or an exponent: `1.50e2` is 150.
 fn integral(text: &str) -> Option<i128> {
     let mut reader = Reader::new(text.as_bytes());
     let Ok(Token::Number(whole_text)) = reader.token() else { return None };

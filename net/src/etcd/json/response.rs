@@ -1,4 +1,4 @@
-//! An answer's protobuf to JSON, and errors.
+//! Converts protobuf responses and gRPC errors to the JSON that etcd's gateway returns.
 
 use api::status::Status;
 
@@ -6,9 +6,10 @@ use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 
-/// Writes an answer of `method` as one JSON object. The message is one that this crate wrote.
+/// Writes a response of `method` as one JSON object. `message` comes from this crate's encoders.
 ///
-/// Errors: bytes that are no such message.
+/// # Errors
+/// `message` is not a valid response of that method.
 pub fn write_response(out: &mut Vec<u8>, method: Method, message: &[u8]) -> Result<(), Malformed> {
     match messages_of(method) {
         Some(messages) => write_object(out, messages.response, message),
@@ -16,9 +17,10 @@ pub fn write_response(out: &mut Vec<u8>, method: Method, message: &[u8]) -> Resu
     }
 }
 
-/// Writes one answer of a stream: a line of its own.
+/// Writes one response of a stream as a line of JSON.
 ///
-/// Errors: bytes that are no such message.
+/// # Errors
+/// `message` is not a valid response of that method.
 pub fn write_stream_response(
     out: &mut Vec<u8>,
     method: Method,
@@ -30,7 +32,7 @@ pub fn write_stream_response(
     Ok(())
 }
 
-/// Writes the body of an answer that is an error; its HTTP status is the code's.
+/// Writes the body of an error response. The HTTP status follows from the gRPC code.
 pub fn write_error(out: &mut Vec<u8>, status: &Status) {
     out.extend_from_slice(b"{\"code\":");
     write_number(out, status.code as u32);
@@ -46,7 +48,7 @@ pub fn write_stream_error(out: &mut Vec<u8>, status: &Status) {
     out.extend_from_slice(b"}\n");
 }
 
-/// Recursion ends with the schema: only transactions nest, and no more deeply than they came.
+/// The recursion is bounded: only transactions nest, and no deeper than their request did.
 pub(super) fn write_object(
     out: &mut Vec<u8>,
     schema: &'static Message,
@@ -123,7 +125,7 @@ fn write_value(out: &mut Vec<u8>, kind: Kind, value: Value<'_>) -> Result<(), Ma
         Kind::Bool => {
             out.extend_from_slice(if value.boolean()? { b"true" } else { b"false" });
         }
-        // JSON's numbers are floats to many a reader, so 64 bits travel as strings.
+        // Many JSON parsers read numbers as floats, so 64-bit integers are written as strings.
         Kind::Int64 => {
             out.push(b'"');
             write_number(out, value.int64()?);

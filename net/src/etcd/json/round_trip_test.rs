@@ -1,4 +1,5 @@
-//! The gateway's JSON: to protobuf and back, and the texts that clients have seen from etcd.
+//! Tests the JSON gateway: round trips between JSON and protobuf, and response and error texts that
+//! must equal etcd's.
 
 use api::status;
 use api::status::{Code, Status};
@@ -30,13 +31,13 @@ fn refusal(method: Method, json: &str) -> String {
     status.message.into_owned()
 }
 
-/// There and back by the schema of one message, through an independent reader of JSON.
+/// Converts a request to JSON and back, both directly and after reformatting by `serde_json`.
 fn check_round_trip<M>(method: Method, message: &[u8])
 where
     M: prost::Message + Default + PartialEq,
 {
     let message = M::decode(message).unwrap();
-    // A method whose request is written as if it were an answer.
+    // Use the response writer with the request's schema.
     let schema = messages_of(method).unwrap().request;
     let mut json = Vec::new();
     response::write_object(&mut json, schema, &message.encode_to_vec()).unwrap();
@@ -69,7 +70,7 @@ proptest! {
             Method::Authenticate, &message.encode_to_vec());
     }
 
-    /// A reader that never fails on another's JSON and never passes what another refuses.
+    /// The parser accepts exactly the texts that `serde_json` accepts.
     #[test]
     fn arbitrary_text_is_judged_as_by_another_reader(
         text in "[\\[\\]{}:,\"a0-9.eE+ \\\\u-]{0,12}|(\"[a-z\\\\\"u0-9d]{0,6}\"|[0-9.eE-]{1,6})")
@@ -78,7 +79,8 @@ proptest! {
         let mut out = Vec::new();
         let read = next_request(Method::Range, json.as_bytes(), &mut out);
         let is_whole = matches!(read, Ok(Some(size)) if size == json.len());
-        // The other reader's numbers are floats, which may overflow; ours are text here.
+        // `serde_json` parses numbers as floats, which can overflow; this parser keeps them as
+        // text.
         let wanted = match serde_json::from_str::<serde_json::Value>(&json) {
             Ok(_) => true,
             Err(error) if error.to_string().contains("out of range") => return Ok(()),
@@ -276,7 +278,7 @@ fn every_method_except_health_has_a_schema() {
     for method in Method::ALL.iter().copied() {
         let is_health = method.service() == "grpc.health.v1.Health";
         assert_eq!(messages_of(method).is_none(), is_health, "{method:?}");
-        // One bit a field remembers which ones were seen.
+        // The parser tracks the fields that it has seen in a 64-bit mask.
         assert!(messages_of(method).is_none_or(|messages| messages.request.fields.len() <= 64));
     }
 }

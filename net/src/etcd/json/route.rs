@@ -1,10 +1,9 @@
-//! Which call a path of the JSON gateway stands for.
-//!
-//! Source: fact sheet of the etcd v3 API, section 1.
+//! Maps the URL paths of the JSON gateway to gRPC methods.
 
 use crate::etcd::method::Method;
 
-/// The method of an HTTP path without its query. Only POST is served; `/v3beta/` means `/v3/`.
+/// Returns the method for a path without its query string. `/v3beta/` is an alias of `/v3/`. The
+/// gateway serves only POST.
 pub fn method_of_path(path: &str) -> Option<Method> {
     let name = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     Some(match name {

@@ -1,9 +1,10 @@
-//! The messages of the etcd v3 API as owned structs, generated from `net/proto/*.proto` and
-//! committed, so that a build needs no generator; `tests/proto_generated.rs` keeps them equal.
+//! The messages of the etcd v3 API as owned structs, generated from `net/proto/*.proto`, where
+//! their fields are documented.
 //!
-//! For the cold paths and as the oracle in tests: the hot requests and answers have readers and
-//! writers of their own ([`super::decode`], [`super::encode`]). What a field means stands in the
-//! `.proto` files.
+//! The generated files are committed, so a build needs no generator; `tests/proto_generated.rs`
+//! checks that they are current. They serve infrequent RPCs and are the reference in tests.
+//! Frequent requests and responses have hand-written codecs in [`super::decode`] and
+//! [`super::encode`].
 #![allow(missing_docs)]
 
 #[rustfmt::skip]

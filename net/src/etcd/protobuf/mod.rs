@@ -1,11 +1,12 @@
-//! The protobuf wire format, as much of it as the services need: fields in, fields out.
+//! A minimal reader and writer for the protobuf wire format, used by the hand-written codecs on the
+//! hot path.
 //!
-//! Source: the protocol buffers encoding specification.
+//! Source: the Protocol Buffers encoding specification.
 
 pub mod reader;
 pub mod writer;
 
-/// Low three bits of a field's key: how long the value is.
+/// Wire types: the low three bits of a field's key.
 const WIRE_VARINT: u32 = 0;
 const WIRE_FIXED64: u32 = 1;
 const WIRE_LENGTH: u32 = 2;
@@ -13,5 +14,5 @@ const WIRE_GROUP_START: u32 = 3;
 const WIRE_GROUP_END: u32 = 4;
 const WIRE_FIXED32: u32 = 5;
 
-/// A varint carries seven bits a byte, so 64 bits take at most this many.
+/// A varint holds seven bits per byte, so a 64-bit value takes at most this many bytes.
 const VARINT_SIZE_BYTES_MAX: usize = 10;

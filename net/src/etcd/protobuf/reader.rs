@@ -1,9 +1,11 @@
-//! Reading protobuf without copying: a message is a run of fields, each a number and a value.
+//! Iterates over the fields of a protobuf message without copying.
 //!
-//! The caller takes the numbers it knows, in any order and repeated as they come, and passes over
-//! the others. Every length is checked against what is there, so no input makes this panic or
-//! allocate.
-//! Source: the protocol buffers encoding specification.
+//! The caller handles the field numbers that it knows and ignores the others.
+//!
+//! Invariants:
+//! - Every length is checked against the input, so no input causes a panic or an allocation.
+//!
+//! Source: the Protocol Buffers encoding specification.
 
 use std::fmt;
 
@@ -14,10 +16,10 @@ use super::{
     WIRE_LENGTH, WIRE_VARINT,
 };
 
-/// Groups within groups that an unknown field may hold.
+/// Maximum nesting of groups inside an unknown field.
 const GROUP_DEPTH_MAX: u32 = 64;
 
-/// Bytes that are no protobuf message, or not of the expected kind.
+/// Why bytes are not a valid protobuf message of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// The bytes end inside a field.
@@ -28,7 +30,7 @@ pub enum Malformed {
     BadKey,
     /// A known field whose value is not of the field's type.
     WrongWireType,
-    /// A group ends that did not begin, or does not end.
+    /// A group's start and end markers do not match.
     BadGroup,
     /// Messages or groups nested more deeply than is allowed.
     TooDeep,
@@ -67,7 +69,7 @@ pub enum Value<'a> {
     Length(&'a [u8]),
     /// Four bytes; the services have no such field.
     Fixed32,
-    /// A group, passed over.
+    /// A group, whose contents were skipped.
     Group,
 }
 
@@ -80,7 +82,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A 64-bit integer without a sign.
+    /// An unsigned 64-bit integer.
     pub fn uint64(self) -> Result<u64, Malformed> {
         match self {
             Value::Varint(number) => Ok(number),
@@ -104,8 +106,9 @@ impl<'a> Value<'a> {
     }
 }
 
-/// The bytes that a message begins with, if they are this field and shorter than 16 KiB, and what is
-/// behind them: for messages that nearly always look alike. What it does not take, [`Fields`] reads.
+/// Fast path for messages with a predictable layout. If `message` starts with the length-delimited
+/// `field` and its value is shorter than 16 KiB, returns the value and the rest of the message.
+/// Otherwise the caller falls back to [`Fields`].
 #[inline]
 pub fn leading_bytes(message: &[u8], field: u8) -> Option<(&[u8], &[u8])> {
     let [key, low, behind @ ..] = message else { return None };
@@ -119,20 +122,20 @@ pub fn leading_bytes(message: &[u8], field: u8) -> Option<(&[u8], &[u8])> {
     behind.split_at_checked(usize::from(*low & 0x7f) | usize::from(*high) << 7)
 }
 
-/// The fields of a message, one after the other.
+/// An iterator over the fields of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    /// Of the bytes of one message.
+    /// Starts at the first field of `message`.
     pub fn new(message: &'a [u8]) -> Fields<'a> {
         Fields { rest: message }
     }
 
     /// The next field's number and value; `None` at the end.
-    // Within the caller's loop nothing is wrapped up to be unwrapped there.
+    // Inlining lets the compiler remove the `Result` and `Value` wrappers from the caller's loop.
     #[inline(always)]
     pub fn next_field(&mut self) -> Result<Option<(u32, Value<'a>)>, Malformed> {
         if self.rest.is_empty() {
@@ -147,7 +150,7 @@ impl<'a> Fields<'a> {
         Ok(Some((number, value)))
     }
 
-    /// Passes over a value of a kind that no field of the services has.
+    /// Skips a value of a wire type that the etcd API does not use.
     #[cold]
     fn skip_value(&mut self, number: u32, wire_type: u32) -> Result<Value<'a>, Malformed> {
         match wire_type {
@@ -159,7 +162,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The rest as bare varints: the content of a packed repeated field.
+    /// Reads the next bare varint of a packed repeated field.
     pub fn next_packed(&mut self) -> Result<Option<u64>, Malformed> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -187,9 +190,9 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// One whose first byte is not its last, if there is any.
+    /// Reads a varint that is longer than one byte or truncated.
     fn varint_long(&mut self) -> Result<u64, Malformed> {
-        // The size of most values.
+        // Most of these are the two-byte length of a value.
         if let [low, high, rest @ ..] = self.rest
             && *high < 0x80
         {
@@ -200,7 +203,7 @@ impl<'a> Fields<'a> {
         for (position, byte) in self.rest.iter().take(VARINT_SIZE_BYTES_MAX).enumerate() {
             number |= u64::from(byte & 0x7f) << (position * 7);
             if *byte < 0x80 {
-                // The tenth byte has room for the last of the 64 bits only.
+                // The tenth byte may hold only the 64th bit.
                 if position + 1 == VARINT_SIZE_BYTES_MAX && 1 < *byte {
                     return Err(Malformed::VarintTooLong);
                 }
@@ -227,7 +230,7 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    /// Passes over a group up to its end, which must name the same field.
+    /// Skips a group up to its end marker, which must have the same field number.
     fn skip_group(&mut self, number: u32, depth_left: u32) -> Result<(), Malformed> {
         if depth_left == 0 {
             return Err(Malformed::TooDeep);

@@ -1,8 +1,10 @@
-//! Writing protobuf at the end of a byte buffer, fields in the order of their calls.
+//! Appends protobuf fields to a byte buffer.
 //!
-//! As proto3 asks, a scalar of zero and empty bytes leave no trace. Lengths are minimal varints,
-//! so what is written is the canonical form that other implementations write too.
-//! Source: the protocol buffers encoding specification.
+//! Invariants:
+//! - The output is the canonical encoding that other implementations also write: zero scalars and
+//!   empty byte strings are omitted, as proto3 requires, and varints are as short as possible.
+//!
+//! Source: the Protocol Buffers encoding specification.
 
 pub use api::varint_size_bytes;
 
@@ -24,12 +26,12 @@ fn key(out: &mut Vec<u8>, field: u32, wire_type: u32) {
     varint(out, u64::from(field << 3 | wire_type));
 }
 
-/// Size of what names a field.
+/// Size of a field's key.
 pub fn key_size_bytes(field: u32) -> usize {
     varint_size_bytes(u64::from(field << 3))
 }
 
-/// A field of a 64-bit integer without a sign.
+/// Writes a `uint64` field.
 #[inline]
 pub fn uint64(out: &mut Vec<u8>, field: u32, number: u64) {
     if number != 0 {
@@ -44,7 +46,7 @@ pub fn uint64_size_bytes(field: u32, number: u64) -> usize {
     if number == 0 { 0 } else { key_size_bytes(field) + varint_size_bytes(number) }
 }
 
-/// A field of a 64-bit integer in two's complement: a negative one takes ten bytes.
+/// Writes an `int64` field. A negative value takes ten bytes.
 #[inline]
 pub fn int64(out: &mut Vec<u8>, field: u32, number: i64) {
     uint64(out, field, number.cast_unsigned());
@@ -56,13 +58,13 @@ pub fn int64_size_bytes(field: u32, number: i64) -> usize {
     uint64_size_bytes(field, number.cast_unsigned())
 }
 
-/// A field of a boolean.
+/// Writes a `bool` field.
 #[inline]
 pub fn boolean(out: &mut Vec<u8>, field: u32, flag: bool) {
     uint64(out, field, u64::from(flag));
 }
 
-/// A field of bytes or a string.
+/// Writes a `bytes` or `string` field.
 #[inline]
 pub fn bytes(out: &mut Vec<u8>, field: u32, content: &[u8]) {
     if !content.is_empty() {
@@ -70,27 +72,27 @@ pub fn bytes(out: &mut Vec<u8>, field: u32, content: &[u8]) {
     }
 }
 
-/// An element of a repeated field of bytes: an empty one is written too.
+/// Writes an element of a repeated `bytes` field, even if it is empty.
 pub fn bytes_element(out: &mut Vec<u8>, field: u32, content: &[u8]) {
     message_head(out, field, content.len());
     out.extend_from_slice(content);
 }
 
-/// Key and length of an embedded message, whose bytes the caller writes next.
+/// Writes the key and length of an embedded message. The caller writes its contents next.
 #[inline]
 pub fn message_head(out: &mut Vec<u8>, field: u32, size_bytes: usize) {
     key(out, field, WIRE_LENGTH);
     varint(out, size_bytes as u64);
 }
 
-/// Size of a field of a message or of bytes whose content takes `size_bytes`.
+/// Size of a length-delimited field whose contents take `size_bytes`.
 #[inline]
 pub fn length_delimited_size_bytes(field: u32, size_bytes: usize) -> usize {
     key_size_bytes(field) + varint_size_bytes(size_bytes as u64) + size_bytes
 }
 
-/// An embedded message whose size shows only once it is written. `size_guess_bytes` decides how
-/// much room its length gets at first; a wrong guess costs a move of the message, nothing else.
+/// Writes an embedded message whose size is not known in advance. `size_guess_bytes` decides how
+/// many bytes are reserved for the length; a wrong guess only costs a move of the message.
 pub fn message(
     out: &mut Vec<u8>,
     field: u32,

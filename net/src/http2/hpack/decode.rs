@@ -1,15 +1,20 @@
-//! The HPACK decoder.
+//! Decodes HPACK header blocks.
 //!
-//! Every entry of the static and dynamic tables carries a *tag*, the meaning that the caller once
-//! gave the field: an indexed field then costs one look-up and no comparison of strings. Coded
-//! `:path` literals that were given a memorable tag are remembered as they came, since clients of
-//! the h2 crate send theirs unindexed and Huffman-coded with every call. A block that is the one
-//! before it, byte for byte, need not be decoded at all: see [`Decoder::repeated`].
+//! Three caches make repeated headers cheap:
+//! - Each table entry has a *tag*, in which the caller stores its classification of the field. An
+//!   indexed field then needs no string comparison.
+//! - Known `:path` literals are cached in encoded form, because clients built on the h2 crate send
+//!   the path unindexed and Huffman-coded with every call.
+//! - A block that is identical to the previous one need not be decoded at all; see
+//!   [`Decoder::repeated`].
 //!
-//! Invariants: `size_bytes` is the RFC 7541 section 4.1 size of `entries` and never above
-//! `size_bytes_max`, which is never above `size_bytes_limit`; `arena` holds the bytes of the
-//! entries, oldest first. No allocation at steady state.
-//! Source: RFC 7541 sections 2 to 6.
+//! Invariants:
+//! - `size_bytes` is the size of `entries` as defined in RFC 7541, section 4.1, and `size_bytes <=
+//!   size_bytes_max <= size_bytes_limit`.
+//! - `arena` holds the names and values of the entries, oldest first.
+//! - Decoding does not allocate in the steady state.
+//!
+//! Source: RFC 7541, sections 2 to 6.
 
 use std::collections::VecDeque;
 
@@ -17,23 +22,24 @@ use super::huffman;
 use super::tables::{INDEX_PATH, INDEX_PATH_INDEX_HTML, STATIC_ENTRIES, STATIC_FIELDS};
 use crate::http2::limits::{HEADER_LIST_SIZE_BYTES_STOP, PATH_MEMOS_MAX};
 
-/// What the caller remembers about a field; 0 is "not looked at yet".
+/// The caller's classification of a field; 0 means not classified yet.
 pub type Tag = u32;
 
-/// Why a header block, and with it the connection, cannot go on.
+/// Why a header block cannot be decoded. Either error ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Not HPACK.
+    /// The block is not valid HPACK.
     Malformed,
-    /// The decoded list passed [`HEADER_LIST_SIZE_BYTES_STOP`].
+    /// The decoded list exceeds [`HEADER_LIST_SIZE_BYTES_STOP`].
     TooLarge,
 }
 
-/// The decoder's table and memories.
+/// The dynamic table and caches of one connection.
 pub struct Decoder {
     entries: VecDeque<Entry>,
     arena: Vec<u8>,
-    /// Offset of the arena's first byte in the stream of all bytes ever put into it.
+    /// The number of bytes that have been dropped from the front of `arena`. Entry offsets include
+    /// them.
     arena_begin: u64,
     size_bytes: usize,
     size_bytes_max: usize,
@@ -42,7 +48,7 @@ pub struct Decoder {
     static_tags: [Tag; STATIC_ENTRIES],
     path_memos: Vec<PathMemo>,
     memorable_tag_min: Tag,
-    /// The last block, unless it changed the table, and the size of its list.
+    /// The previous block, or empty if it changed the table.
     last_block: Vec<u8>,
     last_list_size_bytes: usize,
 }
@@ -60,16 +66,16 @@ impl Entry {
     }
 }
 
-/// A `:path` literal as coded, its length included, so that a prefix match is an exact match.
+/// A cached `:path` literal. `coded` includes the length, so a prefix match is an exact match.
 struct PathMemo {
     coded: Vec<u8>,
     path: Vec<u8>,
     tag: Tag,
 }
 
-/// What each field costs beside its strings (RFC 7541 section 4.1).
+/// The size that each field counts in addition to its name and value (RFC 7541, section 4.1).
 pub const FIELD_OVERHEAD_BYTES: usize = 32;
-/// Longest coded path that is remembered.
+/// Longest encoded path that is cached.
 const PATH_MEMO_SIZE_BYTES_MAX: usize = 128;
 /// Longest block that is compared with the next.
 const LAST_BLOCK_SIZE_BYTES_MAX: usize = 256;
@@ -77,8 +83,8 @@ const LAST_BLOCK_SIZE_BYTES_MAX: usize = 256;
 const INTEGER_CONTINUATIONS_MAX: u32 = 4;
 
 impl Decoder {
-    /// A decoder with a dynamic table of at most `size_bytes_limit`; paths tagged
-    /// `memorable_tag_min` or above are remembered in coded form.
+    /// Creates a decoder whose dynamic table holds at most `size_bytes_limit`. Paths with a tag of
+    /// at least `memorable_tag_min` are cached in encoded form.
     pub fn new(size_bytes_limit: usize, memorable_tag_min: Tag) -> Decoder {
         assert!(0 < memorable_tag_min);
         Decoder {
@@ -97,15 +103,16 @@ impl Decoder {
         }
     }
 
-    /// The size of the list in `block` if it is the block decoded last and stands for the same
-    /// fields again: who still has what it made of them need not have it decoded.
+    /// If `block` equals the previous block and would decode to the same fields, returns the size
+    /// of its header list. The caller can then reuse its previous result.
     pub fn repeated(&self, block: &[u8]) -> Option<usize> {
         let is_repeated = !block.is_empty() && self.last_block == block;
         is_repeated.then_some(self.last_list_size_bytes)
     }
 
-    /// Calls `on_field(name, value, tag)` for each field of a whole block; what that leaves in
-    /// `tag` comes back whenever the peer sends the same entry. Returns the size of the list.
+    /// Calls `on_field(name, value, tag)` for each field of a complete block, and returns the size
+    /// of the header list. The value left in `tag` is passed in again whenever the client refers to
+    /// the same table entry.
     pub fn decode(
         &mut self,
         block: &[u8],
@@ -217,7 +224,7 @@ impl Decoder {
         }
     }
 
-    /// Name and value of a literal into `scratch`; returns the size of the name.
+    /// Decodes a literal's name and value into `scratch`, and returns the size of the name.
     fn literal_to_scratch(
         &mut self,
         reader: &mut Reader<'_>,
@@ -240,8 +247,8 @@ impl Decoder {
         Ok(name_size_bytes)
     }
 
-    /// Puts the field in `scratch` into the table, which it may empty without entering it
-    /// (RFC 7541 section 4.4).
+    /// Inserts the field in `scratch` into the table. A field larger than the table empties it and
+    /// is not inserted (RFC 7541, section 4.4).
     fn insert(&mut self, name_size_bytes: usize, tag: Tag) {
         let field_size_bytes = self.scratch.len() + FIELD_OVERHEAD_BYTES;
         self.evict_down_to(self.size_bytes_max.saturating_sub(field_size_bytes));
@@ -267,7 +274,7 @@ impl Decoder {
         let arena_end = self.arena_begin + self.arena.len() as u64;
         let live_begin = self.entries.back().map_or(arena_end, |entry| entry.offset);
         let dead = (live_begin - self.arena_begin) as usize;
-        // Rarely, so that a byte is moved less than once on average.
+        // Compact rarely, so that each byte is moved less than once on average.
         if 2 * self.size_bytes_limit < dead {
             self.arena.drain(..dead);
             self.arena_begin = live_begin;

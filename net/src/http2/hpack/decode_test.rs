@@ -1,4 +1,5 @@
-//! The examples of RFC 7541 appendix C, and what a decoder must refuse or remember.
+//! Tests the HPACK decoder with the examples of RFC 7541, appendix C, and with malformed blocks.
+//! Also tests its caches and memory bounds.
 
 use super::*;
 use crate::http2::limits::HEADER_TABLE_SIZE_BYTES_MAX;
@@ -204,7 +205,7 @@ fn a_block_is_repeated_only_while_it_means_the_same() {
     let size_bytes = said.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
     assert_eq!(all.repeated(&indexed), Some(size_bytes));
     assert_eq!(all.repeated(&indexed[..3]), None);
-    // What was the newest entry is the second now.
+    // Inserting an entry shifts the index of every other entry.
     fields(all, &bytes("400a 6375 7374 6f6d 2d6b 6579 0d63 7573 746f 6d2d 6865 6164 6572"))
         .unwrap();
     assert_eq!(all.repeated(&indexed), None);

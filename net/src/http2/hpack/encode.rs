@@ -1,44 +1,45 @@
-//! The few representations that a gRPC server needs to write.
+//! Writes the HPACK field representations that a gRPC server needs.
 //!
-//! Invariant: strings are written plain, never Huffman-coded: answers are short and the peer
-//! decodes them faster.
-//! Source: RFC 7541 sections 5 and 6.
+//! Strings are never Huffman-coded: response headers are short, and clients decode plain strings
+//! faster.
+//!
+//! Source: RFC 7541, sections 5 and 6.
 
-/// A field in one byte or two: index of the static or dynamic table.
+/// Writes a reference to an entry of the static or dynamic table.
 pub fn indexed(index: usize, out: &mut Vec<u8>) {
     assert!(0 < index);
     integer(0x80, 7, index, out);
 }
 
-/// A literal that the peer puts into its table; the name by index.
+/// Writes a field with an indexed name, which the client adds to its table.
 pub fn literal_indexed(name_index: usize, value: &[u8], out: &mut Vec<u8>) {
     assert!(0 < name_index);
     integer(0x40, 6, name_index, out);
     string(value, out);
 }
 
-/// A literal that the peer puts into its table; the name spelled out.
+/// Writes a field with a literal name, which the client adds to its table.
 pub fn literal_indexed_new(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.push(0x40);
     string(name, out);
     string(value, out);
 }
 
-/// A literal that leaves the peer's table alone; the name by index.
+/// Writes a field with an indexed name, which the client does not add to its table.
 pub fn literal(name_index: usize, value: &[u8], out: &mut Vec<u8>) {
     assert!(0 < name_index);
     integer(0x00, 4, name_index, out);
     string(value, out);
 }
 
-/// A literal that leaves the peer's table alone; the name spelled out.
+/// Writes a field with a literal name, which the client does not add to its table.
 pub fn literal_new(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.push(0x00);
     string(name, out);
     string(value, out);
 }
 
-/// The new size of the encoder's table; only at the front of a block.
+/// Writes a dynamic table size update, which is allowed only at the start of a block.
 pub fn table_size(size_bytes: usize, out: &mut Vec<u8>) {
     integer(0x20, 5, size_bytes, out);
 }

@@ -1,18 +1,20 @@
-//! The Huffman code of header strings, decoded four bits at a time by an automaton that the
-//! compiler computes.
+//! Decodes HPACK's Huffman-coded strings, four bits at a time, with a state machine that is built
+//! at compile time.
 //!
-//! Invariants: a state is an inner node of the code's tree, state 0 its root; no code is shorter
-//! than five bits, so that a nibble completes at most one symbol; a string ends at the root or
-//! after at most seven one-bits of the end symbol's code, anything else is malformed.
-//! Source: RFC 7541 section 5.2 and appendix B.
+//! Invariants:
+//! - Each state is an inner node of the code tree, and state 0 is the root.
+//! - No code is shorter than five bits, so four bits complete at most one symbol.
+//! - A valid string ends at the root or after at most seven one-bits of padding.
+//!
+//! Source: RFC 7541, section 5.2 and appendix B.
 
 use super::tables::{CODE_BITS, SYMBOLS};
 
-/// The string is not a Huffman code: the end symbol within it, or padding of another kind.
+/// The string contains the end-of-string symbol or has invalid padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MalformedString;
 
-/// Appends what `coded` stands for to `out`; on an error `out` holds a part of it.
+/// Appends the decoded string to `out`. After an error, `out` holds part of it.
 pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), MalformedString> {
     let mut state = 0;
     let mut flags = ACCEPTS;
@@ -32,7 +34,7 @@ pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), MalformedString> {
     if flags & ACCEPTS == 0 { Err(MalformedString) } else { Ok(()) }
 }
 
-/// What four bits do in a state.
+/// The transition for one state and four input bits.
 #[derive(Clone, Copy)]
 struct Step {
     state: u8,
@@ -42,20 +44,20 @@ struct Step {
 
 /// The nibble completes `symbol`.
 const EMITS: u8 = 1;
-/// The nibble completes the end symbol.
+/// The nibble completes the end-of-string symbol.
 const FAILS: u8 = 2;
 /// The string may end here.
 const ACCEPTS: u8 = 4;
 
-/// Inner nodes of the code's tree: one less than its leaves.
+/// The number of inner nodes in the code tree, which is one less than the number of leaves.
 const STATES: usize = SYMBOLS - 1;
-/// Marks a child that is the leaf of `child - LEAF`.
+/// Marks a child as a leaf, whose symbol is `child - LEAF`.
 const LEAF: u16 = 0x8000;
 
 static AUTOMATON: [[Step; 16]; STATES] = automaton();
 
-/// The tree by node and bit: a child node, or `LEAF` and a symbol. Codes are assigned in the order
-/// of (bits, symbol), each the successor of the one before, widened to its length.
+/// Builds the code tree, indexed by node and bit. Each child is a node number, or `LEAF` plus a
+/// symbol. The code is canonical: symbols get consecutive codes in the order of (length, symbol).
 const fn tree() -> [[u16; 2]; STATES] {
     let mut tree = [[0u16; 2]; STATES];
     let mut nodes = 1;
@@ -153,7 +155,7 @@ mod tests {
         assert_eq!(result.map(|()| std::str::from_utf8(&out).unwrap()), expected);
     }
 
-    /// Codes of all symbols, assigned independently of the tree: sorted by (bits, symbol).
+    /// Computes the code of every symbol without using the tree.
     fn codes() -> Vec<(u32, u8)> {
         let mut order: Vec<usize> = (0..SYMBOLS).collect();
         order.sort_by_key(|&symbol| (CODE_BITS[symbol], symbol));

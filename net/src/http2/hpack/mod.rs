@@ -1,8 +1,10 @@
-//! HPACK: header blocks to fields and back.
+//! HPACK, the header compression of HTTP/2.
 //!
-//! Invariant: the decoder's table follows the peer's encoder through every block, also those of
-//! streams that are refused or gone; the encoder side keeps two entries in the peer's table, or
-//! none.
+//! Invariants:
+//! - The decoder processes every header block, even for refused or closed streams, so its table
+//!   stays in step with the client's encoder.
+//! - The server adds at most two entries to the client's table.
+//!
 //! Source: RFC 7541.
 
 pub mod decode;

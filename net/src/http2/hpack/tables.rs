@@ -1,10 +1,10 @@
-//! The tables that RFC 7541 prints: static header fields and lengths of the Huffman codes.
+//! The constant tables of HPACK: the static header table and the lengths of the Huffman codes.
 //!
-//! Invariant: both are constants of the protocol and never change.
-//! Source: RFC 7541 appendix A (static table) and appendix B (Huffman code). Only the lengths of
-//! the codes are kept: the code is canonical, codes of one length ascend with their symbols.
+//! The Huffman code is canonical, so the codes themselves follow from their lengths.
+//!
+//! Source: RFC 7541, appendices A and B.
 
-/// Entries of the static table; an index above it names a dynamic entry.
+/// Number of entries in the static table. Higher indexes refer to the dynamic table.
 pub const STATIC_ENTRIES: usize = 61;
 
 /// Name and value of the static fields; slot 0 is index 1.
@@ -85,10 +85,11 @@ pub const INDEX_CONTENT_LENGTH: usize = 28;
 /// Static index of `content-type`.
 pub const INDEX_CONTENT_TYPE: usize = 31;
 
-/// Symbols of the Huffman code: the bytes and the end of the string.
+/// Number of symbols in the Huffman code: 256 bytes and the end-of-string symbol.
 pub const SYMBOLS: usize = 257;
 
-/// Bits of each symbol's code; the last is the end of the string, which must not occur.
+/// The length in bits of each symbol's code. The last symbol is end-of-string, which must not occur
+/// in a string.
 pub const CODE_BITS: [u8; SYMBOLS] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
     28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5,

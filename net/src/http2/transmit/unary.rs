@@ -1,8 +1,9 @@
-//! The answer to a call that has one message, written in one go.
+//! The fast path for unary gRPC responses: writes the headers, the message and the trailers in one
+//! step.
 //!
-//! Invariant: the peer gets the bytes that [`Transmit::send`] and [`Transmit::finish`] make one after
-//! the other; where anything is in the way of the answer, they do the work.
-//! Source: as for sending in general.
+//! Invariants:
+//! - The client receives the same bytes as from [`Transmit::send`] followed by
+//!   [`Transmit::finish`]. Those two are used whenever the fast path does not apply.
 
 use super::Transmit;
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
@@ -12,14 +13,15 @@ use crate::http2::frame::{self, FrameHeader, HEADER_SIZE_BYTES, kind};
 use crate::http2::response::{HEADERS_FLAGS, INDEXED_HEADERS, INDEXED_TRAILERS, TRAILERS_FLAGS};
 use crate::http2::stream::AppState;
 
-/// The frame of the headers.
+/// Size of the response's HEADERS frame.
 const HEADERS_SIZE_BYTES: usize = HEADER_SIZE_BYTES + INDEXED_HEADERS.len();
-/// What stands between it and the message: the head of the DATA frame, and the message's prefix.
+/// Size of the DATA frame header and the gRPC prefix, which lie between the HEADERS frame and the
+/// message.
 const BETWEEN_SIZE_BYTES: usize = HEADER_SIZE_BYTES + PREFIX_SIZE_BYTES;
 
 impl Transmit {
-    /// Sends the one message of an answer, which `encode` appends, and ends the call with status OK:
-    /// the same as `send` and `finish`.
+    /// Sends the single message that `encode` appends and ends the call with status OK. Equivalent
+    /// to `send` followed by `finish`.
     pub fn send_unary(&mut self, stream: StreamId, encode: impl FnOnce(&mut Vec<u8>)) {
         let Some(slot) = self.open_slot(stream).filter(|slot| self.can_use_fast_path(*slot)) else {
             self.send(stream, encode);
@@ -42,14 +44,14 @@ impl Transmit {
         let out = &mut self.output;
         frame::write_short(kind::HEADERS, TRAILERS_FLAGS, stream, INDEXED_TRAILERS, out);
         self.consume_window(slot, size_bytes);
-        // For the message, and for the call.
+        // One for the message and one for the status.
         self.budget.refill_for_sent(2);
         self.sent_since_ping = true;
         self.end_unary(slot);
     }
 
-    /// Whether nothing is in the way of an answer: none of it went out, no other stream waits for its
-    /// turn, and the peer has what headers and trailers refer to.
+    /// Whether the fast path applies: nothing has been sent on the stream, no other stream is
+    /// waiting to send, and the client's HPACK table has the header and trailer fields.
     #[inline]
     fn can_use_fast_path(&self, slot: usize) -> bool {
         let stream = &self.streams[slot];
@@ -62,7 +64,8 @@ impl Transmit {
             && self.output.len() + HEADERS_SIZE_BYTES < self.limits.output_bytes_max
     }
 
-    /// Whether a message, its prefix counted, is allowed and leaves in one frame.
+    /// Whether a message of `size_bytes`, including its prefix, is within the size limit and can be
+    /// sent now in one frame.
     #[inline]
     fn fits(&self, slot: usize, size_bytes: usize) -> bool {
         size_bytes <= self.frame_size_bytes_max()
@@ -70,7 +73,8 @@ impl Transmit {
             && size_bytes - PREFIX_SIZE_BYTES <= self.limits.response_size_bytes_max
     }
 
-    /// An answer turned out to be long: its message, at `begin`, goes on as others do.
+    /// Falls back to the general path for the already encoded message at `begin`, which does not
+    /// fit in one frame.
     #[cold]
     fn send_unary_in_frames(&mut self, slot: usize, begin: usize) {
         let stream = self.streams[slot].id;
@@ -82,7 +86,8 @@ impl Transmit {
         self.finish(stream, status::OK, "");
     }
 
-    /// All of an answer is out. Mostly the peer has ended its side, and the stream goes at once.
+    /// Closes the server's side of the stream. Usually the client has closed its side, and the
+    /// stream is removed at once.
     #[inline]
     fn end_unary(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
@@ -95,7 +100,7 @@ impl Transmit {
     }
 }
 
-/// The headers of an answer, and room for what stands between them and its message.
+/// Returns the HEADERS frame, followed by space for the DATA frame header and the gRPC prefix.
 #[inline]
 fn response_prefix(stream: StreamId) -> [u8; HEADERS_SIZE_BYTES + BETWEEN_SIZE_BYTES] {
     let size_bytes = INDEXED_HEADERS.len();
