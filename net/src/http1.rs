@@ -214,13 +214,13 @@ impl Http1 {
     /// Advances the time, which is monotonic with any origin. Call this at least once per second.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        let is_coming = !matches!(
+        let is_receiving = !matches!(
             self.stage,
             Stage::Complete | Stage::Taken | Stage::Responding | Stage::Message
         );
-        let is_begun =
+        let has_started =
             !matches!(self.stage, Stage::Head | BETWEEN_MESSAGES) || !self.unread().is_empty();
-        if !is_coming || !is_begun {
+        if !is_receiving || !has_started {
             self.begun_ms = None;
             return;
         }
@@ -587,13 +587,13 @@ impl Head {
     fn fill(&mut self, request: &httparse::Request<'_, '_>) -> Result<Framing, u16> {
         let (verb, target) = (request.method.unwrap_or(""), request.path.unwrap_or(""));
         self.is_http_1_0 = request.version == Some(0);
-        let (place, query) = target.split_once('?').unwrap_or((target, ""));
+        let (resource, query) = target.split_once('?').unwrap_or((target, ""));
         // Parse an absolute URL as a proxy does, so that both agree on the path.
-        let path = match place.split_once("://") {
-            Some((_, behind)) if !place.starts_with('/') => {
+        let path = match resource.split_once("://") {
+            Some((_, behind)) if !resource.starts_with('/') => {
                 behind.find('/').map_or("/", |slash| &behind[slash..])
             }
-            _ => place,
+            _ => resource,
         };
         let named = |name: &str| field(request.headers, name).map(Option::unwrap_or_default);
         let mut authorization = named("authorization")?;
@@ -613,8 +613,9 @@ impl Head {
             text.clear();
             text.push_str(value);
         }
-        let says = |word| field_contains(request.headers, "connection", word);
-        self.keep_alive = if self.is_http_1_0 { says("keep-alive") } else { !says("close") };
+        let has_option = |word| field_contains(request.headers, "connection", word);
+        self.keep_alive =
+            if self.is_http_1_0 { has_option("keep-alive") } else { !has_option("close") };
         if !self.is_http_1_0 && field(request.headers, "host")?.is_none() {
             return Err(400);
         }

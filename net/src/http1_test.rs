@@ -266,12 +266,12 @@ fn pipelined_requests_cause_backpressure() {
         server.feed(&request.repeat(100));
     }
     server.respond(200, "", b"");
-    let mut answered = 1;
+    let mut served = 1;
     while server.next_request().is_some() {
         server.respond(200, "", b"");
-        answered += 1;
+        served += 1;
     }
-    assert_eq!(answered % 100, 1, "all of them");
+    assert_eq!(served % 100, 1, "all of them");
 }
 
 /// Feeds random sequences of HTTP fragments.

@@ -60,7 +60,7 @@ fn resets_that_the_peer_provokes_cost_the_same() {
 }
 
 #[test]
-fn time_pays_for_some() {
+fn the_frame_budget_refills_over_time() {
     let mut server = server();
     server.tick(0);
     let block = call_block(LATER_PATH, &[]);
@@ -121,7 +121,7 @@ fn a_continuation_flood_ends_soon() {
 }
 
 #[test]
-fn a_header_block_has_a_size() {
+fn header_block_size_is_limited() {
     let mut server = server();
     server.feed(&frame(kind::HEADERS, 0, 1, &[0x82; 10_000]));
     for _ in 0..3 {
@@ -229,7 +229,7 @@ fn pings_of_an_idle_client_draw_too_many_pings() {
     }
     server.feed(&frame(kind::PING, 0, 0, &[1; 8]));
     assert_eq!(server.goaway(), Some((CALM, "too_many_pings".to_owned())));
-    assert_eq!(server.count(kind::PING), 4, "each was answered");
+    assert_eq!(server.count(kind::PING), 4, "each ping was acknowledged");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn pings_beside_a_stream_may_come_each_five_seconds() {
 }
 
 #[test]
-fn answers_between_pings_forgive_them() {
+fn pings_between_responses_are_exempt() {
     let mut server = server();
     for n in 0..200 {
         server.feed(&call(2 * n + 1, PUT_PATH, b"x")).feed(&frame(kind::PING, 0, 0, &[1; 8]));
@@ -257,7 +257,7 @@ fn answers_between_pings_forgive_them() {
 
 /// grpc-go pings once per round trip while it reads, and megabytes may be in flight by then.
 #[test]
-fn pings_of_who_still_reads_an_answer_are_forgiven() {
+fn pings_are_exempt_while_the_client_reads_a_response() {
     let mut server = server();
     server.feed(&call(1, PUT_PATH, b"x")).feed(&headers(3, &call_block(LATER_PATH, &[])));
     for number in 0..40 {
@@ -312,7 +312,7 @@ fn data_beyond_the_windows_is_an_error() {
 /// The server keeps reading keep-alives and other calls during a large response. It stops reading
 /// if the client keeps provoking more output.
 #[test]
-fn a_big_answer_holds_nobody_up_and_much_output_does() {
+fn input_is_read_during_a_large_response_until_output_doubles_its_limit() {
     let mut server = server();
     server.app.records = false;
     let ping = frame(kind::PING, 0, 0, &[1; 8]);
@@ -410,7 +410,7 @@ fn an_unfinished_message_that_does_not_grow_ends_the_connection() {
 }
 
 #[test]
-fn a_message_that_finds_no_room_fails_alone() {
+fn a_message_without_input_budget_fails_only_its_call() {
     let mut server = server();
     server.app.budget = InputBudget::new(1000);
     server.tick(0).feed(&headers(1, &call_block(LATER_PATH, &[])));
@@ -478,7 +478,7 @@ fn the_preface_has_a_deadline() {
 }
 
 #[test]
-fn a_stalled_write_breaks_the_connection() {
+fn a_stalled_write_aborts_the_connection() {
     let mut server = server();
     server.tick(0);
     server.feed_only(&call(1, PUT_PATH, b"x"));
@@ -492,7 +492,7 @@ fn a_stalled_write_breaks_the_connection() {
 }
 
 #[test]
-fn a_silent_peer_is_pinged_and_then_given_up() {
+fn a_silent_client_is_pinged_and_then_disconnected() {
     let mut server = server();
     let hours = 2 * 60 * 60 * 1000;
     server.tick(0).feed(&headers(1, &call_block(LATER_PATH, &[]))).tick(hours - 1);
@@ -510,7 +510,7 @@ fn a_silent_peer_is_pinged_and_then_given_up() {
 /// A response sent in pieces buffers a bounded amount and arrives complete and in order. If the
 /// client resets the stream, the rest is dropped.
 #[test]
-fn an_answer_in_pieces_takes_bounded_memory() {
+fn a_response_in_pieces_takes_bounded_memory() {
     let mut server = server();
     let size_bytes = 5_000_001_u32;
     server.feed(&call(1, "/etcdserverpb.KV/Range", &size_bytes.to_be_bytes()));
@@ -574,14 +574,14 @@ fn gzip_call(stream: u32, message: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn messages_that_inflate_to_thousandfold_cost() {
+fn gzip_bombs_spend_the_frame_budget() {
     let bomb = gzip_message(&vec![0; 2 << 20]);
     let taken = flood(&mut server(), 1000, |n| gzip_call(2 * n + 1, &bomb));
     assert!((20..=40).contains(&taken), "{taken}");
-    let mut broken = bomb;
-    let checksum = broken.len() - 8;
-    broken[checksum] ^= 1;
-    let taken = flood(&mut server(), 1000, |n| gzip_call(2 * n + 1, &broken));
+    let mut corrupt = bomb;
+    let checksum = corrupt.len() - 8;
+    corrupt[checksum] ^= 1;
+    let taken = flood(&mut server(), 1000, |n| gzip_call(2 * n + 1, &corrupt));
     assert!((20..=40).contains(&taken), "{taken}");
     // Ordinary data compresses by a factor of about ten.
     let lines: String = (0..3_000).map(|n| format!("the value of key {n}\n")).collect();
@@ -617,7 +617,7 @@ fn input_behind_a_large_compressed_message_may_wait() {
 }
 
 #[test]
-fn many_windows_in_one_frame_are_the_last_of_them() {
+fn the_last_initial_window_in_a_settings_frame_wins() {
     let mut server = server();
     server.feed(&call(1, RANGE_PATH, &100_000u32.to_be_bytes()));
     server.feed(&frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0x10, 0, 0]));
@@ -625,5 +625,5 @@ fn many_windows_in_one_frame_are_the_last_of_them() {
     server.feed(&frame(kind::SETTINGS, 0, 0, &[entry(1 << 20), entry(70_000)].concat()));
     assert_eq!(server.data(1).len(), 70_000);
     server.feed(&frame(kind::SETTINGS, 0, 0, &[entry(1 << 31), entry(70_000)].concat()));
-    assert_eq!(server.goaway().unwrap().0, 3, "each of them has to be one");
+    assert_eq!(server.goaway().unwrap().0, 3, "every value must be valid");
 }

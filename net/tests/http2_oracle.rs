@@ -248,12 +248,12 @@ async fn call(
             return (Vec::new(), status_of(response.headers()));
         }
         let mut body = response.into_body();
-        let (mut answers, mut kept) = (Vec::new(), BytesMut::new());
-        while let Some(answer) = receive(&mut body, &mut kept).await {
-            answers.push(answer);
+        let (mut responses, mut kept) = (Vec::new(), BytesMut::new());
+        while let Some(received) = receive(&mut body, &mut kept).await {
+            responses.push(received);
         }
         let trailers = body.trailers().await.unwrap().unwrap();
-        (answers, status_of(&trailers))
+        (responses, status_of(&trailers))
     };
     join(upload, download).await
 }
@@ -291,9 +291,9 @@ fn thousands_of_unary_calls_under_the_stream_limit() {
             world.spawn(async move {
                 let body = vec![number as u8; number as usize % 700];
                 let expected = digest(&body).to_be_bytes();
-                let (answers, status) = call(client, "/etcdserverpb.KV/Put", vec![body]).await;
+                let (responses, status) = call(client, "/etcdserverpb.KV/Put", vec![body]).await;
                 assert_eq!(status, ok());
-                assert_eq!(answers, [&expected[..]]);
+                assert_eq!(responses, [&expected[..]]);
             });
         }
         world.run();
@@ -312,9 +312,9 @@ fn big_uploads_share_the_connection() {
         world.spawn(async move {
             let body = blob(2_000_000 - number * 90_000);
             let expected = [(body.len() as u64).to_be_bytes(), digest(&body).to_be_bytes()];
-            let (answers, status) = call(client, "/etcdserverpb.KV/Digest", vec![body]).await;
+            let (responses, status) = call(client, "/etcdserverpb.KV/Digest", vec![body]).await;
             assert_eq!(status, ok());
-            assert_eq!(answers, [&expected.concat()[..]]);
+            assert_eq!(responses, [&expected.concat()[..]]);
         });
     }
     world.run();
@@ -357,13 +357,13 @@ async fn upload(client: SendRequest<Bytes>, body: Vec<u8>) -> Result<(), Reason>
     if send_all(&mut stream, message(&body).into()).await.is_ok() {
         let _ = stream.send_data(Bytes::new(), true);
     }
-    let mut answer = response.await.map_err(reason)?.into_body();
-    assert!(receive(&mut answer, &mut BytesMut::new()).await.is_some());
+    let mut response_body = response.await.map_err(reason)?.into_body();
+    assert!(receive(&mut response_body, &mut BytesMut::new()).await.is_some());
     Ok(())
 }
 
 #[test]
-fn big_answers_through_small_windows() {
+fn big_responses_through_small_windows() {
     let mut world = World::new(Limits::default(), 9);
     let client = world.connect(&Builder::new());
     for size_bytes in [0usize, 1, 16_379, 16_380, 65_530, 65_531, 300_000, 8 << 20] {
@@ -371,9 +371,9 @@ fn big_answers_through_small_windows() {
             let client = client.clone();
             world.spawn(async move {
                 let body = (size_bytes as u32).to_be_bytes().to_vec();
-                let (answers, status) = call(client, "/etcdserverpb.KV/Range", vec![body]).await;
+                let (responses, status) = call(client, "/etcdserverpb.KV/Range", vec![body]).await;
                 assert_eq!(status, ok());
-                assert!(answers[0] == blob(size_bytes));
+                assert!(responses[0] == blob(size_bytes));
             });
         }
     }
@@ -382,7 +382,7 @@ fn big_answers_through_small_windows() {
 }
 
 #[test]
-fn big_answers_in_big_frames() {
+fn big_responses_in_big_frames() {
     let mut world = World::new(Limits::default(), 10);
     world.piece_bytes_max = 1 << 20;
     let mut builder = Builder::new();
@@ -391,9 +391,9 @@ fn big_answers_in_big_frames() {
     let client = world.connect(&builder);
     world.spawn(async move {
         let body = (32u32 << 20).to_be_bytes().to_vec();
-        let (answers, status) = call(client, "/etcdserverpb.KV/Range", vec![body]).await;
+        let (responses, status) = call(client, "/etcdserverpb.KV/Range", vec![body]).await;
         assert_eq!(status, ok());
-        assert!(answers[0] == blob(32 << 20));
+        assert!(responses[0] == blob(32 << 20));
     });
     world.run();
 }
@@ -510,8 +510,8 @@ fn refusals_reach_the_client() {
     for (path, size_bytes, code, text) in cases {
         let client = client.clone();
         world.spawn(async move {
-            let (answers, status) = call(client, path, vec![blob(size_bytes)]).await;
-            assert_eq!(answers.len(), 0);
+            let (responses, status) = call(client, path, vec![blob(size_bytes)]).await;
+            assert_eq!(responses.len(), 0);
             assert_eq!(status, (code, text.to_owned()));
         });
     }
@@ -569,7 +569,7 @@ fn bodies_of_plain_requests_are_read() {
 }
 
 #[test]
-fn plain_requests_are_answered() {
+fn plain_requests_are_served() {
     let mut world = World::new(Limits::default(), 16);
     let client = world.connect(&Builder::new());
     for (verb, path, status, size_bytes) in [

@@ -162,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn rubbish_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+    fn garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
         fuzz_feed(&bytes);
         let behind = [&[7][..], &hello(&[]), &bytes].concat();
         fuzz_feed(&behind);

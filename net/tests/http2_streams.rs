@@ -33,7 +33,7 @@ fn odd(count: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn a_connection_has_very_many_streams_until_the_core_has_no_room() {
+fn streams_are_accepted_until_the_input_budget_is_exhausted() {
     let mut server = server();
     // Half of the budget is kept for messages.
     server.app.budget = InputBudget::new(2 * 3000 * STREAM_SIZE_BYTES);
@@ -47,14 +47,14 @@ fn a_connection_has_very_many_streams_until_the_core_has_no_room() {
     server.feed(&headers(next, &block));
     assert_eq!(server.resets(next), [REFUSED]);
     server.feed(&reset(1)).feed(&headers(next + 2, &block));
-    assert_eq!(server.resets(next + 2), [], "another one made room");
+    assert_eq!(server.resets(next + 2), [], "the reset freed a slot");
     assert_eq!(server.goaway(), None);
     server.connection.closed(&mut server.app);
     assert_eq!(server.app.budget.used_bytes(), 0);
 }
 
 #[test]
-fn long_tokens_are_paid_for() {
+fn auth_tokens_count_against_the_input_budget() {
     let mut server = server();
     server.app.budget = InputBudget::new(0);
     let token = "x".repeat(7 * STREAM_SIZE_BYTES);
@@ -69,15 +69,15 @@ fn long_tokens_are_paid_for() {
 
 /// OkHttp does this when its calls have more to send than the window allows.
 #[test]
-fn calls_may_share_the_window_out_in_crumbs() {
+fn many_small_data_frames_are_allowed() {
     let mut server = server();
     let put = message(&blob(1000));
     for stream in odd(1000) {
         server.feed(&headers(stream, &call_block(PUT_PATH, &[])));
     }
-    for crumb in put.chunks(50) {
+    for fragment in put.chunks(50) {
         for stream in odd(1000) {
-            server.feed(&frame(kind::DATA, 0, stream, crumb));
+            server.feed(&frame(kind::DATA, 0, stream, fragment));
         }
     }
     assert_eq!(server.goaway(), None);
@@ -89,7 +89,7 @@ fn calls_may_share_the_window_out_in_crumbs() {
 
 /// gRPC's C core sends two window updates for each small message that it reads.
 #[test]
-fn answers_pay_for_the_windows_that_are_opened_again() {
+fn responses_refill_the_budget_for_window_updates() {
     let mut server = server();
     server.feed(&headers(1, &call_block(WATCH_PATH, &[])));
     let opened = |stream| frame(kind::WINDOW_UPDATE, 0, stream, &30u32.to_be_bytes());
@@ -101,7 +101,7 @@ fn answers_pay_for_the_windows_that_are_opened_again() {
 }
 
 #[test]
-fn what_the_operator_allows_is_announced() {
+fn the_stream_limit_is_announced() {
     for (streams_max, announced) in [(5, 5), (u32::MAX, 0x7fff_ffff_u32)] {
         let mut server = Server::with(Limits { streams_max, ..Limits::default() });
         server.feed(&hello(&[]));
@@ -113,7 +113,7 @@ fn what_the_operator_allows_is_announced() {
 }
 
 #[test]
-fn calls_that_are_given_up_together_are_no_attack() {
+fn calls_that_time_out_together_are_not_an_attack() {
     let mut server = server();
     server.tick(0);
     let block = call_block(LATER_PATH, &[]);
@@ -129,7 +129,7 @@ fn calls_that_are_given_up_together_are_no_attack() {
 }
 
 #[test]
-fn any_number_of_watches_that_were_told_something_may_end_together() {
+fn established_watches_may_all_be_reset_at_once() {
     let mut server = server();
     server.tick(0);
     let mut bytes = Vec::new();
@@ -146,7 +146,7 @@ fn any_number_of_watches_that_were_told_something_may_end_together() {
 }
 
 #[test]
-fn who_has_very_many_streams_may_still_widen_its_windows() {
+fn a_client_with_very_many_streams_may_still_change_its_windows() {
     let mut server = server();
     let block = call_block(LATER_PATH, &[]);
     for stream in odd(20_000) {
@@ -160,7 +160,7 @@ fn who_has_very_many_streams_may_still_widen_its_windows() {
 }
 
 #[test]
-fn a_stream_that_is_reset_lets_those_go_on_that_waited_for_room() {
+fn resetting_a_stream_releases_held_back_requests() {
     let limits = Limits {
         pending_bytes_max: 1 << 20,
         stream_pending_bytes_max: 1 << 20,
@@ -171,7 +171,7 @@ fn a_stream_that_is_reset_lets_those_go_on_that_waited_for_room() {
         server.feed(&hello(&[]));
         server.feed(&call(1, RANGE_PATH, &(2u32 << 20).to_be_bytes()));
         server.feed(&call(3, LATER_PATH, b"x"));
-        assert!(server.app.waiting.is_empty(), "there is no room for its answer");
+        assert!(server.app.waiting.is_empty(), "the request is held back");
         let zero = frame(kind::WINDOW_UPDATE, 0, 1, &[0; 4]);
         server.feed(&if provoked { zero } else { reset(1) });
         assert_eq!(server.app.waiting.len(), 1, "provoked: {provoked}");

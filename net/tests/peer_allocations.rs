@@ -120,20 +120,20 @@ fn what_a_round_allocates() {
     let heartbeat = Body::Heartbeat { commit: Index(1), round: 1, lease, disk };
     let heartbeats = vec![message(LEADER, FOLLOWER, heartbeat); 3];
     let outcome = AppendOutcome::Accepted { matched: Index(3) };
-    let answers = [
+    let responses = [
         message(FOLLOWER, LEADER, Body::HeartbeatResponse { round: 1, disk }),
         message(FOLLOWER, LEADER, Body::AppendResponse { outcome, disk }),
     ];
     for piece_size_bytes in [10, usize::MAX] {
-        assert_eq!(round_allocations(&heartbeats, &answers, piece_size_bytes), (0, 5));
+        assert_eq!(round_allocations(&heartbeats, &responses, piece_size_bytes), (0, 5));
         // An append without entries has no bytes to copy.
-        assert_eq!(round_allocations(&[append(0)], &answers, piece_size_bytes), (0, 3));
+        assert_eq!(round_allocations(&[append(0)], &responses, piece_size_bytes), (0, 3));
     }
     // One list per append, plus the frame's copy and its reference count.
     let appends = [append(20), append(1), append(5)];
-    assert_eq!(round_allocations(&appends, &answers, usize::MAX), (3 + 2, 5));
-    assert_eq!(round_allocations(&[append(200)], &answers, usize::MAX), (1 + 2, 3));
+    assert_eq!(round_allocations(&appends, &responses, usize::MAX), (3 + 2, 5));
+    assert_eq!(round_allocations(&[append(200)], &responses, usize::MAX), (1 + 2, 3));
     // A large frame that arrives in pieces is reassembled in the buffer that its entries then
     // share.
-    assert_eq!(round_allocations(&[append(200)], &answers, 4096), (1 + 2, 3));
+    assert_eq!(round_allocations(&[append(200)], &responses, 4096), (1 + 2, 3));
 }

@@ -210,9 +210,9 @@ mod tests {
 
     #[test]
     fn an_unknown_path_gets_the_text_of_grpc_go() {
-        let told = |path: &str| unknown_path(path.as_bytes()).message.into_owned();
-        assert_eq!(told("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
-        assert_eq!(told("/a.B/C"), "unknown service a.B");
-        assert_eq!(told("KV"), "malformed method name: \"KV\"");
+        let text = |path: &str| unknown_path(path.as_bytes()).message.into_owned();
+        assert_eq!(text("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
+        assert_eq!(text("/a.B/C"), "unknown service a.B");
+        assert_eq!(text("KV"), "malformed method name: \"KV\"");
     }
 }

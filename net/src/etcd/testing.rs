@@ -261,13 +261,13 @@ pub fn message(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
 
 /// Generates a message that is well-formed, truncated, or has one byte changed.
 pub fn maybe_corrupt(schema: &'static Schema) -> impl Strategy<Value = Vec<u8>> {
-    let damage = (0_u8..6, any::<proptest::sample::Index>(), any::<u8>());
-    (message(schema), damage).prop_map(|(mut message, (kind, place, byte))| {
+    let corruption = (0_u8..6, any::<proptest::sample::Index>(), any::<u8>());
+    (message(schema), corruption).prop_map(|(mut message, (kind, offset, byte))| {
         if !message.is_empty() {
-            let place = place.index(message.len());
+            let offset = offset.index(message.len());
             match kind {
-                0 => message.truncate(place),
-                1 => message[place] = byte,
+                0 => message.truncate(offset),
+                1 => message[offset] = byte,
                 _ => {}
             }
         }

@@ -133,14 +133,14 @@ impl Http1 {
             return Err(400);
         }
         let Some(masked) = self.unread()[head.size_bytes..].get(..left) else { return Ok(()) };
-        let mut said = masked.to_vec();
-        unmask(&mut said, mask);
+        let mut payload = masked.to_vec();
+        unmask(&mut payload, mask);
         self.read_bytes += head.size_bytes + left;
         if self.stage == BETWEEN_MESSAGES {
             self.begun_ms = None;
         }
         match head.opcode {
-            PING => self.write_frame(PONG, &said),
+            PING => self.write_frame(PONG, &payload),
             CLOSE => self.close_socket(200),
             _ => {}
         }

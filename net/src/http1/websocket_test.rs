@@ -18,8 +18,8 @@ fn shake_hands(request: &str) -> (Http1, String) {
     server.feed(request.as_bytes());
     assert!(server.next_request().unwrap().wants_websocket);
     assert_eq!(server.upgrade(), !server.is_finished());
-    let answer = String::from_utf8(std::mem::take(server.output())).unwrap();
-    (server, answer)
+    let response = String::from_utf8(std::mem::take(server.output())).unwrap();
+    (server, response)
 }
 
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
@@ -50,8 +50,8 @@ fn closed_with(code: u16) -> Vec<u8> {
 
 #[test]
 fn only_a_valid_handshake_is_accepted() {
-    let (_, answer) = shake_hands(HANDSHAKE);
-    assert!(answer.ends_with("Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"), "{answer}");
+    let (_, response) = shake_hands(HANDSHAKE);
+    assert!(response.ends_with("Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"), "{response}");
     for (right, wrong) in [
         ("GET", "POST"),
         ("HTTP/1.1", "HTTP/1.0"),
@@ -59,8 +59,8 @@ fn only_a_valid_handshake_is_accepted() {
         ("dGhl", ""),
         ("\r\n\r\n", "\r\nContent-Length: 1\r\n\r\nx"),
     ] {
-        let (_, answer) = shake_hands(&HANDSHAKE.replace(right, wrong));
-        assert!(answer.starts_with("HTTP/1.1 400 "), "{wrong}: {answer}");
+        let (_, response) = shake_hands(&HANDSHAKE.replace(right, wrong));
+        assert!(response.starts_with("HTTP/1.1 400 "), "{wrong}: {response}");
     }
 }
 
@@ -94,7 +94,7 @@ fn protocol_violations_close_with_the_right_code() {
         ("the largest size", [&[LAST | TEXT][..], &[0xff; 13]].concat(), 1009),
         ("too many fragments", [frame(TEXT, &half), frame(0, &half)].concat(), 1009),
     ] {
-        let bytes = [bytes, frame(LAST | TEXT, b"unheard")].concat();
+        let bytes = [bytes, frame(LAST | TEXT, b"ignored")].concat();
         assert_eq!(serve(&bytes, 1_000), (vec![], closed_with(code)), "{why}");
     }
 }

@@ -39,8 +39,8 @@ impl Connection {
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too many settings"));
         }
         let streams = self.stream_count();
-        let dear = streams.min(COST_SETTINGS_STREAMS_FULL_RATE);
-        let cost = COST_SETTINGS + 10 * (dear / 8 + (streams - dear) / 64) as i32;
+        let at_full_rate = streams.min(COST_SETTINGS_STREAMS_FULL_RATE);
+        let cost = COST_SETTINGS + 10 * (at_full_rate / 8 + (streams - at_full_rate) / 64) as i32;
         self.transmit.budget.spend(cost)?;
         let mut window_bytes = None;
         for entry in payload.chunks_exact(6) {

@@ -133,9 +133,9 @@ impl Connection {
     }
 
     /// Whether `buffered` starts with a message that can be delivered or refused.
-    fn is_ready(&self, kept: &[u8]) -> bool {
-        let Some(prefix) = decode_prefix(kept) else { return false };
-        PREFIX_SIZE_BYTES + prefix.size_bytes <= kept.len()
+    fn is_ready(&self, buffered: &[u8]) -> bool {
+        let Some(prefix) = decode_prefix(buffered) else { return false };
+        PREFIX_SIZE_BYTES + prefix.size_bytes <= buffered.len()
             || 1 < prefix.flag
             || self.transmit.limits.message_size_bytes_max < prefix.size_bytes
     }

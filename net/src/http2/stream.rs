@@ -134,7 +134,7 @@ impl Stream {
             opened_ms,
             token_size_bytes,
             exchange,
-            app_state: audience,
+            app_state,
             lingers,
             peer_closed,
             local_closed,
@@ -150,7 +150,7 @@ impl Stream {
             ending,
             headers_sent,
             queued,
-            blocked: starved,
+            blocked,
         } = self;
         message.clear();
         if pending.frees_buffers || RECYCLED_BUFFER_BYTES_MAX < message.capacity() {
@@ -161,10 +161,10 @@ impl Stream {
         (*id, *method, *opened_ms, *token_size_bytes) = Default::default();
         (*receive_window, *send_window) = Default::default();
         (*reserved_bytes, *message_left_bytes) = Default::default();
-        (*exchange, *audience, *encoding) = Default::default();
+        (*exchange, *app_state, *encoding) = Default::default();
         (*lingers, *peer_closed, *local_closed) = Default::default();
         (*wants_grant, *held_back, *headers_sent) = Default::default();
-        (*queued, *starved) = Default::default();
+        (*queued, *blocked) = Default::default();
     }
 }
 

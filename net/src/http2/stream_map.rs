@@ -67,8 +67,8 @@ impl SlotIndex {
         if !is_free {
             self.free_bucket(id);
         }
-        let place = self.bucket(id);
-        self.array[place] = Entry { id, slot: slot as u32 };
+        let bucket = self.bucket(id);
+        self.array[bucket] = Entry { id, slot: slot as u32 };
         self.count += 1;
     }
 
@@ -86,14 +86,14 @@ impl SlotIndex {
             // IDs that were in different buckets still are, so nothing is overwritten.
             let wider = vec![Entry::default(); 2 * self.array.len()];
             for entry in std::mem::replace(&mut self.array, wider) {
-                let place = self.bucket(entry.id);
+                let bucket = self.bucket(entry.id);
                 if entry.id != 0 {
-                    self.array[place] = entry;
+                    self.array[bucket] = entry;
                 }
             }
         }
-        let place = self.bucket(id);
-        let older = std::mem::take(&mut self.array[place]);
+        let bucket = self.bucket(id);
+        let older = std::mem::take(&mut self.array[bucket]);
         if older.id != 0 {
             self.overflow.insert(older.id, older.slot);
         }
@@ -102,8 +102,8 @@ impl SlotIndex {
     /// Removes a stream and returns its slot.
     #[inline]
     pub fn remove(&mut self, id: u32) -> Option<usize> {
-        let place = self.bucket(id);
-        let slot = match self.array.get_mut(place) {
+        let bucket = self.bucket(id);
+        let slot = match self.array.get_mut(bucket) {
             Some(entry) if entry.id == id && id != 0 => std::mem::take(entry).slot,
             _ => self.remove_overflow(id)?,
         };

@@ -140,10 +140,10 @@ impl Connection {
 
     /// Refills the frame budget for the time that has passed.
     fn refill_budget(&mut self) {
-        let earned = self.since(self.clock.refilled_ms) * BUDGET_PER_SECOND / 1000;
-        if 0 < earned {
-            self.transmit.budget.refill(earned);
-            self.clock.refilled_ms += earned * 1000 / BUDGET_PER_SECOND;
+        let refill = self.since(self.clock.refilled_ms) * BUDGET_PER_SECOND / 1000;
+        if 0 < refill {
+            self.transmit.budget.refill(refill);
+            self.clock.refilled_ms += refill * 1000 / BUDGET_PER_SECOND;
             if 1000 <= self.since(self.clock.input_ms) {
                 self.credited_bytes = 0;
             }
@@ -199,15 +199,14 @@ impl Connection {
     /// read, by messages that it does not complete, or by messages that wait for the core's input
     /// budget.
     fn check_progress(&mut self, app: &mut impl Application) {
-        let is_starved = !self.transmit.awaiting_grant.is_empty();
-        let is_stuck = is_starved || self.transmit.is_full() || 0 < self.held_bytes();
+        let awaits_grant = !self.transmit.awaiting_grant.is_empty();
+        let is_stuck = awaits_grant || self.transmit.is_full() || 0 < self.held_bytes();
         if std::mem::take(&mut self.transmit.progressed) || !is_stuck {
             self.clock.on_progress();
         }
-        let is_input_held = is_starved || 0 < self.held_bytes();
-        let patience_ms =
-            if is_input_held { STALLED_PROGRESS_MS_MAX } else { STALLED_WRITE_MS_MAX };
-        if self.since(self.clock.progress_ms) < patience_ms {
+        let is_input_held = awaits_grant || 0 < self.held_bytes();
+        let timeout_ms = if is_input_held { STALLED_PROGRESS_MS_MAX } else { STALLED_WRITE_MS_MAX };
+        if self.since(self.clock.progress_ms) < timeout_ms {
             return;
         }
         let Some(&id) = self.transmit.awaiting_grant.front() else {
@@ -239,18 +238,21 @@ impl Connection {
         if std::mem::take(&mut self.transmit.sent_since_ping) {
             self.clock.responding_ms = Some(self.clock.now_ms);
         }
-        let forgiven_ms = self.transmit.limits.client_ping_interval_ms_min;
-        if self.clock.responding_ms.is_some_and(|answered_ms| self.since(answered_ms) < forgiven_ms)
+        let exempt_ms = self.transmit.limits.client_ping_interval_ms_min;
+        if self
+            .clock
+            .responding_ms
+            .is_some_and(|responding_ms| self.since(responding_ms) < exempt_ms)
         {
             self.clock.client_ping_strikes = 0;
             return Ok(());
         }
-        let distance_ms_min = if self.stream_count() == 0 {
+        let interval_ms_min = if self.stream_count() == 0 {
             CLIENT_PING_IDLE_INTERVAL_MS_MIN
         } else {
             self.transmit.limits.client_ping_interval_ms_min
         };
-        if last_ms.is_some_and(|last_ms| self.since(last_ms) < distance_ms_min) {
+        if last_ms.is_some_and(|last_ms| self.since(last_ms) < interval_ms_min) {
             self.clock.client_ping_strikes += 1;
         }
         if CLIENT_PING_STRIKES_MAX < self.clock.client_ping_strikes {

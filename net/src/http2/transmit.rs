@@ -382,7 +382,7 @@ impl Transmit {
     /// Frames as much of the message at the end of the output as the frame size and the windows
     /// allow. The rest becomes pending. `has_header_space` means that space for the frame header
     /// precedes the message.
-    fn frame_message(&mut self, slot: usize, begin: usize, has_room: bool) {
+    fn frame_message(&mut self, slot: usize, begin: usize, has_header_space: bool) {
         let size_bytes = self.output.len() - begin;
         let first = size_bytes.min(self.frame_size_bytes_max()).min(self.allowed_bytes(slot));
         assert!(0 < first);
@@ -397,7 +397,7 @@ impl Transmit {
                 self.output = self.output.clone();
             }
         }
-        let frame_begin = if has_room {
+        let frame_begin = if has_header_space {
             begin - HEADER_SIZE_BYTES
         } else {
             self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);

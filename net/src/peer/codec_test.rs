@@ -44,7 +44,7 @@ fn page_run(pages: usize) -> PageRun {
 
 proptest! {
     #[test]
-    fn messages_come_back_as_they_were_sent(seed: u64, group: u64) {
+    fn messages_round_trip(seed: u64, group: u64) {
         for kind in MessageKind::ALL {
             let message = Sample(seed).message_of(*kind, seed);
             prop_assert_eq!(MessageKind::of(&message), *kind);
@@ -158,8 +158,8 @@ fn a_configuration_is_sorted_and_small() {
     let most: Vec<u64> = (1..=raft::MEMBERS_COUNT_MAX as u64).collect();
     assert_eq!(with(&most), Ok(()));
     let more: Vec<u64> = (1..=raft::MEMBERS_COUNT_MAX as u64 + 1).collect();
-    for broken in [&more[..], &[2, 1], &[1, 1], &[0, 1]] {
-        assert_eq!(with(broken), Err(PeerError::Field("configuration")), "{broken:?}");
+    for invalid in [&more[..], &[2, 1], &[1, 1], &[0, 1]] {
+        assert_eq!(with(invalid), Err(PeerError::Field("configuration")), "{invalid:?}");
     }
 }
 
@@ -197,9 +197,9 @@ fn partial_pages_and_oversized_runs_are_refused() {
     let bytes = encoded(0, &PeerMessage::PageRequest { sequence: 1, pages: vec![wanted] });
     let count_offset = 16 + 16 + 16;
     for count in [0, limits::PAGE_RUN_PAGES_MAX + 1] {
-        let mut broken = bytes.clone();
-        broken[count_offset..count_offset + 4].copy_from_slice(&count.to_le_bytes());
-        assert_eq!(decoded(&broken), Err(PeerError::Field("pages")));
+        let mut invalid = bytes.clone();
+        invalid[count_offset..count_offset + 4].copy_from_slice(&count.to_le_bytes());
+        assert_eq!(decoded(&invalid), Err(PeerError::Field("pages")));
     }
 }
 
@@ -254,7 +254,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Pages
             | MessageKind::Entries => Lane::Bulk,
             // The lane depends on the response: a TTL response can carry many keys.
-            MessageKind::Reply => continue,
+            MessageKind::LeaderResponse => continue,
             _ => Lane::Control,
         };
         assert_eq!(sample.message_of(*kind, 1).lane(), expected, "{kind:?}");

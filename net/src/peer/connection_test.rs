@@ -121,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn cuts_of_the_stream_change_nothing(seed: u64, piece_max in 1usize..20_000) {
+    fn splitting_the_stream_changes_nothing(seed: u64, piece_max in 1usize..20_000) {
         let stream = stream(seed, 8);
         let bytes = bytes_of(&stream);
         let mut sample = Sample(seed);
@@ -144,16 +144,16 @@ proptest! {
         let bytes = bytes_of(&stream);
         let mut sample = Sample(seed);
         for _ in 0..50 {
-            let mut damaged = bytes.clone();
-            damaged[sample.below(bytes.len())] ^= 1 << sample.below(8);
+            let mut corrupt = bytes.clone();
+            corrupt[sample.below(bytes.len())] ^= 1 << sample.below(8);
             let mut events = Vec::new();
-            prop_assert!(dialer().receive(&damaged, &mut events).is_err());
+            prop_assert!(dialer().receive(&corrupt, &mut events).is_err());
             assert_prefix(&events, &stream);
         }
     }
 
     #[test]
-    fn a_piece_cut_out_is_missed_or_waited_for(seed: u64) {
+    fn missing_bytes_are_detected_once_enough_input_follows(seed: u64) {
         let stream = stream(seed, 4);
         let bytes = bytes_of(&stream);
         let mut sample = Sample(seed);
@@ -168,8 +168,8 @@ proptest! {
             assert_prefix(&events, &stream);
             // The bytes after the cut may equal those removed, so find the first byte that differs.
             let start = bytes.iter().zip(&cut).take_while(|(byte, cut)| byte == cut).count();
-            let is_told = start < cut.len() && needed_size_bytes(&stream, start) <= cut.len();
-            prop_assert_eq!(result.is_err(), is_told);
+            let is_detected = start < cut.len() && needed_size_bytes(&stream, start) <= cut.len();
+            prop_assert_eq!(result.is_err(), is_detected);
         }
     }
 
@@ -220,7 +220,7 @@ fn both_sides_send_after_the_handshake() {
     acceptor.accept(&hello(FROM, TO));
     assert_eq!(received(&mut dialer, &output(&mut acceptor)), [Event::Hello(hello(FROM, TO))]);
     assert_eq!(dialer.version(), Some(VERSION_MAX));
-    let message = Sample(1).message_of(super::MessageKind::Ask, 0);
+    let message = Sample(1).message_of(super::MessageKind::LeaderRequest, 0);
     for _ in 0..2 {
         dialer.send(1, &message).unwrap();
         assert_eq!(received(&mut acceptor, &output(&mut dialer)), [message_event(&message)]);
@@ -360,17 +360,17 @@ fn a_frame_with_one_bad_message_gives_none() {
     acceptor.send(1, &good).unwrap();
     acceptor.send(1, &bad).unwrap();
     let mut frame = output(&mut acceptor);
-    let seal = |frame: &mut [u8], count| {
+    let finish = |frame: &mut [u8], count| {
         super::frame::finish_frame(frame, 1, super::frame::FrameKind::Messages { count });
     };
     // The header's count is one too high, then one too low.
-    seal(&mut frame, 3);
+    finish(&mut frame, 3);
     assert_eq!(refused(&mut dialing, &frame), PeerError::Truncated);
-    seal(&mut frame, 1);
+    finish(&mut frame, 1);
     assert_eq!(refused(&mut open().1, &frame), PeerError::Trailing);
     // The last byte is reserved.
     *frame.last_mut().unwrap() = 1;
-    seal(&mut frame, 2);
+    finish(&mut frame, 2);
     assert_eq!(refused(&mut open().1, &frame), PeerError::Reserved);
 }
 

@@ -59,18 +59,18 @@ fn decode_kind(
             PeerMessage::Propose { sequence, term, command }
         }
         MessageKind::NotAppended => decode_not_appended(part)?,
-        MessageKind::CommitNews => {
-            let fields: &CommitNewsFields = part.fixed()?;
+        MessageKind::CommitNoticeMode => {
+            let fields: &CommitNoticeModeFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
-            let news = match fields.news {
-                NEWS_AT_ONCE => CommitNoticeMode::Immediate,
-                NEWS_WITH_NEXT => CommitNoticeMode::Piggybacked,
-                _ => return Err(PeerError::Field("news")),
+            let mode = match fields.mode {
+                NOTICE_IMMEDIATE => CommitNoticeMode::Immediate,
+                NOTICE_PIGGYBACKED => CommitNoticeMode::Piggybacked,
+                _ => return Err(PeerError::Field("mode")),
             };
-            PeerMessage::CommitNoticeMode { mode: news }
+            PeerMessage::CommitNoticeMode { mode }
         }
-        MessageKind::Ask => decode_leader_request(part)?,
-        MessageKind::Reply => decode_leader_response(part)?,
+        MessageKind::LeaderRequest => decode_leader_request(part)?,
+        MessageKind::LeaderResponse => decode_leader_response(part)?,
         MessageKind::MetaRequest => PeerMessage::MetaRequest,
         MessageKind::Meta => {
             let last = entry_id(part.fixed()?)?;
@@ -119,7 +119,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
     let term = check_term(fields.term.get())?;
     let body = match kind {
         MessageKind::PreVoteRequest | MessageKind::VoteRequest => vote_request(kind, part)?,
-        MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => vote_response(kind, part)?,
+        MessageKind::PreVoteResponse | MessageKind::VoteResponse => vote_response(kind, part)?,
         MessageKind::Append => {
             let fields: &AppendFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
@@ -139,7 +139,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
                 lease: lease(fields.lease)?,
             }
         }
-        MessageKind::AppendAnswer => append_response(part.fixed()?)?,
+        MessageKind::AppendResponse => append_response(part.fixed()?)?,
         MessageKind::Heartbeat => {
             let fields: &HeartbeatFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
@@ -150,8 +150,8 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
                 disk: disk(fields.sync_age_us, fields.is_stuck)?,
             }
         }
-        MessageKind::HeartbeatAnswer => {
-            let fields: &HeartbeatAnswerFields = part.fixed()?;
+        MessageKind::HeartbeatResponse => {
+            let fields: &HeartbeatResponseFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
             let disk = disk(fields.sync_age_us, fields.is_stuck)?;
             Body::HeartbeatResponse { round: fields.round.get(), disk }
@@ -168,8 +168,8 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         MessageKind::ReadIndexRequest => {
             Body::ReadIndexRequest { round: part.fixed::<U64>()?.get() }
         }
-        MessageKind::ReadIndexAnswer => {
-            let fields: &ReadIndexAnswerFields = part.fixed()?;
+        MessageKind::ReadIndexResponse => {
+            let fields: &ReadIndexResponseFields = part.fixed()?;
             let index = check_index(fields.index.get())?;
             Body::ReadIndexResponse { round: fields.round.get(), index }
         }
@@ -199,18 +199,18 @@ fn vote_request(kind: MessageKind, part: &mut Reader<'_>) -> Result<Body, PeerEr
 #[cold]
 #[inline(never)]
 fn vote_response(kind: MessageKind, part: &mut Reader<'_>) -> Result<Body, PeerError> {
-    let fields: &VoteAnswerFields = part.fixed()?;
+    let fields: &VoteResponseFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let committed = entry_id(&fields.committed)?;
     let verdict = if flag(fields.verdict)? { Verdict::Granted } else { Verdict::Refused };
-    Ok(if kind == MessageKind::PreVoteAnswer {
+    Ok(if kind == MessageKind::PreVoteResponse {
         Body::PreVoteResponse { verdict, committed }
     } else {
         Body::VoteResponse { verdict, committed }
     })
 }
 
-fn append_response(fields: &AppendAnswerFields) -> Result<Body, PeerError> {
+fn append_response(fields: &AppendResponseFields) -> Result<Body, PeerError> {
     check_reserved(&fields.reserved)?;
     let index = check_index(fields.index.get())?;
     let hint = entry_id(&fields.hint)?;
@@ -218,7 +218,7 @@ fn append_response(fields: &AppendAnswerFields) -> Result<Body, PeerError> {
     let outcome = match fields.outcome {
         OUTCOME_ACCEPTED if !has_hint => AppendOutcome::Accepted { matched: index },
         OUTCOME_REJECTED => AppendOutcome::Rejected { previous: index, hint },
-        OUTCOME_BLANK if !has_hint && index == Index(0) => AppendOutcome::Uninitialized,
+        OUTCOME_UNINITIALIZED if !has_hint && index == Index(0) => AppendOutcome::Uninitialized,
         _ => return Err(PeerError::Field("outcome")),
     };
     Ok(Body::AppendResponse { outcome, disk: disk(fields.sync_age_us, fields.is_stuck)? })
@@ -294,42 +294,42 @@ fn decode_not_appended(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> 
 #[cold]
 #[inline(never)]
 fn decode_leader_request(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
-    let fields: &AskFields = part.fixed()?;
+    let fields: &LeaderRequestFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let subject = fields.subject.get();
     let id = subject as i64;
-    let question = match (fields.question, fields.keys) {
-        (ASK_KEEP_ALIVE, NO) => LeaderRequest::LeaseKeepAlive { id },
-        (ASK_TIME_TO_LIVE, NO) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::No },
-        (ASK_TIME_TO_LIVE, YES) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::Yes },
-        (ASK_MOVE_LEADER, NO) => LeaderRequest::MoveLeader { target: ReplicaId(subject) },
-        _ => return Err(PeerError::Field("question")),
+    let request = match (fields.request, fields.keys) {
+        (REQUEST_KEEP_ALIVE, NO) => LeaderRequest::LeaseKeepAlive { id },
+        (REQUEST_TIME_TO_LIVE, NO) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::No },
+        (REQUEST_TIME_TO_LIVE, YES) => LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::Yes },
+        (REQUEST_MOVE_LEADER, NO) => LeaderRequest::MoveLeader { target: ReplicaId(subject) },
+        _ => return Err(PeerError::Field("request")),
     };
-    Ok(PeerMessage::LeaderRequest { sequence: fields.sequence.get(), request: question })
+    Ok(PeerMessage::LeaderRequest { sequence: fields.sequence.get(), request })
 }
 
 #[cold]
 #[inline(never)]
 fn decode_leader_response(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
-    let fields: &ReplyFields = part.fixed()?;
+    let fields: &LeaderResponseFields = part.fixed()?;
     check_reserved(&fields.reserved)?;
     let (ttl_s, granted_ttl_s) = (fields.ttl_s.get(), fields.granted_ttl_s.get());
     let count = fields.count.get();
-    let is_timeless = ttl_s == 0 && granted_ttl_s == 0 && count == 0;
-    let answer = match (fields.answer, fields.failure) {
-        (ASK_KEEP_ALIVE, FAILURE_NONE) if granted_ttl_s == 0 && count == 0 => {
+    let has_no_ttl = ttl_s == 0 && granted_ttl_s == 0 && count == 0;
+    let response = match (fields.response, fields.failure) {
+        (REQUEST_KEEP_ALIVE, FAILURE_NONE) if granted_ttl_s == 0 && count == 0 => {
             LeaderResponse::KeepAlive { ttl_s }
         }
-        (ASK_TIME_TO_LIVE, FAILURE_NONE) => {
+        (REQUEST_TIME_TO_LIVE, FAILURE_NONE) => {
             LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys: keys(part, count)? }
         }
-        (ASK_MOVE_LEADER, FAILURE_NONE) if is_timeless => LeaderResponse::Moved,
-        (ASK_FAILED, failure) if is_timeless => {
+        (REQUEST_MOVE_LEADER, FAILURE_NONE) if has_no_ttl => LeaderResponse::Moved,
+        (REQUEST_FAILED, failure) if has_no_ttl => {
             LeaderResponse::Failed { reason: leader_request_error(failure)? }
         }
-        _ => return Err(PeerError::Field("answer")),
+        _ => return Err(PeerError::Field("response")),
     };
-    Ok(PeerMessage::LeaderResponse { sequence: fields.sequence.get(), response: answer })
+    Ok(PeerMessage::LeaderResponse { sequence: fields.sequence.get(), response })
 }
 
 fn keys(part: &mut Reader<'_>, count: u32) -> Result<Vec<bytes::Bytes>, PeerError> {
@@ -359,13 +359,13 @@ fn leader_request_error(number: u8) -> Result<LeaderRequestError, PeerError> {
 fn decode_page_request(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
     let request: &PageRequestFields = part.fixed()?;
     check_reserved(&request.reserved)?;
-    let count = part.check_count(request.count.get(), size_of::<PageWantedFields>())?;
+    let count = part.check_count(request.count.get(), size_of::<PageRunRequestFields>())?;
     if PAGE_RUNS_MAX < count {
         return Err(PeerError::Field("pages"));
     }
     let mut pages = Vec::with_capacity(count);
     for _ in 0..count {
-        let fields: &PageWantedFields = part.fixed()?;
+        let fields: &PageRunRequestFields = part.fixed()?;
         check_reserved(&fields.reserved)?;
         let run_pages = fields.count.get();
         if run_pages == 0 || PAGE_RUN_PAGES_MAX < run_pages {
@@ -380,9 +380,9 @@ fn decode_page_request(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> 
 #[cold]
 #[inline(never)]
 fn decode_pages(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
-    let answer: &PagesFields = part.fixed()?;
-    check_reserved(&answer.reserved)?;
-    let count = part.check_count(answer.count.get(), size_of::<PageRunFields>())?;
+    let response: &PagesFields = part.fixed()?;
+    check_reserved(&response.reserved)?;
+    let count = part.check_count(response.count.get(), size_of::<PageRunFields>())?;
     if PAGE_RUNS_MAX < count {
         return Err(PeerError::Field("pages"));
     }
@@ -400,7 +400,7 @@ fn decode_pages(part: &mut Reader<'_>) -> Result<PeerMessage, PeerError> {
         };
         pages.push(PageRun { first: PageNumber(fields.first.get()), bytes });
     }
-    Ok(PeerMessage::Pages { sequence: answer.sequence.get(), pages })
+    Ok(PeerMessage::Pages { sequence: response.sequence.get(), pages })
 }
 
 fn entry_id(fields: &EntryIdFields) -> Result<EntryId, PeerError> {

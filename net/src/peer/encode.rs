@@ -41,10 +41,10 @@ fn size_bytes(message: &PeerMessage) -> usize {
             numbers * size_of::<U64>() + command.len()
         }
         PeerMessage::NotAppended { .. } => size_of::<NotAppendedFields>(),
-        PeerMessage::CommitNoticeMode { .. } => size_of::<CommitNewsFields>(),
-        PeerMessage::LeaderRequest { .. } => size_of::<AskFields>(),
-        PeerMessage::LeaderResponse { response: answer, .. } => {
-            size_of::<ReplyFields>() + keys_size_bytes(answer)
+        PeerMessage::CommitNoticeMode { .. } => size_of::<CommitNoticeModeFields>(),
+        PeerMessage::LeaderRequest { .. } => size_of::<LeaderRequestFields>(),
+        PeerMessage::LeaderResponse { response, .. } => {
+            size_of::<LeaderResponseFields>() + keys_size_bytes(response)
         }
         PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
@@ -56,7 +56,7 @@ fn size_bytes(message: &PeerMessage) -> usize {
             size_of::<EntryIdFields>() + configuration_size_bytes(configuration) + meta.len()
         }
         PeerMessage::PageRequest { pages, .. } => {
-            size_of::<PageRequestFields>() + pages.len() * size_of::<PageWantedFields>()
+            size_of::<PageRequestFields>() + pages.len() * size_of::<PageRunRequestFields>()
         }
         PeerMessage::Pages { pages, .. } => {
             let bytes = |run: &PageRun| run.bytes.as_ref().map_or(0, |bytes| bytes.len());
@@ -75,18 +75,18 @@ fn size_bytes(message: &PeerMessage) -> usize {
 fn raft_size_bytes(body: &Body) -> usize {
     match body {
         Body::PreVoteRequest { .. } | Body::VoteRequest { .. } => size_of::<VoteRequestFields>(),
-        Body::PreVoteResponse { .. } | Body::VoteResponse { .. } => size_of::<VoteAnswerFields>(),
+        Body::PreVoteResponse { .. } | Body::VoteResponse { .. } => size_of::<VoteResponseFields>(),
         Body::Append { entries, .. } => size_of::<AppendFields>() + entries_size_bytes(entries),
         Body::Commit { .. } => size_of::<CommitFields>(),
-        Body::AppendResponse { .. } => size_of::<AppendAnswerFields>(),
+        Body::AppendResponse { .. } => size_of::<AppendResponseFields>(),
         Body::Heartbeat { .. } => size_of::<HeartbeatFields>(),
-        Body::HeartbeatResponse { .. } => size_of::<HeartbeatAnswerFields>(),
+        Body::HeartbeatResponse { .. } => size_of::<HeartbeatResponseFields>(),
         Body::Snapshot { snapshot } => {
             size_of::<EntryIdFields>() + configuration_size_bytes(&snapshot.configuration)
         }
         Body::TimeoutNow | Body::StaleTerm => 0,
         Body::TransferRequest { .. } | Body::ReadIndexRequest { .. } => size_of::<U64>(),
-        Body::ReadIndexResponse { .. } => size_of::<ReadIndexAnswerFields>(),
+        Body::ReadIndexResponse { .. } => size_of::<ReadIndexResponseFields>(),
     }
 }
 
@@ -99,8 +99,8 @@ fn configuration_size_bytes(configuration: &Configuration) -> usize {
     size_of::<ConfigurationFields>() + ids * size_of::<U64>()
 }
 
-fn keys_size_bytes(answer: &LeaderResponse) -> usize {
-    match answer {
+fn keys_size_bytes(response: &LeaderResponse) -> usize {
+    match response {
         LeaderResponse::TimeToLive { keys, .. } => {
             keys.iter().map(|key| size_of::<U32>() + key.len()).sum()
         }
@@ -129,18 +129,18 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         PeerMessage::NotAppended { sequence, reason } => {
             encode_not_appended(*sequence, *reason, output);
         }
-        PeerMessage::CommitNoticeMode { mode: news } => {
-            let news = match news {
-                CommitNoticeMode::Immediate => NEWS_AT_ONCE,
-                CommitNoticeMode::Piggybacked => NEWS_WITH_NEXT,
+        PeerMessage::CommitNoticeMode { mode } => {
+            let mode = match mode {
+                CommitNoticeMode::Immediate => NOTICE_IMMEDIATE,
+                CommitNoticeMode::Piggybacked => NOTICE_PIGGYBACKED,
             };
-            push(output, &CommitNewsFields { news, reserved: [0; 7] });
+            push(output, &CommitNoticeModeFields { mode, reserved: [0; 7] });
         }
-        PeerMessage::LeaderRequest { sequence, request: question } => {
-            encode_leader_request(*sequence, *question, output)
+        PeerMessage::LeaderRequest { sequence, request } => {
+            encode_leader_request(*sequence, *request, output)
         }
-        PeerMessage::LeaderResponse { sequence, response: answer } => {
-            encode_leader_response(*sequence, answer, output)
+        PeerMessage::LeaderResponse { sequence, response } => {
+            encode_leader_response(*sequence, response, output)
         }
         PeerMessage::MetaRequest => {}
         PeerMessage::Meta { last, configuration, meta } => {
@@ -152,7 +152,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         PeerMessage::PageRequest { sequence, pages } => {
             let (sequence, count) = (U64::new(*sequence), count(pages.len()));
             push(output, &PageRequestFields { sequence, count, reserved: [0; 4] });
-            pages.iter().for_each(|wanted| encode_page_wanted(wanted, output));
+            pages.iter().for_each(|wanted| encode_page_run_request(wanted, output));
         }
         PeerMessage::Pages { sequence, pages } => {
             let (sequence, count) = (U64::new(*sequence), count(pages.len()));
@@ -207,7 +207,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
                 Verdict::Refused => NO,
             };
             let committed = (*committed).into();
-            push(output, &VoteAnswerFields { committed, verdict, reserved: [0; 7] });
+            push(output, &VoteResponseFields { committed, verdict, reserved: [0; 7] });
         }
         Body::Append { previous, commit, lease, entries } => {
             let fields = AppendFields {
@@ -242,7 +242,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             push(output, &fields);
         }
         Body::HeartbeatResponse { round, disk } => {
-            let fields = HeartbeatAnswerFields {
+            let fields = HeartbeatResponseFields {
                 round: U64::new(*round),
                 sync_age_us: U32::new(disk.sync_age_us),
                 is_stuck: disk.is_stuck.into(),
@@ -259,7 +259,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
         Body::ReadIndexRequest { round } => push(output, &U64::new(*round)),
         Body::ReadIndexResponse { round, index } => {
             let (round, index) = (U64::new(*round), U64::new(index.0));
-            push(output, &ReadIndexAnswerFields { round, index });
+            push(output, &ReadIndexResponseFields { round, index });
         }
     }
 }
@@ -269,13 +269,13 @@ fn vote_request(last: EntryId, committed: EntryId, cause: u8) -> VoteRequestFiel
     VoteRequestFields { last, committed, cause, reserved: [0; 7] }
 }
 
-fn append_response(outcome: AppendOutcome, disk: DiskHealth) -> AppendAnswerFields {
+fn append_response(outcome: AppendOutcome, disk: DiskHealth) -> AppendResponseFields {
     let (outcome, index, hint) = match outcome {
         AppendOutcome::Accepted { matched } => (OUTCOME_ACCEPTED, matched.0, EntryId::default()),
         AppendOutcome::Rejected { previous, hint } => (OUTCOME_REJECTED, previous.0, hint),
-        AppendOutcome::Uninitialized => (OUTCOME_BLANK, 0, EntryId::default()),
+        AppendOutcome::Uninitialized => (OUTCOME_UNINITIALIZED, 0, EntryId::default()),
     };
-    AppendAnswerFields {
+    AppendResponseFields {
         index: U64::new(index),
         hint: hint.into(),
         sync_age_us: U32::new(disk.sync_age_us),
@@ -344,52 +344,52 @@ fn encode_not_appended(sequence: u64, reason: NotAppended, output: &mut Vec<u8>)
 
 #[cold]
 #[inline(never)]
-fn encode_leader_request(sequence: u64, question: LeaderRequest, output: &mut Vec<u8>) {
-    let (question, subject, keys) = match question {
-        LeaderRequest::LeaseKeepAlive { id } => (ASK_KEEP_ALIVE, id as u64, NO),
+fn encode_leader_request(sequence: u64, request: LeaderRequest, output: &mut Vec<u8>) {
+    let (request, subject, keys) = match request {
+        LeaderRequest::LeaseKeepAlive { id } => (REQUEST_KEEP_ALIVE, id as u64, NO),
         LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::Yes } => {
-            (ASK_TIME_TO_LIVE, id as u64, YES)
+            (REQUEST_TIME_TO_LIVE, id as u64, YES)
         }
         LeaderRequest::LeaseTimeToLive { id, keys: KeysWanted::No } => {
-            (ASK_TIME_TO_LIVE, id as u64, NO)
+            (REQUEST_TIME_TO_LIVE, id as u64, NO)
         }
-        LeaderRequest::MoveLeader { target } => (ASK_MOVE_LEADER, target.0, NO),
+        LeaderRequest::MoveLeader { target } => (REQUEST_MOVE_LEADER, target.0, NO),
     };
     let (sequence, subject) = (U64::new(sequence), U64::new(subject));
-    push(output, &AskFields { sequence, subject, question, keys, reserved: [0; 6] });
+    push(output, &LeaderRequestFields { sequence, subject, request, keys, reserved: [0; 6] });
 }
 
 #[cold]
 #[inline(never)]
-fn encode_leader_response(sequence: u64, answer: &LeaderResponse, output: &mut Vec<u8>) {
-    let mut fields = ReplyFields {
+fn encode_leader_response(sequence: u64, response: &LeaderResponse, output: &mut Vec<u8>) {
+    let mut fields = LeaderResponseFields {
         sequence: U64::new(sequence),
         ttl_s: I64::ZERO,
         granted_ttl_s: I64::ZERO,
         count: U32::ZERO,
-        answer: 0,
+        response: 0,
         failure: FAILURE_NONE,
         reserved: [0; 2],
     };
-    match answer {
+    match response {
         LeaderResponse::KeepAlive { ttl_s } => {
-            fields.answer = ASK_KEEP_ALIVE;
+            fields.response = REQUEST_KEEP_ALIVE;
             fields.ttl_s = I64::new(*ttl_s);
         }
         LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys } => {
-            fields.answer = ASK_TIME_TO_LIVE;
+            fields.response = REQUEST_TIME_TO_LIVE;
             fields.ttl_s = I64::new(*ttl_s);
             fields.granted_ttl_s = I64::new(*granted_ttl_s);
             fields.count = count(keys.len());
         }
-        LeaderResponse::Moved => fields.answer = ASK_MOVE_LEADER,
+        LeaderResponse::Moved => fields.response = REQUEST_MOVE_LEADER,
         LeaderResponse::Failed { reason } => {
-            fields.answer = ASK_FAILED;
+            fields.response = REQUEST_FAILED;
             fields.failure = failure_number(*reason);
         }
     }
     push(output, &fields);
-    if let LeaderResponse::TimeToLive { keys, .. } = answer {
+    if let LeaderResponse::TimeToLive { keys, .. } = response {
         for key in keys {
             push(output, &count(key.len()));
             output.extend_from_slice(key);
@@ -408,9 +408,9 @@ fn failure_number(reason: LeaderRequestError) -> u8 {
     }
 }
 
-fn encode_page_wanted(wanted: &PageRunRequest, output: &mut Vec<u8>) {
+fn encode_page_run_request(wanted: &PageRunRequest, output: &mut Vec<u8>) {
     assert!(0 < wanted.count && wanted.count <= PAGE_RUN_PAGES_MAX);
-    let fields = PageWantedFields {
+    let fields = PageRunRequestFields {
         first: U64::new(wanted.first.0),
         checksum: U64::new(wanted.checksum.0),
         count: U32::new(wanted.count),

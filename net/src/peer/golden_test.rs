@@ -90,18 +90,18 @@ fn raft_bodies() -> Vec<Body> {
 }
 
 fn leader_requests_and_responses() -> Vec<PeerMessage> {
-    let ask = |question| PeerMessage::LeaderRequest { sequence: 21, request: question };
-    let reply = |answer| PeerMessage::LeaderResponse { sequence: 21, response: answer };
+    let request = |request| PeerMessage::LeaderRequest { sequence: 21, request };
+    let response = |response| PeerMessage::LeaderResponse { sequence: 21, response };
     let keys = vec![Bytes::from_static(b"k1"), Bytes::from_static(b"key2")];
     vec![
-        ask(LeaderRequest::LeaseKeepAlive { id: 77 }),
-        ask(LeaderRequest::LeaseTimeToLive { id: 77, keys: KeysWanted::Yes }),
-        ask(LeaderRequest::MoveLeader { target: ReplicaId(2) }),
-        reply(LeaderResponse::KeepAlive { ttl_s: 60 }),
-        reply(LeaderResponse::TimeToLive { ttl_s: -1, granted_ttl_s: 60, keys }),
-        reply(LeaderResponse::Moved),
-        reply(LeaderResponse::Failed { reason: LeaderRequestError::NoLeader }),
-        reply(LeaderResponse::Failed { reason: LeaderRequestError::NotLeader }),
+        request(LeaderRequest::LeaseKeepAlive { id: 77 }),
+        request(LeaderRequest::LeaseTimeToLive { id: 77, keys: KeysWanted::Yes }),
+        request(LeaderRequest::MoveLeader { target: ReplicaId(2) }),
+        response(LeaderResponse::KeepAlive { ttl_s: 60 }),
+        response(LeaderResponse::TimeToLive { ttl_s: -1, granted_ttl_s: 60, keys }),
+        response(LeaderResponse::Moved),
+        response(LeaderResponse::Failed { reason: LeaderRequestError::NoLeader }),
+        response(LeaderResponse::Failed { reason: LeaderRequestError::NotLeader }),
     ]
 }
 
@@ -126,8 +126,8 @@ fn messages() -> Vec<PeerMessage> {
         messages.push(PeerMessage::NotAppended { sequence: 1, reason });
     }
     messages.extend(leader_requests_and_responses());
-    for news in [CommitNoticeMode::Immediate, CommitNoticeMode::Piggybacked] {
-        messages.push(PeerMessage::CommitNoticeMode { mode: news });
+    for mode in [CommitNoticeMode::Immediate, CommitNoticeMode::Piggybacked] {
+        messages.push(PeerMessage::CommitNoticeMode { mode });
     }
     messages.push(PeerMessage::MetaRequest);
     let page = Bytes::from(vec![0; PAGE_SIZE_BYTES]);
@@ -149,6 +149,23 @@ fn messages() -> Vec<PeerMessage> {
     messages.push(PeerMessage::RecoveryRequest);
     messages.push(PeerMessage::RecoveryReport(Box::new(report)));
     messages
+}
+
+/// The name of a kind in the golden files, which never change. It is the variant's name except for
+/// the kinds that are listed here by number.
+fn golden_name(kind: MessageKind) -> String {
+    let name = match kind as u8 {
+        0x02 => "PreVoteAnswer",
+        0x04 => "VoteAnswer",
+        0x06 => "AppendAnswer",
+        0x08 => "HeartbeatAnswer",
+        0x0d => "ReadIndexAnswer",
+        0x22 => "Ask",
+        0x23 => "Reply",
+        0x25 => "CommitNews",
+        _ => return format!("{kind:?}"),
+    };
+    name.to_owned()
 }
 
 fn line(text: &mut String, name: &str, bytes: &[u8]) {
@@ -189,7 +206,7 @@ fn every_version_stays_as_it_is() {
         for message in messages.iter().filter(is_of_it) {
             let mut bytes = Vec::new();
             encode(1, message, check_size_bytes(message).unwrap(), &mut bytes);
-            line(&mut text, &format!("{:?}", MessageKind::of(message)), &bytes);
+            line(&mut text, &golden_name(MessageKind::of(message)), &bytes);
         }
         // Skip the hello in older files: it names an older maximum version.
         let skipped = usize::from(version < VERSION_MAX);

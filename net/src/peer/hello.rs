@@ -195,8 +195,12 @@ impl Hello {
             return Err(Refusal::Epoch { epoch: self.epoch });
         }
         if theirs.from_member == self.from_member {
-            let is_own_life = theirs.birth_id == self.birth_id;
-            return Err(if is_own_life { Refusal::SelfConnection } else { Refusal::DataDirectory });
+            let is_same_directory = theirs.birth_id == self.birth_id;
+            return Err(if is_same_directory {
+                Refusal::SelfConnection
+            } else {
+                Refusal::DataDirectory
+            });
         }
         if theirs.to_member != self.from_member {
             return Err(Refusal::WrongMember { member_id: self.from_member });

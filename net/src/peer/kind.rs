@@ -45,19 +45,19 @@ kinds! {
     /// Raft: pre-vote request.
     PreVoteRequest = 0x01 since 1,
     /// Raft: pre-vote response.
-    PreVoteAnswer = 0x02 since 1,
+    PreVoteResponse = 0x02 since 1,
     /// Raft: vote request.
     VoteRequest = 0x03 since 1,
     /// Raft: vote response.
-    VoteAnswer = 0x04 since 1,
+    VoteResponse = 0x04 since 1,
     /// Raft: entries to append.
     Append = 0x05 since 1,
     /// Raft: response to entries or to a snapshot.
-    AppendAnswer = 0x06 since 1,
+    AppendResponse = 0x06 since 1,
     /// Raft: heartbeat.
     Heartbeat = 0x07 since 1,
     /// Raft: heartbeat response.
-    HeartbeatAnswer = 0x08 since 1,
+    HeartbeatResponse = 0x08 since 1,
     /// Raft: the leader offers a snapshot.
     Snapshot = 0x09 since 1,
     /// Raft: the receiver should start an election at once.
@@ -67,7 +67,7 @@ kinds! {
     /// Raft: request for the commit index that a linearizable read must wait for.
     ReadIndexRequest = 0x0c since 1,
     /// Raft: read index response.
-    ReadIndexAnswer = 0x0d since 1,
+    ReadIndexResponse = 0x0d since 1,
     /// Raft: the receiver's term is stale.
     StaleTerm = 0x0e since 1,
     /// Raft: a commit notice, which needs no response.
@@ -79,11 +79,11 @@ kinds! {
     /// A forwarded proposal that is valid in one term only.
     ProposeInTerm = 0x24 since 3,
     /// How soon a follower wants commit notices.
-    CommitNews = 0x25 since 3,
+    CommitNoticeMode = 0x25 since 3,
     /// A request that only the leader can serve.
-    Ask = 0x22 since 1,
+    LeaderRequest = 0x22 since 1,
     /// The leader's response to such a request.
-    Reply = 0x23 since 1,
+    LeaderResponse = 0x23 since 1,
     /// Request for the newest checkpoint's meta page.
     MetaRequest = 0x30 since 1,
     /// The newest checkpoint's meta page.
@@ -113,10 +113,10 @@ impl MessageKind {
             PeerMessage::Raft(message) => MessageKind::of_raft(&message.body),
             PeerMessage::Propose { term: None, .. } => MessageKind::Propose,
             PeerMessage::Propose { term: Some(_), .. } => MessageKind::ProposeInTerm,
-            PeerMessage::CommitNoticeMode { .. } => MessageKind::CommitNews,
+            PeerMessage::CommitNoticeMode { .. } => MessageKind::CommitNoticeMode,
             PeerMessage::NotAppended { .. } => MessageKind::NotAppended,
-            PeerMessage::LeaderRequest { .. } => MessageKind::Ask,
-            PeerMessage::LeaderResponse { .. } => MessageKind::Reply,
+            PeerMessage::LeaderRequest { .. } => MessageKind::LeaderRequest,
+            PeerMessage::LeaderResponse { .. } => MessageKind::LeaderResponse,
             PeerMessage::MetaRequest => MessageKind::MetaRequest,
             PeerMessage::Meta { .. } => MessageKind::Meta,
             PeerMessage::PageRequest { .. } => MessageKind::PageRequest,
@@ -133,18 +133,18 @@ impl MessageKind {
     fn of_raft(body: &Body) -> MessageKind {
         match body {
             Body::PreVoteRequest { .. } => MessageKind::PreVoteRequest,
-            Body::PreVoteResponse { .. } => MessageKind::PreVoteAnswer,
+            Body::PreVoteResponse { .. } => MessageKind::PreVoteResponse,
             Body::VoteRequest { .. } => MessageKind::VoteRequest,
-            Body::VoteResponse { .. } => MessageKind::VoteAnswer,
+            Body::VoteResponse { .. } => MessageKind::VoteResponse,
             Body::Append { .. } => MessageKind::Append,
-            Body::AppendResponse { .. } => MessageKind::AppendAnswer,
+            Body::AppendResponse { .. } => MessageKind::AppendResponse,
             Body::Heartbeat { .. } => MessageKind::Heartbeat,
-            Body::HeartbeatResponse { .. } => MessageKind::HeartbeatAnswer,
+            Body::HeartbeatResponse { .. } => MessageKind::HeartbeatResponse,
             Body::Snapshot { .. } => MessageKind::Snapshot,
             Body::TimeoutNow => MessageKind::TimeoutNow,
             Body::TransferRequest { .. } => MessageKind::TransferRequest,
             Body::ReadIndexRequest { .. } => MessageKind::ReadIndexRequest,
-            Body::ReadIndexResponse { .. } => MessageKind::ReadIndexAnswer,
+            Body::ReadIndexResponse { .. } => MessageKind::ReadIndexResponse,
             Body::StaleTerm => MessageKind::StaleTerm,
             Body::Commit { .. } => MessageKind::Commit,
         }

@@ -43,34 +43,34 @@ layouts! {
     VoteRequestFields(40) {
         last: EntryIdFields, committed: EntryIdFields, cause: u8, reserved: [u8; 7],
     }
-    VoteAnswerFields(24) { committed: EntryIdFields, verdict: u8, reserved: [u8; 7], }
+    VoteResponseFields(24) { committed: EntryIdFields, verdict: u8, reserved: [u8; 7], }
     /// The entries follow.
     AppendFields(32) {
         previous: EntryIdFields, commit: U64, count: U32, lease: u8, reserved: [u8; 3],
     }
     CommitFields(32) { previous: EntryIdFields, commit: U64, lease: u8, reserved: [u8; 7], }
-    AppendAnswerFields(32) {
+    AppendResponseFields(32) {
         index: U64, hint: EntryIdFields, sync_age_us: U32, outcome: u8, is_stuck: u8,
         reserved: [u8; 2],
     }
     HeartbeatFields(24) {
         commit: U64, round: U64, sync_age_us: U32, lease: u8, is_stuck: u8, reserved: [u8; 2],
     }
-    HeartbeatAnswerFields(16) { round: U64, sync_age_us: U32, is_stuck: u8, reserved: [u8; 3], }
-    ReadIndexAnswerFields(16) { round: U64, index: U64, }
+    HeartbeatResponseFields(16) { round: U64, sync_age_us: U32, is_stuck: u8, reserved: [u8; 3], }
+    ReadIndexResponseFields(16) { round: U64, index: U64, }
     /// `leader` is 0 if the leader is unknown or irrelevant.
     NotAppendedFields(24) { sequence: U64, leader: U64, reason: u8, reserved: [u8; 7], }
-    CommitNewsFields(8) { news: u8, reserved: [u8; 7], }
+    CommitNoticeModeFields(8) { mode: u8, reserved: [u8; 7], }
     /// `subject` is a lease ID or a member ID.
-    AskFields(24) { sequence: U64, subject: U64, question: u8, keys: u8, reserved: [u8; 6], }
+    LeaderRequestFields(24) { sequence: U64, subject: U64, request: u8, keys: u8, reserved: [u8; 6], }
     /// The keys follow, each preceded by its size.
-    ReplyFields(32) {
-        sequence: U64, ttl_s: I64, granted_ttl_s: I64, count: U32, answer: u8, failure: u8,
+    LeaderResponseFields(32) {
+        sequence: U64, ttl_s: I64, granted_ttl_s: I64, count: U32, response: u8, failure: u8,
         reserved: [u8; 2],
     }
     /// The requested runs follow.
     PageRequestFields(16) { sequence: U64, count: U32, reserved: [u8; 4], }
-    PageWantedFields(24) { first: U64, checksum: U64, count: U32, reserved: [u8; 4], }
+    PageRunRequestFields(24) { first: U64, checksum: U64, count: U32, reserved: [u8; 4], }
     /// The runs follow.
     PagesFields(16) { sequence: U64, count: U32, reserved: [u8; 4], }
     /// The run's bytes follow.
@@ -104,10 +104,10 @@ pub(super) const CAUSE_TRANSFER: u8 = 2;
 
 pub(super) const OUTCOME_ACCEPTED: u8 = 1;
 pub(super) const OUTCOME_REJECTED: u8 = 2;
-pub(super) const OUTCOME_BLANK: u8 = 3;
+pub(super) const OUTCOME_UNINITIALIZED: u8 = 3;
 
-pub(super) const NEWS_AT_ONCE: u8 = 1;
-pub(super) const NEWS_WITH_NEXT: u8 = 2;
+pub(super) const NOTICE_IMMEDIATE: u8 = 1;
+pub(super) const NOTICE_PIGGYBACKED: u8 = 2;
 
 pub(super) const NOT_LEADER: u8 = 1;
 pub(super) const TRANSFER_RUNNING: u8 = 2;
@@ -116,11 +116,11 @@ pub(super) const STOPPING: u8 = 4;
 pub(super) const LEARNER_NOT_READY: u8 = 5;
 pub(super) const CHANGE_REFUSED: u8 = 6;
 
-pub(super) const ASK_KEEP_ALIVE: u8 = 1;
-pub(super) const ASK_TIME_TO_LIVE: u8 = 2;
-pub(super) const ASK_MOVE_LEADER: u8 = 3;
+pub(super) const REQUEST_KEEP_ALIVE: u8 = 1;
+pub(super) const REQUEST_TIME_TO_LIVE: u8 = 2;
+pub(super) const REQUEST_MOVE_LEADER: u8 = 3;
 /// A response has the number of its request, or this number if the request failed.
-pub(super) const ASK_FAILED: u8 = 4;
+pub(super) const REQUEST_FAILED: u8 = 4;
 
 pub(super) const FAILURE_NONE: u8 = 0;
 pub(super) const FAILURE_NO_LEADER: u8 = 1;

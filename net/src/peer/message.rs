@@ -253,7 +253,7 @@ impl PeerMessage {
             | PeerMessage::RecoveryRequest
             | PeerMessage::RecoveryReport(_)
             | PeerMessage::Checkpoint { .. } => Lane::Control,
-            PeerMessage::LeaderResponse { response: answer, .. } => match answer {
+            PeerMessage::LeaderResponse { response, .. } => match response {
                 LeaderResponse::TimeToLive { .. } => Lane::Bulk,
                 LeaderResponse::KeepAlive { .. }
                 | LeaderResponse::Moved

@@ -174,12 +174,12 @@ impl Sample {
         let round = self.next();
         Some(match kind {
             MessageKind::PreVoteRequest => Body::PreVoteRequest { last, committed },
-            MessageKind::PreVoteAnswer => Body::PreVoteResponse { verdict, committed },
+            MessageKind::PreVoteResponse => Body::PreVoteResponse { verdict, committed },
             MessageKind::VoteRequest => {
                 let cause = self.pick(&[CampaignCause::Timeout, CampaignCause::Transfer]);
                 Body::VoteRequest { last, committed, cause }
             }
-            MessageKind::VoteAnswer => Body::VoteResponse { verdict, committed },
+            MessageKind::VoteResponse => Body::VoteResponse { verdict, committed },
             MessageKind::Append => Body::Append {
                 previous: last,
                 commit: committed.index,
@@ -189,7 +189,7 @@ impl Sample {
             MessageKind::Commit => {
                 Body::Commit { previous: last, commit: committed.index, lease: self.lease() }
             }
-            MessageKind::AppendAnswer => {
+            MessageKind::AppendResponse => {
                 Body::AppendResponse { outcome: self.append_outcome(), disk: self.disk() }
             }
             MessageKind::Heartbeat => Body::Heartbeat {
@@ -198,7 +198,7 @@ impl Sample {
                 lease: self.lease(),
                 disk: self.disk(),
             },
-            MessageKind::HeartbeatAnswer => Body::HeartbeatResponse { round, disk: self.disk() },
+            MessageKind::HeartbeatResponse => Body::HeartbeatResponse { round, disk: self.disk() },
             MessageKind::Snapshot => {
                 Body::Snapshot { snapshot: Snapshot { last, configuration: self.configuration() } }
             }
@@ -207,7 +207,7 @@ impl Sample {
                 Body::TransferRequest { target: ReplicaId(self.next()) }
             }
             MessageKind::ReadIndexRequest => Body::ReadIndexRequest { round },
-            MessageKind::ReadIndexAnswer => Body::ReadIndexResponse { round, index: last.index },
+            MessageKind::ReadIndexResponse => Body::ReadIndexResponse { round, index: last.index },
             MessageKind::StaleTerm => Body::StaleTerm,
             _ => return None,
         })
@@ -229,17 +229,17 @@ impl Sample {
                 let term = Some(Term(self.number()));
                 PeerMessage::Propose { sequence: proposal, term, command: self.bytes(500) }
             }
-            MessageKind::CommitNews => {
+            MessageKind::CommitNoticeMode => {
                 let all = [CommitNoticeMode::Immediate, CommitNoticeMode::Piggybacked];
                 PeerMessage::CommitNoticeMode { mode: all[self.below(2)] }
             }
             MessageKind::NotAppended => {
                 PeerMessage::NotAppended { sequence, reason: self.not_appended() }
             }
-            MessageKind::Ask => {
+            MessageKind::LeaderRequest => {
                 PeerMessage::LeaderRequest { sequence, request: self.leader_request() }
             }
-            MessageKind::Reply => {
+            MessageKind::LeaderResponse => {
                 PeerMessage::LeaderResponse { sequence, response: self.leader_response() }
             }
             MessageKind::MetaRequest => PeerMessage::MetaRequest,

@@ -96,7 +96,7 @@ impl Echo {
         }
     }
 
-    fn watch_on(&mut self, transmit: &mut Transmit, stream: StreamId) {
+    fn continue_watch(&mut self, transmit: &mut Transmit, stream: StreamId) {
         let Some(watch) = self.watches.get_mut(&stream) else { return };
         while watch.sent < watch.due {
             if transmit.congested(stream) {
@@ -115,7 +115,7 @@ impl Echo {
 }
 
 impl Echo {
-    fn go_on(&mut self, transmit: &mut Transmit, stream: StreamId) {
+    fn continue_range(&mut self, transmit: &mut Transmit, stream: StreamId) {
         let Some((size_bytes, sent)) = self.pieces.get_mut(&stream) else { return };
         let bytes = blob(*size_bytes);
         while *sent < *size_bytes {
@@ -167,20 +167,20 @@ impl Application for Echo {
         self.record(|| format!("message {} {} {:x}", id.0, body.len(), digest(body)));
         match method {
             PUT => {
-                let answer = digest(body);
-                transmit.send_unary(id, |out| out.extend_from_slice(&answer.to_be_bytes()));
+                let response = digest(body);
+                transmit.send_unary(id, |out| out.extend_from_slice(&response.to_be_bytes()));
             }
             RANGE => {
                 self.range_sizes.insert(id, number(body) as usize);
             }
             WATCH => {
                 self.watches.get_mut(&id).unwrap().due += number(body);
-                self.watch_on(transmit, id);
+                self.continue_watch(transmit, id);
             }
             LATER => self.waiting.push(id),
             DIGEST => {
-                let answer = [(body.len() as u64).to_be_bytes(), digest(body).to_be_bytes()];
-                transmit.send(id, |out| out.extend_from_slice(&answer.concat()));
+                let response = [(body.len() as u64).to_be_bytes(), digest(body).to_be_bytes()];
+                transmit.send(id, |out| out.extend_from_slice(&response.concat()));
             }
             _ => unreachable!(),
         }
@@ -194,7 +194,7 @@ impl Application for Echo {
                 if size_bytes % 2 == 1 {
                     if transmit.begin_message(id, size_bytes) {
                         self.pieces.insert(id, (size_bytes, 0));
-                        self.go_on(transmit, id);
+                        self.continue_range(transmit, id);
                     }
                     return;
                 }
@@ -203,7 +203,7 @@ impl Application for Echo {
             }
             WATCH => {
                 self.watches.get_mut(&id).unwrap().half_closed = true;
-                self.watch_on(transmit, id);
+                self.continue_watch(transmit, id);
             }
             DIGEST => transmit.finish(id, status::OK, ""),
             _ => {}
@@ -221,8 +221,8 @@ impl Application for Echo {
 
     fn writable(&mut self, transmit: &mut Transmit, id: StreamId, method: u32) {
         match method {
-            RANGE => self.go_on(transmit, id),
-            WATCH => self.watch_on(transmit, id),
+            RANGE => self.continue_range(transmit, id),
+            WATCH => self.continue_watch(transmit, id),
             _ => unreachable!(),
         }
     }

@@ -92,7 +92,7 @@ impl Export {
         engine: &Engine<M>,
         storage_version: String,
     ) -> Result<Export, Corruption> {
-        let head = Metadata {
+        let metadata = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
             applied_index: engine.applied_index(),
@@ -100,7 +100,7 @@ impl Export {
             storage_version,
         };
         Ok(Export {
-            metadata: head,
+            metadata: metadata,
             versions: engine.versions_start(WINDOW_SIZE_BYTES_MAX),
             events: None,
             output: Some(Output::new(None)),
@@ -235,10 +235,10 @@ impl Output {
         Output { writer: Writer::new(plan, &mut bytes), plan, bytes, value: Vec::new() }
     }
 
-    fn put(&mut self, place: &[u8], kv: &KeyValue<'_>) {
+    fn put(&mut self, key: &[u8], kv: &KeyValue<'_>) {
         self.value.clear();
         record::encode_key_value(&mut self.value, kv);
-        self.writer.put(place, &self.value, &mut self.bytes);
+        self.writer.put(key, &self.value, &mut self.bytes);
         if self.plan.is_none() {
             self.bytes.clear();
         }

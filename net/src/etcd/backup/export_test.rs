@@ -21,14 +21,14 @@ fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
 }
 
 /// The pages of a store whose last revision deleted all keys but the first.
-fn pages_after_deletion(buried_keys_min: u32) -> HeapPages {
+fn pages_after_deletion(range_tombstone_keys_min: u32) -> HeapPages {
     let mut engine = Engine::create(HeapPages::new(), 1);
     let genesis = Command::Genesis {
         page_size_bytes: PAGE_SIZE_BYTES as u32,
         value_inline_bytes_max: 1_024,
         interval_pages_max: 10_000,
         interval_bytes_max: 1 << 30,
-        range_tombstone_keys_min: buried_keys_min,
+        range_tombstone_keys_min,
         version_layout: VersionLayout::NEWEST,
     };
     apply(&mut engine, &genesis);
@@ -71,23 +71,23 @@ fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Ve
 
 #[test]
 fn backup_contains_the_deletions_of_the_last_revision() {
-    for buried_keys_min in [0, 100] {
-        let mut engine = open(pages_after_deletion(buried_keys_min));
-        let begun = Export::new(&engine, String::new()).unwrap();
-        let (file, _) = export(&mut engine, begun, 7);
+    for range_tombstone_keys_min in [0, 100] {
+        let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
+        let started = Export::new(&engine, String::new()).unwrap();
+        let (file, _) = export(&mut engine, started, 7);
         let mut records = Vec::new();
-        let visit = |place: &[u8], value: &[u8]| {
+        let visit = |revision_key: &[u8], value: &[u8]| {
             let key = record::decode_key_value(value).unwrap().key;
-            records.push((RevisionKey::decode(place).unwrap(), key.to_vec()));
+            records.push((RevisionKey::decode(revision_key).unwrap(), key.to_vec()));
             ControlFlow::Continue(())
         };
         Reader::open(&file[..]).unwrap().for_each(record::KEYS, visit).unwrap();
         let expected = (0..KEYS).map(|number| {
-            let place = match number {
+            let revision_key = match number {
                 0 => (RevisionKey { main: 2, sub: 0 }, false),
                 _ => (RevisionKey { main: KEYS + 2, sub: number - 1 }, true),
             };
-            (place, format!("k{number:04}").into_bytes())
+            (revision_key, format!("k{number:04}").into_bytes())
         });
         assert_eq!(records, expected.collect::<Vec<_>>());
     }
@@ -95,16 +95,19 @@ fn backup_contains_the_deletions_of_the_last_revision() {
 
 #[test]
 fn repairing_pages_during_an_export_does_not_change_the_file() {
-    for (buried_keys_min, units) in [(0, 3), (0, 100_000), (100, 3), (100, 100_000)] {
-        let mut engine = open(pages_after_deletion(buried_keys_min));
-        let begun = Export::new(&engine, String::new()).unwrap();
-        let (intact, _) = export(&mut engine, begun, units);
+    for (range_tombstone_keys_min, units) in [(0, 3), (0, 100_000), (100, 3), (100, 100_000)] {
+        let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
+        let started = Export::new(&engine, String::new()).unwrap();
+        let (intact, _) = export(&mut engine, started, units);
 
-        let mut engine = open(pages_after_deletion(buried_keys_min));
-        let begun = Export::new(&engine, String::new()).unwrap();
+        let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
+        let started = Export::new(&engine, String::new()).unwrap();
         (2..engine.store().pages()).for_each(|page| flip(&mut engine, PageNumber(page)));
-        let (file, repaired) = export(&mut engine, begun, units);
+        let (file, repaired) = export(&mut engine, started, units);
         assert!(10 < repaired, "{repaired} pages");
-        assert!(file == intact, "buried from {buried_keys_min} keys, {units} units per step");
+        assert!(
+            file == intact,
+            "range tombstones from {range_tombstone_keys_min} keys, {units} units per step"
+        );
     }
 }

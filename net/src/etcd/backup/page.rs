@@ -92,10 +92,10 @@ impl Meta {
 
     /// `None` unless magic, version and checksum are right.
     pub(super) fn decode(bytes: &[u8]) -> Option<Meta> {
-        let is_whole = u32_at(bytes, 0)? == MAGIC
+        let is_valid = u32_at(bytes, 0)? == MAGIC
             && u32_at(bytes, 4)? == VERSION
             && u64_at(bytes, 56)? == fnv_1a(&bytes[..56]);
-        is_whole.then_some(())?;
+        is_valid.then_some(())?;
         Some(Meta {
             page_size_bytes: u32_at(bytes, 8)?,
             root: u64_at(bytes, 16)?,

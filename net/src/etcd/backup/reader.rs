@@ -71,8 +71,8 @@ impl<S: Source> Reader<S> {
         let mut newest: Option<Meta> = None;
         // The second meta page starts at the page size, which only a meta page records, so try
         // every size.
-        let places = PAGE_SIZES_BYTES.iter().map(|size| u64::from(*size));
-        for offset in std::iter::once(0).chain(places) {
+        let offsets = PAGE_SIZES_BYTES.iter().map(|size| u64::from(*size));
+        for offset in std::iter::once(0).chain(offsets) {
             let mut bytes = [0; META_END_BYTES];
             match source.read_exact_at(offset, &mut bytes) {
                 Ok(()) => {}
@@ -80,8 +80,8 @@ impl<S: Source> Reader<S> {
                 Err(_) => break,
             }
             let Some(meta) = Meta::decode(&bytes[HEADER_SIZE_BYTES..]) else { continue };
-            let is_in_place = offset == 0 || offset == u64::from(meta.page_size_bytes);
-            if is_in_place
+            let is_at_valid_offset = offset == 0 || offset == u64::from(meta.page_size_bytes);
+            if is_at_valid_offset
                 && PAGE_SIZES_BYTES.contains(&meta.page_size_bytes)
                 && newest.is_none_or(|newest| newest.transaction < meta.transaction)
             {
@@ -135,8 +135,8 @@ impl<S: Source> Reader<S> {
             ControlFlow::Continue(())
         })?;
         let Some(value) = found else { return Ok(false) };
-        let damaged = || BackupError::CorruptPage(self.meta.root);
-        let root = u64_at(&value, 0).ok_or_else(damaged)?;
+        let corrupt = || BackupError::CorruptPage(self.meta.root);
+        let root = u64_at(&value, 0).ok_or_else(corrupt)?;
         let mut previous: Option<Vec<u8>> = None;
         let mut is_ordered = true;
         let mut visit = |key: &[u8], value: &[u8], _: bool| {
@@ -148,9 +148,9 @@ impl<S: Source> Reader<S> {
             self.walk(root, &mut visit)?;
         } else {
             // A small bucket is stored inline in its value.
-            let page = value.get(BUCKET_SIZE_BYTES..).ok_or_else(damaged)?;
-            let header = Header::decode(page).ok_or_else(damaged)?;
-            visit_leaf(page, &header, &mut visit).ok_or_else(damaged).map(drop)?;
+            let page = value.get(BUCKET_SIZE_BYTES..).ok_or_else(corrupt)?;
+            let header = Header::decode(page).ok_or_else(corrupt)?;
+            visit_leaf(page, &header, &mut visit).ok_or_else(corrupt).map(drop)?;
         }
         if is_ordered { Ok(true) } else { Err(BackupError::KeyOrder(bucket.to_owned())) }
     }
@@ -160,23 +160,23 @@ impl<S: Source> Reader<S> {
         // The meta page's count of pages is no bound: it may be far larger than the file.
         let mut seen = BTreeSet::from([root]);
         // Stack of pages to visit.
-        let mut waiting = vec![root];
-        while let Some(number) = waiting.pop() {
-            let damaged = || BackupError::CorruptPage(number);
+        let mut stack = vec![root];
+        while let Some(number) = stack.pop() {
+            let corrupt = || BackupError::CorruptPage(number);
             let page = self.page(number)?;
-            let header = Header::decode(&page).ok_or_else(damaged)?;
+            let header = Header::decode(&page).ok_or_else(corrupt)?;
             if header.flags == Kind::Leaf as u16 {
-                if visit_leaf(&page, &header, visit).ok_or_else(damaged)?.is_break() {
+                if visit_leaf(&page, &header, visit).ok_or_else(corrupt)?.is_break() {
                     return Ok(());
                 }
             } else if header.flags == Kind::Branch as u16 {
                 for slot in (0..usize::from(header.count)).rev() {
                     let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES + 8;
                     let child = u64_at(&page, at).filter(|child| seen.insert(*child));
-                    waiting.push(child.ok_or_else(damaged)?);
+                    stack.push(child.ok_or_else(corrupt)?);
                 }
             } else {
-                return Err(damaged());
+                return Err(corrupt());
             }
         }
         Ok(())
@@ -185,24 +185,24 @@ impl<S: Source> Reader<S> {
     /// Reads a page together with its overflow pages.
     fn page(&self, number: u64) -> Result<Vec<u8>, BackupError<S::Error>> {
         let page_size = u64::from(self.meta.page_size_bytes);
-        let damaged = || BackupError::CorruptPage(number);
+        let corrupt = || BackupError::CorruptPage(number);
         if number < PAGE_FIRST || self.meta.pages <= number {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let mut bytes = vec![0; page_size as usize];
-        let offset = number.checked_mul(page_size).ok_or_else(damaged)?;
+        let offset = number.checked_mul(page_size).ok_or_else(corrupt)?;
         self.source.read_exact_at(offset, &mut bytes).map_err(BackupError::Source)?;
-        let header = Header::decode(&bytes).ok_or_else(damaged)?;
+        let header = Header::decode(&bytes).ok_or_else(corrupt)?;
         let more = u64::from(header.overflow);
         if header.number != number || self.meta.pages - number <= more {
-            return Err(damaged());
+            return Err(corrupt());
         }
         if 0 < more {
             if OVERFLOW_SIZE_BYTES_MAX < more * page_size {
-                return Err(damaged());
+                return Err(corrupt());
             }
             // Nothing is allocated for pages that the file does not have.
-            let last = offset.checked_add(more * page_size).ok_or_else(damaged)?;
+            let last = offset.checked_add(more * page_size).ok_or_else(corrupt)?;
             self.source.read_exact_at(last, &mut [0]).map_err(BackupError::Source)?;
             bytes.resize(((1 + more) * page_size) as usize, 0);
             let rest = &mut bytes[page_size as usize..];
@@ -217,9 +217,9 @@ fn visit_leaf(page: &[u8], header: &Header, visit: &mut Visit<'_>) -> Option<Con
     for slot in 0..usize::from(header.count) {
         let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES;
         let number = |field: usize| Some(u32_at(page, at + field * 4)? as usize);
-        let (flags, place) = (number(0)?, number(1)?);
+        let (flags, offset) = (number(0)?, number(1)?);
         let (key_size, value_size) = (number(2)?, number(3)?);
-        let (key, rest) = page.get(at + place..)?.split_at_checked(key_size)?;
+        let (key, rest) = page.get(at + offset..)?.split_at_checked(key_size)?;
         let is_bucket = flags as u32 & ELEMENT_IS_BUCKET != 0;
         if visit(key, rest.get(..value_size)?, is_bucket).is_break() {
             return Some(ControlFlow::Break(()));
@@ -276,11 +276,11 @@ mod tests {
 
     fn read(file: &[u8], bucket: &str) -> Result<Option<Entries>, BackupError<&'static str>> {
         let mut entries = Vec::new();
-        let is_there = Reader::open(file)?.for_each(bucket, |key, value| {
+        let exists = Reader::open(file)?.for_each(bucket, |key, value| {
             entries.push((key.to_vec(), value.to_vec()));
             ControlFlow::Continue(())
         })?;
-        Ok(is_there.then_some(entries))
+        Ok(exists.then_some(entries))
     }
 
     fn entries(count: u32, value_size_bytes: usize) -> Entries {

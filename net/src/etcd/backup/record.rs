@@ -69,8 +69,9 @@ impl RevisionKey {
             b"t" => true,
             _ => return None,
         };
-        let place = RevisionKey { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
-        (0 <= place.main && 0 <= place.sub).then_some((place, is_deletion))
+        let revision_key =
+            RevisionKey { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
+        (0 <= revision_key.main && 0 <= revision_key.sub).then_some((revision_key, is_deletion))
     }
 }
 
@@ -118,13 +119,19 @@ mod tests {
 
     #[test]
     fn revision_keys_sort_like_their_encoding_and_round_trip() {
-        let places = [(1, 0), (1, 1), (2, 0), (256, 7), (i64::MAX, 0)];
-        let places = places.map(|(main, sub)| RevisionKey { main, sub });
-        assert!(places.is_sorted() && places.map(|place| place.encode()).is_sorted());
-        for place in places {
-            let key = place.encode();
-            assert_eq!(RevisionKey::decode(&key), Some((place, false)));
-            assert_eq!(RevisionKey::decode(&place.encode_deletion()), Some((place, true)));
+        let revision_keys = [(1, 0), (1, 1), (2, 0), (256, 7), (i64::MAX, 0)];
+        let revision_keys = revision_keys.map(|(main, sub)| RevisionKey { main, sub });
+        assert!(
+            revision_keys.is_sorted()
+                && revision_keys.map(|revision_key| revision_key.encode()).is_sorted()
+        );
+        for revision_key in revision_keys {
+            let key = revision_key.encode();
+            assert_eq!(RevisionKey::decode(&key), Some((revision_key, false)));
+            assert_eq!(
+                RevisionKey::decode(&revision_key.encode_deletion()),
+                Some((revision_key, true))
+            );
             assert_eq!(RevisionKey::decode(&[&key[..], b"x"].concat()), None);
             assert_eq!(RevisionKey::decode(&key[..16]), None);
         }

@@ -209,17 +209,17 @@ impl Writer {
         out.extend_from_slice(&header.encode());
         let mut position = elements.heads.len() * ELEMENT_SIZE_BYTES;
         for (key_size, rest) in &elements.heads {
-            let place = (position as u32).to_le_bytes();
+            let offset = (position as u32).to_le_bytes();
             let key_size_bytes = key_size.to_le_bytes();
             position += *key_size as usize;
             if kind == Kind::Branch {
-                out.extend_from_slice(&place);
+                out.extend_from_slice(&offset);
                 out.extend_from_slice(&key_size_bytes);
                 out.extend_from_slice(&rest.to_le_bytes());
             } else {
                 let (flags, value_size) = ((rest >> 32) as u32, *rest as u32);
                 out.extend_from_slice(&flags.to_le_bytes());
-                out.extend_from_slice(&place);
+                out.extend_from_slice(&offset);
                 out.extend_from_slice(&key_size_bytes);
                 out.extend_from_slice(&value_size.to_le_bytes());
                 position += value_size as usize;

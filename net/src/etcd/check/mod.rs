@@ -27,7 +27,7 @@ const ENTRY_OVERHEAD_SIZE_BYTES: usize = 18;
 /// Placeholders for invalid operations that the types of [`api`] cannot represent. Each is a range
 /// without a key, distinguished by its limit. They exist only between decoding a transaction and
 /// refusing it.
-pub(in crate::etcd) mod mark {
+pub(in crate::etcd) mod placeholder {
     use api::{RangeRequest, SortOrder, SortTarget};
 
     const PLAIN: RangeRequest<'static> = RangeRequest {
@@ -140,7 +140,11 @@ pub(in crate::etcd) fn check_with_placeholders(
 
 /// A nested transaction's limit is its parent's limit minus the parent's longest list, so the
 /// recursion ends after at most `ops_max` levels.
-fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Placeholders) -> Result<(), Status> {
+fn check_ops(
+    txn: &TxnRequest<'_>,
+    ops_max: usize,
+    placeholders: Placeholders,
+) -> Result<(), Status> {
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let Some(ops_left) = ops_max.checked_sub(longest) else {
         return Err(status::TOO_MANY_OPS);
@@ -150,18 +154,18 @@ fn check_ops(txn: &TxnRequest<'_>, ops_max: usize, marks: Placeholders) -> Resul
     }
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
-            RequestOp::Range(range) => match marks {
-                Placeholders::Some if *range == mark::SORT_UNKNOWN => {
+            RequestOp::Range(range) => match placeholders {
+                Placeholders::Some if *range == placeholder::SORT_UNKNOWN => {
                     return Err(status::INVALID_SORT_OPTION);
                 }
-                Placeholders::Some if *range == mark::OP_MISSING => {
+                Placeholders::Some if *range == placeholder::OP_MISSING => {
                     return Err(status::KEY_NOT_FOUND);
                 }
                 _ => check_range(range)?,
             },
             RequestOp::Put(put) => check_put(put)?,
             RequestOp::DeleteRange(delete) => check_delete(delete)?,
-            RequestOp::Txn(nested) => check_ops(nested, ops_left, marks)?,
+            RequestOp::Txn(nested) => check_ops(nested, ops_left, placeholders)?,
         }
     }
     Ok(())

@@ -39,14 +39,14 @@ fn check_branch(branch: &[RequestOp<'_>]) -> Result<(), Status> {
     for (position, op) in branch.iter().enumerate() {
         let RequestOp::Put(put) = op else { continue };
         // Compare the put with every delete and with every earlier put.
-        let is_met = branch.iter().enumerate().any(|(at, other)| match other {
+        let conflicts = branch.iter().enumerate().any(|(at, other)| match other {
             RequestOp::Put(other) => at < position && other.key == put.key,
             RequestOp::DeleteRange(delete) => {
                 delete.range_end != [0] && range_contains(delete.key, delete.range_end, put.key)
             }
             RequestOp::Range(_) | RequestOp::Txn(_) => false,
         });
-        if is_met {
+        if conflicts {
             return Err(status::DUPLICATE_KEY);
         }
     }
@@ -225,9 +225,9 @@ mod tests {
     fn is_accepted(branch: &[RequestOp<'static>]) -> bool {
         let [then, otherwise] = [(branch, &[][..]), (&[][..], branch)].map(|(success, failure)| {
             let RequestOp::Txn(txn) = txn(success, failure) else { unreachable!() };
-            let verdict = check_overlap(&txn);
-            assert!(verdict.is_ok() || verdict == Err(status::DUPLICATE_KEY));
-            verdict.is_ok()
+            let result = check_overlap(&txn);
+            assert!(result.is_ok() || result == Err(status::DUPLICATE_KEY));
+            result.is_ok()
         });
         assert_eq!(then, otherwise, "both branches are checked alike");
         assert_eq!(then, changes_of(branch).is_ok(), "so are short and long ones");

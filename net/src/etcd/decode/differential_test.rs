@@ -102,7 +102,7 @@ fn txn_of(txn: &pb::TxnRequest) -> api::TxnRequest<'_> {
 }
 
 /// A second, naive implementation of etcd's request validation, on the generated types.
-mod plainly {
+mod reference {
     use pb::request_op::Request;
 
     use super::pb;
@@ -309,10 +309,10 @@ proptest! {
             prop_assert!(is_malformed(&read));
             return Ok(());
         };
-        let verdict = plainly::check(&wanted, ops_max);
+        let outcome = reference::check(&wanted, ops_max);
         let ours = read.as_ref().map_err(Clone::clone);
-        prop_assert_eq!(ours.and_then(|txn| check::check_txn(txn, ops_max)), verdict.clone());
-        if verdict.is_ok() {
+        prop_assert_eq!(ours.and_then(|txn| check::check_txn(txn, ops_max)), outcome.clone());
+        if outcome.is_ok() {
             prop_assert_eq!(read, Ok(txn_of(&wanted)));
         }
     }
@@ -387,12 +387,12 @@ fn random_transactions_cover_every_outcome() {
     for _ in 0..6000 {
         let message = strategy.new_tree(&mut runner).unwrap().current();
         let read = decode_txn(&message, 6);
-        let verdict = read.and_then(|txn| {
+        let outcome = read.and_then(|txn| {
             check::check_txn(&txn, 6)?;
             let has_nested = txn.success.iter().any(|op| matches!(op, api::RequestOp::Txn(_)));
             Ok(if has_nested { "nested" } else { "plain" })
         });
-        let name = match &verdict {
+        let name = match &outcome {
             Ok(name) => (*name).to_owned(),
             Err(status) if status.code == Code::Internal => "malformed".to_owned(),
             Err(status) => status.message.clone().into_owned(),

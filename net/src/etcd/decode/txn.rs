@@ -41,16 +41,16 @@ const _: () = assert!(TXN_ELEMENTS_MAX * size_of::<RequestOp<'_>>() <= 4 << 20);
 ///   etcd's order.
 pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Status> {
     let elements_left = TXN_ELEMENTS_MAX.max(ops_max.saturating_mul(LISTS));
-    let mut reading =
+    let mut decoder =
         TxnDecoder { ops_max, elements_left, has_deferred_error: false, is_too_large: false };
     let mut txn = TxnRequest::default();
-    if let Err(malformed) = reading.merge_txn(&mut txn, message, TXN_DEPTH_MAX) {
+    if let Err(malformed) = decoder.merge_txn(&mut txn, message, TXN_DEPTH_MAX) {
         return Err(match malformed {
-            Malformed::TooDeep if reading.is_too_large => status::TOO_MANY_OPS,
+            Malformed::TooDeep if decoder.is_too_large => status::TOO_MANY_OPS,
             _ => malformed.into(),
         });
     }
-    if reading.has_deferred_error {
+    if decoder.has_deferred_error {
         check::check_with_placeholders(&txn, ops_max)?;
     }
     Ok(txn)
@@ -175,7 +175,7 @@ impl TxnDecoder {
             OpDraft::Txn(txn) => RequestOp::Txn(txn),
             OpDraft::Missing => {
                 self.has_deferred_error = true;
-                RequestOp::Range(check::mark::OP_MISSING)
+                RequestOp::Range(check::placeholder::OP_MISSING)
             }
             // A range without a key is refused whatever its other fields are. Clear them, so that
             // it cannot be mistaken for a placeholder.
@@ -184,7 +184,7 @@ impl TxnDecoder {
             }
             OpDraft::Range(range) => RequestOp::Range(range.finish().unwrap_or_else(|| {
                 self.has_deferred_error = true;
-                check::mark::SORT_UNKNOWN
+                check::placeholder::SORT_UNKNOWN
             })),
         }
     }

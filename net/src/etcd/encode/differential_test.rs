@@ -89,31 +89,31 @@ fn kvs_of(kvs: &KvList) -> Vec<mvccpb::KeyValue> {
     kvs.iter().map(mvccpb::KeyValue::from).collect()
 }
 
-fn range_of(header: Header, answer: &api::RangeResponse) -> pb::RangeResponse {
+fn range_of(header: Header, response: &api::RangeResponse) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header.into()),
-        kvs: kvs_of(&answer.kvs),
-        more: answer.more,
-        count: answer.count,
+        kvs: kvs_of(&response.kvs),
+        more: response.more,
+        count: response.count,
     }
 }
 
-fn put_of(header: Header, answer: &api::PutResponse) -> pb::PutResponse {
+fn put_of(header: Header, response: &api::PutResponse) -> pb::PutResponse {
     pb::PutResponse {
         header: Some(header.into()),
-        prev_kv: answer.prev_kv.first().map(mvccpb::KeyValue::from),
+        prev_kv: response.prev_kv.first().map(mvccpb::KeyValue::from),
     }
 }
 
-fn delete_of(header: Header, answer: &api::DeleteRangeResponse) -> pb::DeleteRangeResponse {
+fn delete_of(header: Header, response: &api::DeleteRangeResponse) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header.into()),
-        deleted: answer.deleted,
-        prev_kvs: kvs_of(&answer.prev_kvs),
+        deleted: response.deleted,
+        prev_kvs: kvs_of(&response.prev_kvs),
     }
 }
 
-fn txn_of(header: Header, answer: &api::TxnResponse) -> pb::TxnResponse {
+fn txn_of(header: Header, response: &api::TxnResponse) -> pb::TxnResponse {
     let revision_only = |revision| Header { revision, ..Header::default() };
     let response_of = |op: &api::ResponseOp| match op {
         api::ResponseOp::Range(range) => {
@@ -129,8 +129,8 @@ fn txn_of(header: Header, answer: &api::TxnResponse) -> pb::TxnResponse {
     };
     pb::TxnResponse {
         header: Some(header.into()),
-        succeeded: answer.succeeded,
-        responses: answer
+        succeeded: response.succeeded,
+        responses: response
             .responses
             .iter()
             .map(|op| pb::ResponseOp { response: Some(response_of(op)) })
@@ -183,11 +183,11 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn ranges(answer in range_response(), is_last in any::<bool>()) {
-        let header = RESPONDER.at(answer.revision);
-        let wanted = range_of(header, &answer);
+    fn ranges(response in range_response(), is_last in any::<bool>()) {
+        let header = RESPONDER.at(response.revision);
+        let wanted = range_of(header, &response);
         prop_assert_eq!(
-            written(|out| encode_range(out, &RESPONDER, &answer)), wanted.encode_to_vec());
+            written(|out| encode_range(out, &RESPONDER, &response)), wanted.encode_to_vec());
         let piece = if is_last {
             wanted
         } else {
@@ -195,7 +195,7 @@ proptest! {
         };
         let wanted = pb::RangeStreamResponse { range_response: Some(piece) };
         let bytes =
-            written(|out| encode_range_stream(out, is_last.then_some(&header), &answer));
+            written(|out| encode_range_stream(out, is_last.then_some(&header), &response));
         prop_assert_eq!(bytes, wanted.encode_to_vec());
     }
 
@@ -211,14 +211,14 @@ proptest! {
     }
 
     #[test]
-    fn transactions(answer in txn_response()) {
-        let wanted = txn_of(RESPONDER.at(answer.revision), &answer);
+    fn transactions(response in txn_response()) {
+        let wanted = txn_of(RESPONDER.at(response.revision), &response);
         prop_assert_eq!(
-            written(|out| encode_txn(out, &RESPONDER, &answer)), wanted.encode_to_vec());
+            written(|out| encode_txn(out, &RESPONDER, &response)), wanted.encode_to_vec());
     }
 
     #[test]
-    fn answers_in_pieces(
+    fn responses_in_pieces(
         range in range_response(), delete in delete_response(), txn in txn_response(),
         piece_size_bytes in prop_oneof![1_usize..300, 1_usize..100_000],
     ) {

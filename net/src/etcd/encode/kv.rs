@@ -36,28 +36,32 @@ fn key_values(out: &mut Vec<u8>, field: u32, kvs: &KvList) {
     }
 }
 
-pub(super) fn range_body(out: &mut Vec<u8>, header: &Header, answer: &RangeResponse) {
+pub(super) fn range_body(out: &mut Vec<u8>, header: &Header, response: &RangeResponse) {
     header.encode(out);
-    key_values(out, 2, &answer.kvs);
-    writer::boolean(out, 3, answer.more);
-    writer::int64(out, 4, answer.count);
+    key_values(out, 2, &response.kvs);
+    writer::boolean(out, 3, response.more);
+    writer::int64(out, 4, response.count);
 }
 
-pub(super) fn put_body(out: &mut Vec<u8>, header: &Header, answer: &PutResponse) {
-    assert!(answer.prev_kv.len() <= 1);
+pub(super) fn put_body(out: &mut Vec<u8>, header: &Header, response: &PutResponse) {
+    assert!(response.prev_kv.len() <= 1);
     header.encode(out);
-    key_values(out, 2, &answer.prev_kv);
+    key_values(out, 2, &response.prev_kv);
 }
 
-pub(super) fn delete_range_body(out: &mut Vec<u8>, header: &Header, answer: &DeleteRangeResponse) {
+pub(super) fn delete_range_body(
+    out: &mut Vec<u8>,
+    header: &Header,
+    response: &DeleteRangeResponse,
+) {
     header.encode(out);
-    writer::int64(out, 2, answer.deleted);
-    key_values(out, 3, &answer.prev_kvs);
+    writer::int64(out, 2, response.deleted);
+    key_values(out, 3, &response.prev_kvs);
 }
 
 /// Writes an `etcdserverpb.RangeResponse`.
-pub fn encode_range(out: &mut Vec<u8>, responder: &Responder, answer: &RangeResponse) {
-    range_body(out, &responder.at(answer.revision), answer);
+pub fn encode_range(out: &mut Vec<u8>, responder: &Responder, response: &RangeResponse) {
+    range_body(out, &responder.at(response.revision), response);
 }
 
 /// Writes an `etcdserverpb.RangeStreamResponse`. Only the last piece has a `header`, a count and
@@ -70,13 +74,17 @@ pub fn encode_range_stream(out: &mut Vec<u8>, header: Option<&Header>, piece: &R
 }
 
 /// Writes an `etcdserverpb.PutResponse`.
-pub fn encode_put(out: &mut Vec<u8>, responder: &Responder, answer: &PutResponse) {
-    put_body(out, &responder.at(answer.revision), answer);
+pub fn encode_put(out: &mut Vec<u8>, responder: &Responder, response: &PutResponse) {
+    put_body(out, &responder.at(response.revision), response);
 }
 
 /// Writes an `etcdserverpb.DeleteRangeResponse`.
-pub fn encode_delete_range(out: &mut Vec<u8>, responder: &Responder, answer: &DeleteRangeResponse) {
-    delete_range_body(out, &responder.at(answer.revision), answer);
+pub fn encode_delete_range(
+    out: &mut Vec<u8>,
+    responder: &Responder,
+    response: &DeleteRangeResponse,
+) {
+    delete_range_body(out, &responder.at(response.revision), response);
 }
 
 /// Writes an `etcdserverpb.CompactionResponse`; its revision is the current one.

@@ -54,10 +54,10 @@ pub struct Ids {
 impl Ids {
     /// Encodes the two IDs.
     pub const fn new(cluster_id: u64, member_id: u64) -> Ids {
-        let mut coded = [0; IDS_SIZE_BYTES_MAX];
-        let size = put_uint64(&mut coded, 0, 1, cluster_id);
-        let size = put_uint64(&mut coded, size, 2, member_id);
-        Ids { cluster_id, member_id, encoded: coded, size_bytes: size as u8 }
+        let mut encoded = [0; IDS_SIZE_BYTES_MAX];
+        let size = put_uint64(&mut encoded, 0, 1, cluster_id);
+        let size = put_uint64(&mut encoded, size, 2, member_id);
+        Ids { cluster_id, member_id, encoded, size_bytes: size as u8 }
     }
 
     /// The cluster's id.

@@ -36,18 +36,18 @@ enum Part {
 
 impl ResponsePieces {
     /// An `etcdserverpb.RangeResponse`.
-    pub fn of_range(responder: &Responder, answer: RangeResponse) -> ResponsePieces {
-        range(&responder.at(answer.revision), answer)
+    pub fn of_range(responder: &Responder, response: RangeResponse) -> ResponsePieces {
+        range(&responder.at(response.revision), response)
     }
 
     /// An `etcdserverpb.DeleteRangeResponse`.
-    pub fn of_delete_range(responder: &Responder, answer: DeleteRangeResponse) -> ResponsePieces {
-        delete_range(&responder.at(answer.revision), answer)
+    pub fn of_delete_range(responder: &Responder, response: DeleteRangeResponse) -> ResponsePieces {
+        delete_range(&responder.at(response.revision), response)
     }
 
     /// An `etcdserverpb.TxnResponse`.
-    pub fn of_txn(responder: &Responder, answer: TxnResponse) -> ResponsePieces {
-        txn(&responder.at(answer.revision), answer)
+    pub fn of_txn(responder: &Responder, response: TxnResponse) -> ResponsePieces {
+        txn(&responder.at(response.revision), response)
     }
 
     /// Bytes that are left.
@@ -109,32 +109,32 @@ impl ResponsePieces {
     }
 }
 
-fn range(header: &Header, answer: RangeResponse) -> ResponsePieces {
+fn range(header: &Header, response: RangeResponse) -> ResponsePieces {
     let mut pieces = ResponsePieces::default();
     pieces.bytes(|out| header.encode(out));
-    pieces.key_values(2, answer.kvs);
+    pieces.key_values(2, response.kvs);
     pieces.bytes(|out| {
-        writer::boolean(out, 3, answer.more);
-        writer::int64(out, 4, answer.count);
+        writer::boolean(out, 3, response.more);
+        writer::int64(out, 4, response.count);
     });
     pieces
 }
 
-fn delete_range(header: &Header, mut answer: DeleteRangeResponse) -> ResponsePieces {
-    let list = std::mem::take(&mut answer.prev_kvs);
+fn delete_range(header: &Header, mut response: DeleteRangeResponse) -> ResponsePieces {
+    let list = std::mem::take(&mut response.prev_kvs);
     let mut pieces = ResponsePieces::default();
-    pieces.bytes(|out| delete_range_body(out, header, &answer));
+    pieces.bytes(|out| delete_range_body(out, header, &response));
     pieces.key_values(3, list);
     pieces
 }
 
-fn txn(header: &Header, answer: TxnResponse) -> ResponsePieces {
+fn txn(header: &Header, response: TxnResponse) -> ResponsePieces {
     let mut pieces = ResponsePieces::default();
     pieces.bytes(|out| {
         header.encode(out);
-        writer::boolean(out, 2, answer.succeeded);
+        writer::boolean(out, 2, response.succeeded);
     });
-    for op in answer.responses {
+    for op in response.responses {
         pieces.message(3, response_op(op));
     }
     pieces
@@ -143,20 +143,20 @@ fn txn(header: &Header, answer: TxnResponse) -> ResponsePieces {
 fn response_op(op: ResponseOp) -> ResponsePieces {
     let mut pieces = ResponsePieces::default();
     match op {
-        ResponseOp::Range(answer) => {
-            let header = Header::inner(answer.revision);
-            pieces.message(1, range(&header, answer));
+        ResponseOp::Range(response) => {
+            let header = Header::inner(response.revision);
+            pieces.message(1, range(&header, response));
         }
-        ResponseOp::Put(answer) => {
+        ResponseOp::Put(response) => {
             let mut put = ResponsePieces::default();
-            put.bytes(|out| put_body(out, &Header::inner(answer.revision), &answer));
+            put.bytes(|out| put_body(out, &Header::inner(response.revision), &response));
             pieces.message(2, put);
         }
-        ResponseOp::DeleteRange(answer) => {
-            let header = Header::inner(answer.revision);
-            pieces.message(3, delete_range(&header, answer));
+        ResponseOp::DeleteRange(response) => {
+            let header = Header::inner(response.revision);
+            pieces.message(3, delete_range(&header, response));
         }
-        ResponseOp::Txn(answer) => pieces.message(4, txn(&Header::default(), answer)),
+        ResponseOp::Txn(response) => pieces.message(4, txn(&Header::default(), response)),
     }
     pieces
 }

@@ -13,14 +13,14 @@ use crate::etcd::protobuf::writer;
 const SMALL_SIZE_BYTES: usize = 64;
 
 /// Writes an `etcdserverpb.TxnResponse`.
-pub fn encode_txn(out: &mut Vec<u8>, responder: &Responder, answer: &TxnResponse) {
-    txn_body(out, &responder.at(answer.revision), answer);
+pub fn encode_txn(out: &mut Vec<u8>, responder: &Responder, response: &TxnResponse) {
+    txn_body(out, &responder.at(response.revision), response);
 }
 
-fn txn_body(out: &mut Vec<u8>, header: &Header, answer: &TxnResponse) {
+fn txn_body(out: &mut Vec<u8>, header: &Header, response: &TxnResponse) {
     header.encode(out);
-    writer::boolean(out, 2, answer.succeeded);
-    for op in &answer.responses {
+    writer::boolean(out, 2, response.succeeded);
+    for op in &response.responses {
         let guess = size_guess_bytes(op);
         writer::message(out, 3, guess, |out| response_op(out, guess, op));
     }

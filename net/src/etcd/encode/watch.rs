@@ -57,8 +57,8 @@ pub fn encode_watch_events<'a>(
     let start = out.len();
     encode_watch(out, header, &WatchHead { watch_id, ..WatchHead::default() });
     let mut count = 0;
-    for shown in events.into_iter().filter_map(|event| apply_filters(event, filters, prev_kv)) {
-        write_event(out, &shown);
+    for event in events.into_iter().filter_map(|event| apply_filters(event, filters, prev_kv)) {
+        write_event(out, &event);
         count += 1;
     }
     if count == 0 {
@@ -111,13 +111,13 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
         let head = WatchHead { watch_id: self.watch_id, ..WatchHead::default() };
         encode_watch(out, &self.header, &head);
         let mut count = 0;
-        while let Some(shown) = self.peek_filtered() {
-            let size = out.len() - start + event_field_size_bytes(&shown) + FRAGMENT_SIZE_BYTES;
+        while let Some(event) = self.peek_filtered() {
+            let size = out.len() - start + event_field_size_bytes(&event) + FRAGMENT_SIZE_BYTES;
             if 0 < count && self.size_max_bytes <= size {
                 writer::boolean(out, FRAGMENT_FIELD, true);
                 break;
             }
-            write_event(out, &shown);
+            write_event(out, &event);
             self.events.next();
             count += 1;
         }
@@ -129,8 +129,8 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
     fn peek_filtered(&mut self) -> Option<Event<'a>> {
         loop {
             let event = *self.events.peek()?;
-            if let Some(shown) = apply_filters(event, self.filters, self.prev_kv) {
-                return Some(shown);
+            if let Some(event) = apply_filters(event, self.filters, self.prev_kv) {
+                return Some(event);
             }
             self.events.next();
         }

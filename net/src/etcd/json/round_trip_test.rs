@@ -55,7 +55,7 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn messages_come_back(range in testing::message(&testing::RANGE),
+    fn messages_round_trip(range in testing::message(&testing::RANGE),
         txn in testing::message(&testing::TXN), watch in testing::message(&testing::WATCH))
     {
         check_round_trip::<pb::RangeRequest>(Method::Range, &range);
@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn strings_come_back(text in any::<String>(), url in "[ -~]{0,20}") {
+    fn strings_round_trip(text in any::<String>(), url in "[ -~]{0,20}") {
         let message = pb::AuthenticateRequest { name: text, password: url };
         check_round_trip::<pb::AuthenticateRequest>(
             Method::Authenticate, &message.encode_to_vec());
@@ -72,7 +72,7 @@ proptest! {
 
     /// The parser accepts exactly the texts that `serde_json` accepts.
     #[test]
-    fn arbitrary_text_is_judged_as_by_another_reader(
+    fn parser_accepts_what_serde_json_accepts(
         text in "[\\[\\]{}:,\"a0-9.eE+ \\\\u-]{0,12}|(\"[a-z\\\\\"u0-9d]{0,6}\"|[0-9.eE-]{1,6})")
     {
         let json = format!("{{\"x\":{text}}}");
@@ -211,7 +211,7 @@ fn responses_match_etcds_json() {
     );
     assert_eq!(response(Method::Watch, &message), wanted);
 
-    let answer = pb::RangeResponse {
+    let range = pb::RangeResponse {
         kvs: vec![
             Default::default(),
             crate::etcd::proto::mvccpb::KeyValue {
@@ -224,7 +224,7 @@ fn responses_match_etcds_json() {
         ..Default::default()
     };
     assert_eq!(
-        response(Method::Range, &answer.encode_to_vec()),
+        response(Method::Range, &range.encode_to_vec()),
         r#"{"kvs":[{},{"key":"Zm9v","mod_revision":"2"}],"more":true}"#
     );
     let alarms = pb::AlarmResponse {

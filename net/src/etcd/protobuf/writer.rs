@@ -113,8 +113,8 @@ pub fn message(
         out.truncate(start + size);
     }
     let mut rest = size as u64;
-    for place in &mut out[length_start..start] {
-        *place = rest as u8 | 0x80;
+    for byte in &mut out[length_start..start] {
+        *byte = rest as u8 | 0x80;
         rest >>= 7;
     }
     out[start - 1] &= 0x7f;

@@ -201,15 +201,15 @@ fn a_block_is_repeated_only_while_it_means_the_same() {
     fields(all, &first).unwrap();
     assert_eq!(all.repeated(&first), None, "it would enter its field again");
     assert_eq!(all.repeated(&[]), None);
-    let said = fields(all, &indexed).unwrap();
-    let size_bytes = said.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
+    let decoded = fields(all, &indexed).unwrap();
+    let size_bytes = decoded.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
     assert_eq!(all.repeated(&indexed), Some(size_bytes));
     assert_eq!(all.repeated(&indexed[..3]), None);
     // Inserting an entry shifts the index of every other entry.
     fields(all, &bytes("400a 6375 7374 6f6d 2d6b 6579 0d63 7573 746f 6d2d 6865 6164 6572"))
         .unwrap();
     assert_eq!(all.repeated(&indexed), None);
-    assert_ne!(fields(all, &indexed).unwrap(), said);
+    assert_ne!(fields(all, &indexed).unwrap(), decoded);
     fields(all, &bytes("20 82")).unwrap();
     assert_eq!(all.repeated(&bytes("20 82")), None, "it empties the table");
 }

@@ -37,9 +37,9 @@ impl Transmit {
             return self.send_unary_in_frames(slot, begin);
         }
         let header = FrameHeader { size_bytes, kind: kind::DATA, flags: 0, stream };
-        let places = &mut self.output[between..between + BETWEEN_SIZE_BYTES];
-        places[..HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
-        places[HEADER_SIZE_BYTES..]
+        let reserved = &mut self.output[between..between + BETWEEN_SIZE_BYTES];
+        reserved[..HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
+        reserved[HEADER_SIZE_BYTES..]
             .copy_from_slice(&message_prefix(size_bytes - PREFIX_SIZE_BYTES));
         let out = &mut self.output;
         frame::write_short(kind::HEADERS, TRAILERS_FLAGS, stream, INDEXED_TRAILERS, out);
@@ -105,8 +105,8 @@ impl Transmit {
 fn response_prefix(stream: StreamId) -> [u8; HEADERS_SIZE_BYTES + BETWEEN_SIZE_BYTES] {
     let size_bytes = INDEXED_HEADERS.len();
     let header = FrameHeader { size_bytes, kind: kind::HEADERS, flags: HEADERS_FLAGS, stream };
-    let mut front = [0; HEADERS_SIZE_BYTES + BETWEEN_SIZE_BYTES];
-    front[..HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
-    front[HEADER_SIZE_BYTES..HEADERS_SIZE_BYTES].copy_from_slice(&INDEXED_HEADERS);
-    front
+    let mut prefix = [0; HEADERS_SIZE_BYTES + BETWEEN_SIZE_BYTES];
+    prefix[..HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
+    prefix[HEADER_SIZE_BYTES..HEADERS_SIZE_BYTES].copy_from_slice(&INDEXED_HEADERS);
+    prefix
 }

@@ -29,7 +29,7 @@ fn ends(server: &Server, stream: u32) -> usize {
 }
 
 #[test]
-fn an_early_answer_is_not_followed_by_a_reset() {
+fn an_early_response_is_not_followed_by_a_reset() {
     let mut server = server();
     server.feed(&headers(1, &call_block(PUT_PATH, &[])));
     server.feed(&frame(kind::DATA, 0, 1, &message(b"x")));
@@ -107,7 +107,7 @@ fn a_frame_takes_no_more_than_the_peer_allows() {
 }
 
 #[test]
-fn a_half_close_while_the_answer_waits_does_not_enter_again() {
+fn no_half_close_callback_while_the_response_waits_for_window() {
     let mut server = Server::new();
     server.feed(&hello(&[(4, 0)]));
     server.feed(&headers(1, &call_block(PUT_PATH, &[])));
@@ -248,7 +248,7 @@ fn a_token_is_never_remembered_for_another_call() {
 }
 
 #[test]
-fn the_version_of_a_client_is_told_with_each_call_that_says_it() {
+fn the_client_version_is_reported_per_call() {
     let mut server = server();
     let mut first = call_block(LATER_PATH, &[]);
     encode::literal_indexed_new(b"client-api-version", b"3.6", &mut first);
@@ -333,7 +333,7 @@ fn refusals_before_any_application_have_grpc_gos_texts() {
 }
 
 #[test]
-fn broken_messages_get_grpc_gos_texts() {
+fn malformed_messages_get_grpc_gos_texts() {
     let cases: [(&[u8], &str, &str); 4] = [
         (&[1, 0, 0, 0, 1, 0], "13", "grpc: compressed flag set with identity or empty encoding"),
         (&[2, 0, 0, 0, 1, 0], "13", "grpc: received unexpected payload format 2"),
@@ -373,7 +373,7 @@ fn gzip_messages_are_taken() {
 }
 
 #[test]
-fn an_upload_that_nobody_reads_is_stopped() {
+fn an_upload_after_the_response_is_stopped() {
     let mut server = server();
     server.feed(&headers(1, &call_block("/no.Such/No", &[])));
     assert_eq!(ends(&server, 1), 1);
@@ -422,11 +422,11 @@ fn a_drain_does_not_wait_for_the_ping_for_ever() {
     assert_eq!(server.count(kind::GOAWAY), 2);
     let mut idle = Server::new();
     idle.connection.drain();
-    assert!(idle.connection.is_finished(), "nobody is there yet");
+    assert!(idle.connection.is_finished(), "no handshake has happened");
 }
 
 #[test]
-fn answers_may_come_long_after_the_request() {
+fn responses_may_come_long_after_the_request() {
     let mut server = server();
     for n in 0..3 {
         server.feed(&call(2 * n + 1, LATER_PATH, b"x"));
@@ -449,7 +449,7 @@ fn answers_may_come_long_after_the_request() {
 }
 
 #[test]
-fn the_end_of_the_transport_is_told_to_every_open_stream() {
+fn closing_the_transport_aborts_every_open_stream() {
     let mut server = server();
     server.feed(&call(1, PUT_PATH, b"x")).feed(&call(3, LATER_PATH, b"x"));
     server.feed(&headers(5, &call_block(LATER_PATH, &[])));
