@@ -560,9 +560,9 @@ impl Http1 {
             Framing::Chunked if self.head.is_http_1_0 => Ok(()),
             Framing::Chunked => write!(head, "Transfer-Encoding: chunked\r\n"),
         };
-        outcome.expect("a string takes everything");
+        outcome.expect("writing to a String cannot fail");
         for (name, value) in self.fields {
-            write!(head, "{name}: {value}\r\n").expect("a string takes everything");
+            write!(head, "{name}: {value}\r\n").expect("writing to a String cannot fail");
         }
         if !content_type.is_empty() {
             head.push_str("Content-Type: ");
@@ -570,7 +570,7 @@ impl Http1 {
             head.push_str("\r\n");
         }
         for (name, value) in self.extra_headers.drain(..) {
-            write!(head, "{name}: {value}\r\n").expect("a string takes everything");
+            write!(head, "{name}: {value}\r\n").expect("writing to a String cannot fail");
         }
         if !self.head.keep_alive {
             head.push_str("Connection: close\r\n");

@@ -35,7 +35,8 @@ pub fn message_prefix(size_bytes: usize) -> [u8; PREFIX_SIZE_BYTES] {
 /// follows them.
 #[inline]
 pub fn patch_prefix(message: &mut [u8]) {
-    let size_bytes = message.len().checked_sub(PREFIX_SIZE_BYTES).expect("room was reserved");
+    let size_bytes =
+        message.len().checked_sub(PREFIX_SIZE_BYTES).expect("space for the prefix was reserved");
     message[..PREFIX_SIZE_BYTES].copy_from_slice(&message_prefix(size_bytes));
 }
 

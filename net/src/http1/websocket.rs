@@ -72,7 +72,7 @@ impl Http1 {
     /// If the handshake is invalid, refuses it, closes the connection and returns false.
     pub fn upgrade(&mut self) -> bool {
         assert!(self.stage == Stage::Taken && !self.is_upgraded);
-        let offer = self.head.offer.take().expect("the request asks for it");
+        let offer = self.head.offer.take().expect("the request has upgrade headers");
         let Some(key) = offer.key.filter(|_| self.body.is_empty()) else {
             self.set_header("Sec-WebSocket-Version", VERSION.to_owned());
             self.refuse(400);

@@ -249,7 +249,7 @@ impl Connection {
             kind::GOAWAY => self.on_goaway(header, payload),
             kind::WINDOW_UPDATE => self.on_window_update(header, payload, app),
             kind::PRIORITY => self.on_priority(header, payload),
-            kind::PUSH_PROMISE => protocol_error("clients do not push"),
+            kind::PUSH_PROMISE => protocol_error("PUSH_PROMISE from a client"),
             _ => self.transmit.budget.spend(COST_CHEAP),
         }
     }
@@ -261,11 +261,11 @@ impl Connection {
         app: &mut impl Application,
     ) -> Outcome {
         if header.stream.0.is_multiple_of(2) {
-            return protocol_error("not a stream of a client");
+            return protocol_error("HEADERS on an even stream ID");
         }
         let mut block = check_padding(header, payload)?;
         if header.has(flag::PRIORITY) {
-            let too_short = ConnectionError::new(ErrorCode::FrameSize, "priority cut short");
+            let too_short = ConnectionError::new(ErrorCode::FrameSize, "truncated priority");
             block = block.get(5..).ok_or(too_short)?;
         }
         if header.has(flag::END_HEADERS) {
@@ -286,7 +286,7 @@ impl Connection {
         app: &mut impl Application,
     ) -> Outcome {
         let Some(open) = self.block.filter(|open| open.stream == header.stream) else {
-            return protocol_error("CONTINUATION of no header block");
+            return protocol_error("CONTINUATION without a header block");
         };
         if HEADER_BLOCK_SIZE_BYTES_MAX < self.block_bytes.len() + payload.len() {
             let text = "header block too large";
@@ -495,7 +495,7 @@ impl Connection {
                 return;
             }
             let Some(id) = self.transmit.blocked.pop_front() else { return };
-            let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
+            let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             let stream = &mut self.transmit.streams[slot];
             if self.transmit.limits.stream_pending_bytes_max / 2 <= stream.pending.size_bytes() {
                 self.transmit.blocked.push_back(id);
@@ -715,7 +715,7 @@ pub(super) fn check_padding(header: FrameHeader, payload: &[u8]) -> Result<&[u8]
     if !header.has(flag::PADDED) {
         return Ok(payload);
     }
-    let cut_short = ConnectionError::new(ErrorCode::FrameSize, "padding cut short");
+    let cut_short = ConnectionError::new(ErrorCode::FrameSize, "truncated padding");
     let (&padding, rest) = payload.split_first().ok_or(cut_short)?;
     let too_long = ConnectionError::new(ErrorCode::Protocol, "padding longer than the frame");
     let size_bytes = rest.len().checked_sub(usize::from(padding)).ok_or(too_long)?;

@@ -24,7 +24,7 @@ impl Connection {
         app: &mut impl Application,
     ) -> Outcome {
         if header.stream != CONNECTION {
-            return protocol_error("SETTINGS of a stream");
+            return protocol_error("SETTINGS on a stream");
         }
         if header.has(flag::ACK) {
             if self.stage == Stage::Settings {
@@ -33,7 +33,7 @@ impl Connection {
             return check_size(payload, 0);
         }
         if !payload.len().is_multiple_of(6) {
-            return Err(ConnectionError::new(ErrorCode::FrameSize, "SETTINGS cut short"));
+            return Err(ConnectionError::new(ErrorCode::FrameSize, "truncated SETTINGS"));
         }
         if SETTINGS_ENTRIES_MAX * 6 < payload.len() {
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too many settings"));
@@ -88,7 +88,7 @@ impl Connection {
     pub(super) fn on_ping(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         check_size(payload, 8)?;
         if header.stream != CONNECTION {
-            return protocol_error("PING of a stream");
+            return protocol_error("PING on a stream");
         }
         if header.has(flag::ACK) {
             if self.drain == Drain::Announced && payload == DRAIN_PING {
@@ -103,10 +103,10 @@ impl Connection {
 
     pub(super) fn on_goaway(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if header.stream != CONNECTION {
-            return protocol_error("GOAWAY of a stream");
+            return protocol_error("GOAWAY on a stream");
         }
         if payload.len() < 8 {
-            return Err(ConnectionError::new(ErrorCode::FrameSize, "GOAWAY cut short"));
+            return Err(ConnectionError::new(ErrorCode::FrameSize, "truncated GOAWAY"));
         }
         self.transmit.budget.spend(COST_CHEAP)?;
         // The client opens no more streams. Those that are open are served until they end.
@@ -152,7 +152,7 @@ impl Connection {
 
     pub(super) fn on_priority(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if header.stream == CONNECTION {
-            return protocol_error("PRIORITY of no stream");
+            return protocol_error("PRIORITY on stream 0");
         }
         check_size(payload, 5)?;
         self.transmit.budget.spend(COST_CHEAP)

@@ -31,7 +31,7 @@ impl Connection {
         app: &mut impl Application,
     ) -> Outcome {
         if header.stream == CONNECTION || self.last_stream < header.stream {
-            return protocol_error("DATA of an idle stream");
+            return protocol_error("DATA on an idle stream");
         }
         // Padding and data for closed streams count too. Otherwise the connection window would
         // leak.
@@ -180,9 +180,10 @@ impl Connection {
     /// Requests grants for the queued streams in order, until one is refused.
     pub(super) fn request_grants(&mut self, app: &mut impl Application) {
         while let Some(&id) = self.transmit.awaiting_grant.front() {
-            let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
+            let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             let stream = &mut self.transmit.streams[slot];
-            let prefix = decode_prefix(&stream.message).expect("it wanted a grant");
+            let prefix = decode_prefix(&stream.message)
+                .expect("a stream that awaits a grant has a whole prefix");
             let size_bytes = PREFIX_SIZE_BYTES + prefix.size_bytes;
             if !app.reserve_input(size_bytes, InputPurpose::Message) {
                 return self.shed_ungranted(app);
@@ -205,7 +206,7 @@ impl Connection {
     fn shed_ungranted(&mut self, app: &mut impl Application) {
         while self.transmit.receive_window.is_blocked() {
             let Some(&id) = self.transmit.awaiting_grant.back() else { return };
-            let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
+            let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             frame::write_reset(id, ErrorCode::RefusedStream, &mut self.transmit.output);
             self.discard(slot, app);
             self.write_credit();
@@ -339,7 +340,7 @@ impl Connection {
     pub(super) fn deliver_held_back(&mut self, app: &mut impl Application) -> Outcome {
         while !self.transmit.is_full() {
             let Some(id) = self.transmit.held_back.pop_front() else { return Ok(()) };
-            let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
+            let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             self.transmit.streams[slot].held_back = false;
             self.deliver_buffered(id, app)?;
             let Some(slot) = self.transmit.open_slot(id) else { continue };

@@ -195,7 +195,7 @@ impl FrameBudget {
         assert!(0 <= cost);
         self.left -= cost;
         if self.left < 0 {
-            let text = "too many frames that do nothing";
+            let text = "too many frames that do no useful work";
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, text));
         }
         Ok(())

@@ -64,7 +64,7 @@ pub fn fuzz_feed(bytes: &[u8]) -> usize {
         }
     }
     connection.closed(&mut app);
-    assert!(app.budget.used_bytes() == 0, "every grant is given back");
+    assert!(app.budget.used_bytes() == 0, "every reservation was released");
     assert!(connection.stream_count() == 0);
     sent
 }

@@ -108,7 +108,7 @@ impl RequestHead {
             self.on_field(name, value, tag, app);
         });
         decoded.map_err(|error| match error {
-            DecodeError::Malformed => ConnectionError::new(ErrorCode::Compression, "not HPACK"),
+            DecodeError::Malformed => ConnectionError::new(ErrorCode::Compression, "invalid HPACK"),
             DecodeError::TooLarge => {
                 ConnectionError::new(ErrorCode::EnhanceYourCalm, "header list far too large")
             }

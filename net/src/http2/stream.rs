@@ -372,7 +372,7 @@ mod tests {
         streams[first].message.extend_from_slice(b"abc");
         streams.remove(first);
         assert_eq!(streams.find(StreamId(1)), None);
-        assert_eq!(streams.find(StreamId(0)), None, "free slots are none of a stream");
+        assert_eq!(streams.find(StreamId(0)), None, "a free slot is not found under ID 0");
         let third = streams.insert(StreamId(5), 0);
         assert_eq!(third, first);
         assert!(streams[third].message.is_empty());

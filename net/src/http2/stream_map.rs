@@ -219,7 +219,7 @@ mod tests {
                 assert_eq!(map.remove(open), model.remove(&open));
             }
             if open_max <= model.len() {
-                let (oldest, _) = model.pop_first().expect("there is one");
+                let (oldest, _) = model.pop_first().expect("the list is not empty");
                 map.forget(oldest);
                 assert_eq!(map.get(oldest), None);
                 assert_eq!(map.remove(oldest), None);

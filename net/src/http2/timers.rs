@@ -164,11 +164,14 @@ impl Connection {
         let started_ms = self.clock.started.expect("set by the tick");
         let is_new = matches!(self.stage, Stage::Preface | Stage::Settings);
         if is_new && PREFACE_MS_MAX <= self.since(started_ms) {
-            return Err(ConnectionError::new(ErrorCode::Protocol, "no preface in time"));
+            return Err(ConnectionError::new(
+                ErrorCode::Protocol,
+                "timed out waiting for the connection preface",
+            ));
         }
         let is_block_late = HEADER_BLOCK_MS_MAX <= self.since(self.clock.block_begun_ms);
         if self.block.is_some() && is_block_late {
-            let text = "a header block does not end";
+            let text = "timed out waiting for the end of a header block";
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, text));
         }
         if self.drain == Drain::Announced && DRAIN_MS_MAX <= self.since(self.clock.drain_ms) {
@@ -214,9 +217,9 @@ impl Connection {
             return self.fail(ConnectionError::new(ErrorCode::EnhanceYourCalm, text), app);
         };
         // The core is short of memory, which is not the client's fault, so only this call fails.
-        let slot = self.transmit.streams.find(id).expect("a stream that goes leaves the list");
+        let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
         self.clock.on_progress();
-        let text = "no room for the rest of the message";
+        let text = "not enough memory to receive the rest of the message";
         self.fail_call(slot, status::RESOURCE_EXHAUSTED, text, app);
     }
 

@@ -154,7 +154,7 @@ impl Transmit {
     /// closed or finished or the message is too large.
     pub fn begin_message(&mut self, stream: StreamId, size_bytes: usize) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
-        assert!(self.streams[slot].message_left_bytes == 0, "one message after the other");
+        assert!(self.streams[slot].message_left_bytes == 0, "the previous message is complete");
         if !self.streams[slot].headers_sent {
             self.streams[slot].headers_sent = true;
             self.headers.write_headers(stream, &mut self.output);
@@ -187,7 +187,10 @@ impl Transmit {
         encode(pending);
         assert!(begin <= pending.len(), "encode only appends");
         let size_bytes = pending.len() - begin;
-        assert!(size_bytes <= self.streams[slot].message_left_bytes, "a message has one size");
+        assert!(
+            size_bytes <= self.streams[slot].message_left_bytes,
+            "the pieces fit the declared size"
+        );
         self.streams[slot].message_left_bytes -= size_bytes;
         self.pending_total += size_bytes;
         self.sent_since_ping = true;
@@ -318,7 +321,7 @@ impl Transmit {
     /// Ends an open stream with a gRPC status. The caller has already set `lingers` if needed.
     pub(super) fn finish_open(&mut self, slot: usize, status: u32, message: &str) {
         assert!(self.streams[slot].app_state == AppState::Open);
-        assert!(self.streams[slot].message_left_bytes == 0, "a message is sent to its end");
+        assert!(self.streams[slot].message_left_bytes == 0, "the last message is complete");
         self.streams[slot].app_state = AppState::Finished;
         self.budget.refill_for_sent(1);
         self.abandon_message(slot);

@@ -1,101 +1,73 @@
 //! The errors of receiving from and sending to a peer.
 
-use std::fmt;
-
 /// A protocol violation in the received bytes. It closes the connection, because the rest of the
 /// stream cannot be trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The stream does not start with the protocol's magic bytes.
+    #[error("peer: not a corestone peer")]
     Magic,
     /// The header checksum is wrong: the stream is corrupt or misaligned.
+    #[error("peer: frame header checksum mismatch")]
     HeaderChecksum,
     /// The body's checksum is wrong.
+    #[error("peer: frame body checksum mismatch")]
     BodyChecksum,
     /// A frame larger than the bound, or smaller than its header.
+    #[error("peer: frame size out of bounds")]
     FrameSize,
     /// A frame is missing or repeated.
+    #[error("peer: frame missing or repeated")]
     FrameNumber,
     /// The kind of a frame or message does not exist in the negotiated version.
+    #[error("peer: unknown kind of frame or message")]
     Kind,
     /// A message's size or a frame's count does not fit the body.
+    #[error("peer: message size or count does not match the frame")]
     Count,
     /// A reserved byte is not zero.
+    #[error("peer: reserved bytes are not zero")]
     Reserved,
     /// A message ends too early.
+    #[error("peer: message is truncated")]
     Truncated,
     /// A message or frame has extra bytes at its end.
+    #[error("peer: bytes after the end of a message")]
     Trailing,
     /// The named field has an invalid value.
+    #[error("peer: field out of range: {0}")]
     Field(&'static str),
     /// A text is not UTF-8.
+    #[error("peer: text is not UTF-8")]
     Text,
     /// A frame is not allowed in the current phase: a second hello, a message during the handshake,
     /// or any input after the connection closed.
+    #[error("peer: frame not allowed in this phase of the connection")]
     Phase,
     /// The two sides have no protocol version in common.
+    #[error("peer: no common version of the protocol")]
     Version,
     /// A Raft message's sender or recipient does not match the ends of the connection.
+    #[error("peer: Raft message has the wrong sender or recipient")]
     Member,
     /// A proposal's sequence number skips ahead.
+    #[error("peer: gap in proposal sequence numbers")]
     Sequence,
 }
 
 /// Why a message was not sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The handshake is not complete, or the connection is closed.
+    #[error("peer: connection is not open")]
     NotOpen,
     /// The message's lane is full.
+    #[error("peer: send queue is full")]
     Full,
     /// The message exceeds a limit of the protocol.
+    #[error("peer: message too large")]
     TooLarge,
     /// The negotiated protocol version does not have this kind of message.
+    #[error("peer: the peer's protocol version does not support this message")]
     Version,
 }
-
-impl PeerError {
-    fn message(self) -> &'static str {
-        match self {
-            PeerError::Magic => "peer: not a corestone peer",
-            PeerError::HeaderChecksum => "peer: frame header checksum mismatch",
-            PeerError::BodyChecksum => "peer: frame body checksum mismatch",
-            PeerError::FrameSize => "peer: frame size out of bounds",
-            PeerError::FrameNumber => "peer: frame missing or repeated",
-            PeerError::Kind => "peer: unknown kind of frame or message",
-            PeerError::Count => "peer: sizes in a frame do not add up",
-            PeerError::Reserved => "peer: reserved bytes are not zero",
-            PeerError::Truncated => "peer: message is truncated",
-            PeerError::Trailing => "peer: bytes after the end of a message",
-            PeerError::Field(_) => "peer: field out of range",
-            PeerError::Text => "peer: text is not UTF-8",
-            PeerError::Phase => "peer: out of phase",
-            PeerError::Version => "peer: no common version of the protocol",
-            PeerError::Member => "peer: message of another member",
-            PeerError::Sequence => "peer: proposal missing",
-        }
-    }
-}
-
-impl fmt::Display for PeerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PeerError::Field(name) => write!(f, "{}: {name}", self.message()),
-            other => f.write_str(other.message()),
-        }
-    }
-}
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            SendError::NotOpen => "peer: connection is not open",
-            SendError::Full => "peer: too much output pends",
-            SendError::TooLarge => "peer: message too large",
-            SendError::Version => "peer: the other side is too old for the message",
-        })
-    }
-}
-
-impl std::error::Error for PeerError {}
-impl std::error::Error for SendError {}

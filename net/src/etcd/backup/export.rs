@@ -100,7 +100,7 @@ impl Export {
             storage_version,
         };
         Ok(Export {
-            metadata: metadata,
+            metadata,
             versions: engine.versions_start(WINDOW_SIZE_BYTES_MAX),
             events: None,
             output: Some(Output::new(None)),

@@ -6,7 +6,6 @@
 //! - A tree walk visits no page twice, so a cycle of pages ends in an error.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::ControlFlow;
 
 use super::page::{
@@ -27,29 +26,20 @@ pub trait Source {
 }
 
 /// Why a backup file cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError<E> {
     /// Reading from the source failed.
+    #[error("{0}")]
     Source(E),
     /// Neither meta page is valid.
+    #[error("not an etcd backup: the file has no valid meta page")]
     NoMeta,
     /// The page with this number is malformed or of the wrong kind.
+    #[error("page {0} is corrupt")]
     CorruptPage(u64),
     /// The keys of this bucket are not in ascending order.
+    #[error("bucket {0:?} is corrupt: its keys are out of order")]
     KeyOrder(String),
-}
-
-impl<E: fmt::Display> fmt::Display for BackupError<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BackupError::Source(error) => error.fmt(f),
-            BackupError::NoMeta => write!(f, "it is no backup of etcd: no meta page is whole"),
-            BackupError::CorruptPage(number) => write!(f, "page {number} is damaged"),
-            BackupError::KeyOrder(bucket) => {
-                write!(f, "bucket {bucket:?} is corrupt: its keys are out of order")
-            }
-        }
-    }
 }
 
 /// An open backup.

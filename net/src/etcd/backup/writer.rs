@@ -78,7 +78,7 @@ impl Elements {
 
     /// Removes and returns the last child.
     fn pop_child(&mut self) -> (Vec<u8>, u64) {
-        let (key_size, page) = self.heads.pop().expect("there is one");
+        let (key_size, page) = self.heads.pop().expect("the list is not empty");
         let key = self.bytes.split_off(self.bytes.len() - key_size as usize);
         (key, page)
     }
@@ -147,7 +147,7 @@ impl Writer {
         for (name, value) in std::mem::take(&mut self.buckets) {
             self.leaf.push_value(ELEMENT_IS_BUCKET, &name, &value);
         }
-        assert!(self.leaf.size_bytes() <= PAGE_SIZE_BYTES, "there are few buckets");
+        assert!(self.leaf.size_bytes() <= PAGE_SIZE_BYTES, "all bucket names fit in one page");
         let root = self.end_tree(out);
         let plan = Plan { root, pages: self.next_page };
         assert!(self.plan == Plan::default() || self.plan == plan, "both passes are equal");
@@ -202,7 +202,8 @@ impl Writer {
         let header = Header {
             number,
             flags: kind as u16,
-            count: u16::try_from(elements.heads.len()).expect("a page has no room for more"),
+            count: u16::try_from(elements.heads.len())
+                .expect("a page holds fewer than 65,536 elements"),
             overflow: (pages - 1) as u32,
         };
         let begin = out.len();

@@ -123,7 +123,7 @@ pub fn decode_range(message: &[u8]) -> Result<RangeRequest<'_>, Status> {
     })
 }
 
-/// Reads an `etcdserverpb.PutRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.PutRequest`. Fails if it is malformed.
 pub fn decode_put(message: &[u8]) -> Result<PutRequest<'_>, Status> {
     if let Some(request) = decode_put_fast_path(message) {
         return Ok(request);
@@ -141,14 +141,14 @@ fn decode_put_fast_path(message: &[u8]) -> Option<PutRequest<'_>> {
     rest.is_empty().then(|| PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// Reads an `etcdserverpb.DeleteRangeRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.DeleteRangeRequest`. Fails if it is malformed.
 pub fn decode_delete_range(message: &[u8]) -> Result<DeleteRangeRequest<'_>, Status> {
     let mut request = DeleteRangeRequest::default();
     merge_delete_range(&mut request, message)?;
     Ok(request)
 }
 
-/// Reads an `etcdserverpb.CompactionRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.CompactionRequest`. Fails if it is malformed.
 pub fn decode_compaction(message: &[u8]) -> Result<CompactionRequest, Status> {
     let mut request = CompactionRequest::default();
     let mut fields = Fields::new(message);

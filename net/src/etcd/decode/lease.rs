@@ -22,7 +22,7 @@ pub struct LeaseTimeToLiveRequest {
     pub keys: bool,
 }
 
-/// Reads an `etcdserverpb.LeaseGrantRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.LeaseGrantRequest`. Fails if it is malformed.
 pub fn decode_lease_grant(message: &[u8]) -> Result<LeaseGrantRequest, Status> {
     let mut request = LeaseGrantRequest::default();
     let mut fields = Fields::new(message);
@@ -36,17 +36,17 @@ pub fn decode_lease_grant(message: &[u8]) -> Result<LeaseGrantRequest, Status> {
     Ok(request)
 }
 
-/// Reads an `etcdserverpb.LeaseRevokeRequest`: the id. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.LeaseRevokeRequest` and returns the lease ID. Fails if it is malformed.
 pub fn decode_lease_revoke(message: &[u8]) -> Result<i64, Status> {
     Ok(decode_id(message)?)
 }
 
-/// Reads an `etcdserverpb.LeaseKeepAliveRequest`: the id. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.LeaseKeepAliveRequest` and returns the lease ID. Fails if it is malformed.
 pub fn decode_lease_keep_alive(message: &[u8]) -> Result<i64, Status> {
     Ok(decode_id(message)?)
 }
 
-/// Reads an `etcdserverpb.LeaseTimeToLiveRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.LeaseTimeToLiveRequest`. Fails if it is malformed.
 pub fn decode_lease_time_to_live(message: &[u8]) -> Result<LeaseTimeToLiveRequest, Status> {
     let mut request = LeaseTimeToLiveRequest::default();
     let mut fields = Fields::new(message);

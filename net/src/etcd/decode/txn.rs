@@ -282,6 +282,9 @@ mod tests {
         assert_eq!(decode_txn(&deep, 128), Err(status::TOO_MANY_OPS));
         // Raising the per-list limit raises the total limit too.
         let flat = nested(20_000, 1);
-        assert_eq!(decode_txn(&flat, 20_000).expect("as many as asked for").success.len(), 20_000);
+        assert_eq!(
+            decode_txn(&flat, 20_000).expect("within the raised limit").success.len(),
+            20_000
+        );
     }
 }

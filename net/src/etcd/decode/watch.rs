@@ -63,7 +63,7 @@ pub enum WatchRequest<'a> {
     Progress,
 }
 
-/// Reads an `etcdserverpb.WatchRequest`. Errors: malformed bytes.
+/// Decodes an `etcdserverpb.WatchRequest`. Fails if it is malformed.
 pub fn decode_watch(message: &[u8]) -> Result<WatchRequest<'_>, Status> {
     let mut request = WatchRequest::Missing;
     let mut fields = Fields::new(message);

@@ -140,7 +140,7 @@ impl Header {
 
 /// Writes an infrequent response from its generated type.
 pub fn encode_message(out: &mut Vec<u8>, message: &impl prost::Message) {
-    message.encode(out).expect("a Vec grows as it is written to");
+    message.encode(out).expect("writing to a Vec cannot fail");
 }
 
 /// Encodes a small message into a new buffer.

@@ -125,7 +125,7 @@ fn named(out: &mut Vec<u8>, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn write_text(out: &mut Vec<u8>, text: impl Display) {
-    write!(out, "{text}").expect("a Vec grows as it is written to");
+    write!(out, "{text}").expect("writing to a Vec cannot fail");
 }
 
 fn write_put(out: &mut Vec<u8>, put: &PutRequest<'_>) {

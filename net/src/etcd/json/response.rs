@@ -158,7 +158,7 @@ fn write_enum(out: &mut Vec<u8>, names: &Enum, number: i32) {
 
 fn write_number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
     use std::io::Write;
-    write!(out, "{number}").expect("a Vec grows as it is written to");
+    write!(out, "{number}").expect("writing to a Vec cannot fail");
 }
 
 pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {

@@ -7,8 +7,6 @@
 //!
 //! Source: the Protocol Buffers encoding specification.
 
-use std::fmt;
-
 use api::status::{Code, Status};
 
 use super::{
@@ -20,36 +18,27 @@ use super::{
 const GROUP_DEPTH_MAX: u32 = 64;
 
 /// Why bytes are not a valid protobuf message of the expected type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The bytes end inside a field.
+    #[error("unexpected end of message")]
     Truncated,
     /// A varint of more than 64 bits.
+    #[error("variable length integer overflow")]
     VarintTooLong,
     /// A field number of 0 or over 29 bits, or a wire type that does not exist.
+    #[error("invalid field number or wire type")]
     BadKey,
     /// A known field whose value is not of the field's type.
+    #[error("unexpected wire type")]
     WrongWireType,
     /// A group's start and end markers do not match.
+    #[error("mismatching group")]
     BadGroup,
     /// Messages or groups nested more deeply than is allowed.
+    #[error("exceeded maximum recursion depth")]
     TooDeep,
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Malformed::Truncated => "unexpected end of message",
-            Malformed::VarintTooLong => "variable length integer overflow",
-            Malformed::BadKey => "invalid field number or wire type",
-            Malformed::WrongWireType => "unexpected wire type",
-            Malformed::BadGroup => "mismatching group",
-            Malformed::TooDeep => "exceeded maximum recursion depth",
-        })
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 impl From<Malformed> for Status {
     fn from(malformed: Malformed) -> Status {

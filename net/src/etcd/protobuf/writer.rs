@@ -104,7 +104,7 @@ pub fn message(
     let guessed_start = length_start + varint_size_bytes(size_guess_bytes as u64);
     out.resize(guessed_start, 0);
     write(out);
-    assert!(guessed_start <= out.len(), "a message is only ever added to");
+    assert!(guessed_start <= out.len(), "the callback only appends");
     let size = out.len() - guessed_start;
     let start = length_start + varint_size_bytes(size as u64);
     if start != guessed_start {
@@ -118,7 +118,7 @@ pub fn message(
         rest >>= 7;
     }
     out[start - 1] &= 0x7f;
-    assert!(rest == 0, "the length fits the room made for it");
+    assert!(rest == 0, "the length fits in the bytes reserved for it");
 }
 
 #[cfg(test)]

@@ -268,7 +268,7 @@ impl Decoder {
 
     fn evict_down_to(&mut self, size_bytes: usize) {
         while size_bytes < self.size_bytes {
-            let entry = self.entries.pop_back().expect("a size above 0 has entries");
+            let entry = self.entries.pop_back().expect("a table with a non-zero size has entries");
             self.size_bytes -= entry.size_bytes();
         }
         let arena_end = self.arena_begin + self.arena.len() as u64;

@@ -199,7 +199,7 @@ fn a_block_is_repeated_only_while_it_means_the_same() {
     let (first, indexed) =
         (bytes("8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d"), bytes("8286 84be"));
     fields(all, &first).unwrap();
-    assert_eq!(all.repeated(&first), None, "it would enter its field again");
+    assert_eq!(all.repeated(&first), None, "decoding it again would add another entry");
     assert_eq!(all.repeated(&[]), None);
     let decoded = fields(all, &indexed).unwrap();
     let size_bytes = decoded.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
