@@ -1,65 +1,49 @@
-//! Base64, as JSON carries bytes: written in the standard alphabet with padding, read in the
-//! standard or the URL-safe one, padded or not, with line ends anywhere.
+//! Configures the `base64` crate to accept the same input as etcd's JSON gateway.
 //!
-//! Source: RFC 4648; proto3's mapping to JSON, and what Go makes of it.
+//! Output uses the standard alphabet with padding. Input may use the standard or the URL-safe
+//! alphabet, may omit its padding, and may contain line breaks.
+//!
+//! Source: RFC 4648; the proto3 JSON mapping.
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+use std::borrow::Cow;
 
-/// Adds the code of some bytes.
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine, alphabet};
+
+const CONFIG: GeneralPurposeConfig =
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
+static PADDED: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, CONFIG);
+static UNPADDED: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    CONFIG.with_decode_padding_mode(DecodePaddingMode::RequireNone),
+);
+
+/// Appends the encoding of `bytes` to `out`.
 pub fn encode(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.reserve(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(group.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for digit in 0..4 {
-            out.push(if digit <= group.len() {
-                ALPHABET[(bits >> (18 - 6 * digit) & 63) as usize]
-            } else {
-                b'='
-            });
-        }
-    }
+    let begin = out.len();
+    out.resize(begin + bytes.len().div_ceil(3) * 4, 0);
+    PADDED.encode_slice(bytes, &mut out[begin..]).expect("the encoded size was reserved");
 }
 
-/// The bytes of a code; `None` if it is none.
-pub fn decode(code: &[u8]) -> Option<Vec<u8>> {
-    let is_line_end = |digit: &u8| matches!(digit, b'\r' | b'\n');
-    if code.iter().any(is_line_end) {
-        let joined: Vec<u8> = code.iter().copied().filter(|digit| !is_line_end(digit)).collect();
-        // By its size with them etcd tells whether a code is padded.
-        let is_padded = code.len().is_multiple_of(4);
-        let fits = if is_padded { joined.len().is_multiple_of(4) } else { !joined.ends_with(b"=") };
-        return if fits { decode(&joined) } else { None };
-    }
-    let padding = code.iter().rev().take_while(|digit| **digit == b'=').count();
-    let digits = &code[..code.len() - padding];
-    let is_padded = padding != 0;
-    // A lone digit codes no byte, and padding fills the last group of four.
-    if digits.len() % 4 == 1 || 2 < padding || (is_padded && !code.len().is_multiple_of(4)) {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() * 3 / 4);
-    for group in digits.chunks(4) {
-        let mut bits = 0_u32;
-        for digit in group {
-            bits = bits << 6 | value_of(*digit)?;
-        }
-        bits <<= 6 * (4 - group.len());
-        let [_, first, second, third] = bits.to_be_bytes();
-        bytes.extend_from_slice(&[first, second, third][..group.len() - 1]);
-    }
-    Some(bytes)
+/// Decodes `text`. Returns `None` if it is not valid base64.
+pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
+    // etcd expects padding exactly if the length, including line breaks, is a multiple of four.
+    let engine = if text.len().is_multiple_of(4) { &PADDED } else { &UNPADDED };
+    engine.decode(normalize(text)).ok()
 }
 
-fn value_of(digit: u8) -> Option<u32> {
-    Some(u32::from(match digit {
-        b'A'..=b'Z' => digit - b'A',
-        b'a'..=b'z' => digit - b'a' + 26,
-        b'0'..=b'9' => digit - b'0' + 52,
-        b'+' | b'-' => 62,
-        b'/' | b'_' => 63,
-        _ => return None,
-    }))
+/// Removes line breaks and maps the URL-safe alphabet to the standard one.
+fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.iter().any(|byte| matches!(byte, b'\r' | b'\n' | b'-' | b'_')) {
+        return Cow::Borrowed(text);
+    }
+    let standard = |byte: &u8| match byte {
+        b'\r' | b'\n' => None,
+        b'-' => Some(b'+'),
+        b'_' => Some(b'/'),
+        _ => Some(*byte),
+    };
+    text.iter().filter_map(standard).collect()
 }
 
 #[cfg(test)]
@@ -67,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_those_of_the_rfc() {
+    fn rfc_4648_vectors_round_trip_with_and_without_padding() {
         let vectors: [(&[u8], &[u8]); 8] = [
             (b"", b""),
             (b"f", b"Zg=="),
@@ -92,7 +76,7 @@ mod tests {
         }
     }
 
-    /// As etcd 3.7.1 takes them.
+    /// These cases match the behaviour of etcd 3.7.1.
     #[test]
     fn line_ends_are_skipped() {
         for (code, bytes) in [
@@ -110,12 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn all_bytes_come_back() {
+    fn arbitrary_bytes_round_trip() {
         for size in 0..70 {
             let bytes: Vec<u8> = (0..size).map(|at| (at * 37 + size) as u8).collect();
             let mut code = Vec::new();
             encode(&mut code, &bytes);
             assert_eq!(decode(&code), Some(bytes));
         }
+    }
+
+    #[test]
+    fn mixed_alphabets_and_trailing_bits_are_accepted() {
+        assert_eq!(decode(b"-/8=").as_deref(), Some(&[0xfb, 0xff][..]));
+        assert_eq!(decode(b"Zh==").as_deref(), Some(&b"f"[..]));
+        assert_eq!(decode(b"Zh").as_deref(), Some(&b"f"[..]));
     }
 }

@@ -1,6 +1,8 @@
 //! Tests the HTTP/1.1 server: each kind of body framing, input split at any byte, limits, timeouts
 //! and error statuses.
 
+use api::random::Random;
+
 use super::*;
 
 /// Feeds `bytes` in pieces of `piece_bytes` and responds to each request with a summary of it.
@@ -291,12 +293,11 @@ fn garbage_never_panics() {
         b"abcd",
         b": ",
     ];
-    let mut state = 1u64;
+    let mut random = Random::new(1);
     for _ in 0..3000 {
         let mut server = Http1::new();
         for _ in 0..30 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            server.feed(words[(state >> 40) as usize % words.len()]);
+            server.feed(words[random.below(words.len() as u64) as usize]);
             if server.next_request().is_some() {
                 server.respond(200, "", b"x");
             }

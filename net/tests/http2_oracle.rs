@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use api::random::Random;
 use bytes::{Bytes, BytesMut};
 use h2::client::{Builder, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
@@ -71,16 +72,6 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// A small generator of piece sizes.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, below: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963);
-        (self.0 >> 33) as usize % below
-    }
-}
-
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The server, the pipe, and the client's tasks.
@@ -88,7 +79,7 @@ struct World {
     pipe: Rc<RefCell<Buffers>>,
     server: Connection,
     app: Echo,
-    dice: Dice,
+    random: Random,
     tasks: Vec<Option<Task>>,
     client_error: Rc<RefCell<Option<String>>>,
     piece_bytes_max: usize,
@@ -102,7 +93,7 @@ impl World {
             pipe: Rc::default(),
             server: Connection::new(limits),
             app,
-            dice: Dice(seed),
+            random: Random::new(seed),
             tasks: Vec::new(),
             client_error: Rc::default(),
             piece_bytes_max: 20_000,
@@ -154,13 +145,14 @@ impl World {
         self.server.tick(self.now_ms, &mut self.app);
         if self.server.wants_input() {
             let mut pipe = self.pipe.borrow_mut();
-            let size_bytes = (1 + self.dice.roll(self.piece_bytes_max)).min(pipe.to_server.len());
+            let size_bytes = (1 + self.random.below(self.piece_bytes_max as u64) as usize)
+                .min(pipe.to_server.len());
             let piece: Vec<u8> = pipe.to_server.drain(..size_bytes).collect();
             drop(pipe);
             self.server.feed(&piece, &mut self.app);
             moved |= !piece.is_empty();
         }
-        let size_bytes = 1 + self.dice.roll(self.piece_bytes_max);
+        let size_bytes = 1 + self.random.below(self.piece_bytes_max as u64) as usize;
         let output = self.server.output();
         let size_bytes = size_bytes.min(output.len());
         moved |= 0 < size_bytes;

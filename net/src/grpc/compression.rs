@@ -1,147 +1,81 @@
-//! gzip of request messages: clients may send it, answers are never compressed.
+//! Decompresses gzip-encoded gRPC request messages. Responses are never compressed.
 //!
-//! Invariant: no more than the bound is ever inflated, whatever the input claims.
-//! Source: RFC 1952 (gzip); gRPC over HTTP/2, "Message-Encoding".
+//! Invariants:
+//! - Decompression stops as soon as the output exceeds the size limit, whatever size the input
+//!   declares.
+//!
+//! Source: RFC 1952; gRPC over HTTP/2, "Message-Encoding".
 
-use std::fmt;
+use std::io::{self, Read};
 
-use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_with_limit};
+use flate2::bufread::GzDecoder;
 
-/// Why a message cannot be had in plain.
+/// Why a message cannot be decompressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InflateError {
-    /// It is larger than the bound.
+    /// The decompressed message exceeds the size limit.
     TooLarge,
-    /// It is not gzip.
+    /// The message is not valid gzip.
     Malformed(GzipFault),
 }
 
-/// What is wrong with a gzip stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+/// What is wrong with a gzip stream. The texts are Go's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GzipFault {
+    /// The header is invalid or truncated.
+    #[error("gzip: invalid header")]
     Header,
+    /// The data after the header is invalid or truncated.
+    #[error("flate: corrupt input")]
     Stream,
+    /// The message does not end with the checksum and size of its contents.
+    #[error("gzip: invalid checksum")]
     Checksum,
 }
 
-impl fmt::Display for GzipFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            GzipFault::Header => "gzip: invalid header",
-            GzipFault::Stream => "flate: corrupt input",
-            GzipFault::Checksum => "gzip: invalid checksum",
-        })
-    }
-}
-
-/// Flags of a gzip member that put fields behind its fixed header (RFC 1952 section 2.3.1).
-const FLAG_HEADER_CRC: u8 = 2;
-const FLAG_EXTRA: u8 = 4;
-const FLAG_NAME: u8 = 8;
-const FLAG_COMMENT: u8 = 16;
-const FLAGS_RESERVED: u8 = 0xe0;
-/// No byte of a deflated stream becomes more (RFC 1951: 258 bytes for two bits).
+/// The highest possible compression ratio of DEFLATE: 258 bytes from two bits (RFC 1951).
 pub const INFLATED_RATIO_MAX: usize = 1032;
-/// Checksum and size behind the compressed data.
-const TRAILER_SIZE_BYTES: usize = 8;
 
-/// The plain bytes of one gzip member, at most `size_bytes_max` of them.
-pub fn inflate_gzip(coded: &[u8], size_bytes_max: usize) -> Result<Vec<u8>, InflateError> {
-    let body = skip_header(coded).ok_or(InflateError::Malformed(GzipFault::Header))?;
-    let corrupt = InflateError::Malformed(GzipFault::Stream);
-    let deflated_size_bytes = body.len().checked_sub(TRAILER_SIZE_BYTES).ok_or(corrupt)?;
-    let (deflated, trailer) = body.split_at(deflated_size_bytes);
-    let plain = decompress_to_vec_with_limit(deflated, size_bytes_max).map_err(|error| {
-        let is_too_large = error.status == TINFLStatus::HasMoreOutput;
-        if is_too_large { InflateError::TooLarge } else { corrupt }
-    })?;
-    assert!(plain.len() <= size_bytes_max);
-    let (crc, size) = trailer.split_at(4);
-    if crc != crc32(&plain).to_le_bytes() || size != (plain.len() as u32).to_le_bytes() {
+/// Decompresses `compressed`, which must be exactly one gzip member of at most `size_bytes_max`
+/// uncompressed bytes.
+pub fn inflate_gzip(compressed: &[u8], size_bytes_max: usize) -> Result<Vec<u8>, InflateError> {
+    let mut decoder = GzDecoder::new(compressed);
+    if decoder.header().is_none() {
+        return Err(InflateError::Malformed(GzipFault::Header));
+    }
+    let mut plain = Vec::new();
+    decoder.by_ref().take(size_bytes_max as u64).read_to_end(&mut plain).map_err(malformed)?;
+    // If the output stopped at the limit, this read either finds more or verifies the trailer.
+    if decoder.read(&mut [0]).map_err(malformed)? != 0 {
+        return Err(InflateError::TooLarge);
+    }
+    // The decoder ignores input after the first member, which would silently truncate the message.
+    if !decoder.get_ref().is_empty() {
         return Err(InflateError::Malformed(GzipFault::Checksum));
     }
     Ok(plain)
 }
 
-/// What follows the header of a gzip member; None when it is not one.
-fn skip_header(coded: &[u8]) -> Option<&[u8]> {
-    let (&[id1, id2, method, flags, ..], mut rest) = coded.split_first_chunk::<10>()?;
-    if (id1, id2, method) != (0x1f, 0x8b, 8) || flags & FLAGS_RESERVED != 0 {
-        return None;
-    }
-    if flags & FLAG_EXTRA != 0 {
-        let (size_bytes, behind) = rest.split_first_chunk::<2>()?;
-        rest = behind.get(usize::from(u16::from_le_bytes(*size_bytes))..)?;
-    }
-    for text in [FLAG_NAME, FLAG_COMMENT] {
-        if flags & text != 0 {
-            let end = rest.iter().position(|&byte| byte == 0)?;
-            rest = &rest[end + 1..];
-        }
-    }
-    if flags & FLAG_HEADER_CRC != 0 {
-        rest = rest.get(2..)?;
-    }
-    Some(rest)
+/// Classifies an error after the header. flate2 distinguishes the two cases only by their text.
+fn malformed(error: io::Error) -> InflateError {
+    let is_checksum = error.to_string().contains("checksum");
+    InflateError::Malformed(if is_checksum { GzipFault::Checksum } else { GzipFault::Stream })
 }
-
-/// The checksum of gzip: CRC-32 with the reflected polynomial 0xedb88320. Eight bytes at a time: one by
-/// one it takes longer than the inflating.
-fn crc32(bytes: &[u8]) -> u32 {
-    let (groups, rest) = bytes.as_chunks::<8>();
-    let crc = groups.iter().fold(!0, |crc: u32, group| {
-        let word = u64::from_le_bytes(*group) ^ u64::from(crc);
-        let bytes = word.to_le_bytes().into_iter().rev();
-        bytes.zip(&CRC32_BY_PLACE).fold(0, |crc, (byte, table)| crc ^ table[usize::from(byte)])
-    });
-    let step = |crc: u32, &byte: &u8| CRC32_BY_PLACE[0][usize::from(crc as u8 ^ byte)] ^ (crc >> 8);
-    !rest.iter().fold(crc, step)
-}
-
-/// What a byte adds to the checksum when so many others follow it.
-static CRC32_BY_PLACE: [[u32; 256]; 8] = {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u32;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 };
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut place = 1;
-    while place < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let crc: u32 = tables[place - 1][byte];
-            tables[place][byte] = tables[0][(crc & 0xff) as usize] ^ (crc >> 8);
-            byte += 1;
-        }
-        place += 1;
-    }
-    tables
-};
 
 #[cfg(test)]
 mod tests {
+    use flate2::{Compression, GzBuilder};
+
     use super::*;
 
-    fn gzip(plain: &[u8]) -> Vec<u8> {
-        let mut coded = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
-        coded.extend(miniz_oxide::deflate::compress_to_vec(plain, 6));
-        coded.extend(crc32(plain).to_le_bytes());
-        coded.extend((plain.len() as u32).to_le_bytes());
+    fn gzip_with(builder: GzBuilder, plain: &[u8]) -> Vec<u8> {
+        let mut coded = Vec::new();
+        builder.buf_read(plain, Compression::default()).read_to_end(&mut coded).unwrap();
         coded
     }
 
-    #[test]
-    fn crc32_of_the_standard_check_value() {
-        assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
-        assert_eq!(crc32(b"The quick brown fox jumps over the lazy dog"), 0x414f_a339);
+    fn gzip(plain: &[u8]) -> Vec<u8> {
+        gzip_with(GzBuilder::new(), plain)
     }
 
     /// As written by the gzip program: `printf hello | gzip -n`.
@@ -165,10 +99,33 @@ mod tests {
 
     #[test]
     fn optional_header_fields_are_skipped() {
-        let mut coded = gzip(b"abc");
-        coded[3] = FLAG_EXTRA | FLAG_NAME | FLAG_COMMENT | FLAG_HEADER_CRC;
-        coded.splice(10..10, *b"\x03\x00xyzname\x00comment\x00\x01\x02");
-        assert_eq!(inflate_gzip(&coded, 3).unwrap(), b"abc");
+        let builder = GzBuilder::new().extra("xyz").filename("name").comment("comment");
+        assert_eq!(inflate_gzip(&gzip_with(builder, b"abc"), 3).unwrap(), b"abc");
+    }
+
+    #[test]
+    fn each_part_of_a_member_has_its_own_error() {
+        let coded = gzip(b"abc");
+        let trailer = coded.len() - 8;
+        for (offset, byte, fault) in [
+            (0, 0, GzipFault::Header),
+            // Block type 3 does not exist.
+            (10, 0x07, GzipFault::Stream),
+            (trailer, !coded[trailer], GzipFault::Checksum),
+            (trailer + 4, 4, GzipFault::Checksum),
+        ] {
+            let mut corrupt = coded.clone();
+            corrupt[offset] = byte;
+            for limit in [3, 100] {
+                assert_eq!(inflate_gzip(&corrupt, limit), Err(InflateError::Malformed(fault)));
+            }
+        }
+    }
+
+    #[test]
+    fn input_after_the_first_member_is_refused() {
+        let two = [gzip(b"abc"), gzip(b"def")].concat();
+        assert_eq!(inflate_gzip(&two, 100), Err(InflateError::Malformed(GzipFault::Checksum)));
     }
 
     #[test]

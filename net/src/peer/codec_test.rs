@@ -46,7 +46,7 @@ proptest! {
     #[test]
     fn messages_round_trip(seed: u64, group: u64) {
         for kind in MessageKind::ALL {
-            let message = Sample(seed).message_of(*kind, seed);
+            let message = Sample::new(seed).message_of(*kind, seed);
             prop_assert_eq!(MessageKind::of(&message), *kind);
             let bytes = encoded(group, &message);
             prop_assert_eq!(decoded(&bytes), Ok((group, message)));
@@ -55,7 +55,7 @@ proptest! {
 
     #[test]
     fn a_message_cut_short_or_grown_is_refused(seed: u64, cut: u16) {
-        let message = Sample(seed).message(1);
+        let message = Sample::new(seed).message(1);
         let mut bytes = encoded(1, &message);
         let kept = usize::from(cut) % bytes.len();
         prop_assert!(decoded(&bytes[..kept]).is_err());
@@ -72,7 +72,7 @@ proptest! {
     /// A malicious member can send altered bytes with a valid checksum.
     #[test]
     fn altered_messages_are_refused_or_are_other_messages_in_their_only_form(seed: u64) {
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         for kind in MessageKind::ALL {
             let mut bytes = encoded(1, &sample.message_of(*kind, 1));
             for _ in 0..1 + sample.below(3) {
@@ -206,7 +206,7 @@ fn partial_pages_and_oversized_runs_are_refused() {
 /// The entries of a message share one copy of the frame.
 #[test]
 fn kept_bytes_are_slices_of_one_copy() {
-    let mut sample = Sample(5);
+    let mut sample = Sample::new(5);
     let entries = std::iter::repeat_with(|| sample.entries())
         .find(|entries| 2 < entries.len() && entries.iter().all(|entry| !entry.data.is_empty()));
     let bytes = encoded(0, &PeerMessage::Entries { sequence: 1, entries: entries.unwrap() });
@@ -242,7 +242,7 @@ fn kinds_are_known_from_their_version_on() {
 
 #[test]
 fn every_kind_uses_the_expected_lane() {
-    let mut sample = Sample(1);
+    let mut sample = Sample::new(1);
     for kind in MessageKind::ALL {
         let expected = match kind {
             MessageKind::Append

@@ -62,7 +62,7 @@ fn message_event(message: &PeerMessage) -> Event {
 /// Returns an acceptor's hello and `frames` frames of random messages, each with the events that
 /// the dialer should report for it.
 fn stream(seed: u64, frames: usize) -> Vec<(Vec<u8>, Vec<Event>)> {
-    let mut sample = Sample(seed);
+    let mut sample = Sample::new(seed);
     let mut acceptor = accepted();
     let mut stream = vec![(output(&mut acceptor), vec![Event::Hello(hello(FROM, TO))])];
     for _ in 0..frames {
@@ -124,7 +124,7 @@ proptest! {
     fn splitting_the_stream_changes_nothing(seed: u64, piece_max in 1usize..20_000) {
         let stream = stream(seed, 8);
         let bytes = bytes_of(&stream);
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         let mut dialer = dialer();
         let mut events = Vec::new();
         let mut rest = &bytes[..];
@@ -142,7 +142,7 @@ proptest! {
     fn a_flipped_bit_ends_the_connection_and_alters_nothing(seed: u64) {
         let stream = stream(seed, 4);
         let bytes = bytes_of(&stream);
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         for _ in 0..50 {
             let mut corrupt = bytes.clone();
             corrupt[sample.below(bytes.len())] ^= 1 << sample.below(8);
@@ -156,7 +156,7 @@ proptest! {
     fn missing_bytes_are_detected_once_enough_input_follows(seed: u64) {
         let stream = stream(seed, 4);
         let bytes = bytes_of(&stream);
-        let mut sample = Sample(seed);
+        let mut sample = Sample::new(seed);
         for _ in 0..50 {
             let start = sample.below(bytes.len());
             let end = start + 1 + sample.below(bytes.len() - start);
@@ -220,7 +220,7 @@ fn both_sides_send_after_the_handshake() {
     acceptor.accept(&hello(FROM, TO));
     assert_eq!(received(&mut dialer, &output(&mut acceptor)), [Event::Hello(hello(FROM, TO))]);
     assert_eq!(dialer.version(), Some(VERSION_MAX));
-    let message = Sample(1).message_of(super::MessageKind::LeaderRequest, 0);
+    let message = Sample::new(1).message_of(super::MessageKind::LeaderRequest, 0);
     for _ in 0..2 {
         dialer.send(1, &message).unwrap();
         assert_eq!(received(&mut acceptor, &output(&mut dialer)), [message_event(&message)]);
@@ -262,7 +262,7 @@ fn an_older_peer_is_not_sent_newer_messages() {
     assert_eq!(acceptor.version(), Some(1));
     acceptor.accept(&hello(FROM, TO));
     output(&mut acceptor);
-    let newer = Sample(1).message_of(super::MessageKind::Checkpoint, 0);
+    let newer = Sample::new(1).message_of(super::MessageKind::Checkpoint, 0);
     assert_eq!(acceptor.send(1, &newer), Err(SendError::Version));
     assert!(!acceptor.has_output());
     acceptor.send(1, &PeerMessage::MetaRequest).unwrap();

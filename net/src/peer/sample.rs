@@ -1,5 +1,6 @@
 //! Generates random peer messages of every kind from a seed, for the tests of the peer protocol.
 
+use api::random::Random;
 use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
@@ -19,19 +20,19 @@ pub(super) const FROM: u64 = 0xf00;
 pub(super) const TO: u64 = 0x70;
 
 /// A seeded generator of messages.
-pub(super) struct Sample(pub(super) u64);
+pub(super) struct Sample(Random);
 
 impl Sample {
+    pub(super) fn new(seed: u64) -> Sample {
+        Sample(Random::new(seed))
+    }
+
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.bits()
     }
 
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
+        self.0.below(bound as u64) as usize
     }
 
     fn boolean(&mut self) -> bool {
@@ -128,7 +129,7 @@ impl Sample {
         self.pick(&[
             LeaderRequest::LeaseKeepAlive { id },
             LeaderRequest::LeaseTimeToLive { id, keys },
-            LeaderRequest::MoveLeader { target: ReplicaId(self.0) },
+            LeaderRequest::MoveLeader { target: ReplicaId(id.cast_unsigned()) },
         ])
     }
 

@@ -3,7 +3,10 @@
 #![allow(dead_code)]
 
 use std::collections::BTreeMap;
+use std::io::Read;
 
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
 use net::grpc::{Metadata, status};
 use net::http2::frame::{FrameHeader, HEADER_SIZE_BYTES, PREFACE, flag, kind};
 use net::http2::hpack::{Decoder, encode};
@@ -302,14 +305,8 @@ pub fn message(body: &[u8]) -> Vec<u8> {
 
 /// A gzip-compressed gRPC message with its prefix.
 pub fn gzip_message(body: &[u8]) -> Vec<u8> {
-    let crc = body.iter().fold(!0u32, |crc, byte| {
-        let step = |crc: u32, _| if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 };
-        (0..8).fold(crc ^ u32::from(*byte), step)
-    });
-    let mut coded = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
-    coded.extend(miniz_oxide::deflate::compress_to_vec(body, 6));
-    coded.extend((!crc).to_le_bytes());
-    coded.extend((body.len() as u32).to_le_bytes());
+    let mut coded = Vec::new();
+    GzEncoder::new(body, Compression::default()).read_to_end(&mut coded).unwrap();
     let mut message = message(&coded);
     message[0] = 1;
     message
