@@ -1,8 +1,8 @@
-//! The table of all gRPC methods that the server implements, with the path, streaming kind and
-//! other properties of each.
+//! The table of all gRPC methods that the server implements, with the ID, path and streaming
+//! kind of each.
 //!
-//! To add a method, add a row to `methods!`. The compiler then reports every match that needs a new
-//! case.
+//! To add a method, add a row to `methods!`. The Health methods stay last, because the JSON
+//! gateway's generated tables are indexed by ID and do not include them.
 //!
 //! Invariants:
 //! - Method IDs run from 1 without gaps and do not change within a release.
@@ -153,12 +153,6 @@ impl Method {
     pub fn from_id(id: u32) -> Option<Method> {
         let position = usize::try_from(id.checked_sub(1)?).ok()?;
         Method::ALL.get(position).copied()
-    }
-
-    /// Whether a learner serves this method. For `Range`, the caller must also check that the
-    /// request is serializable.
-    pub fn is_served_by_learner(self) -> bool {
-        matches!(self, Method::Range | Method::Status | Method::Snapshot)
     }
 }
 

@@ -255,7 +255,28 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Entries => Lane::Bulk,
             // The lane depends on the response: a TTL response can carry many keys.
             MessageKind::LeaderResponse => continue,
-            _ => Lane::Control,
+            MessageKind::PreVoteRequest
+            | MessageKind::PreVoteResponse
+            | MessageKind::VoteRequest
+            | MessageKind::VoteResponse
+            | MessageKind::AppendResponse
+            | MessageKind::Heartbeat
+            | MessageKind::HeartbeatResponse
+            | MessageKind::TimeoutNow
+            | MessageKind::TransferRequest
+            | MessageKind::ReadIndexRequest
+            | MessageKind::ReadIndexResponse
+            | MessageKind::StaleTerm
+            | MessageKind::NotAppended
+            | MessageKind::CommitNoticeMode
+            | MessageKind::LeaderRequest
+            | MessageKind::MetaRequest
+            | MessageKind::PageRequest
+            | MessageKind::EntriesRequest
+            | MessageKind::Checkpoint
+            | MessageKind::Watermark
+            | MessageKind::RecoveryRequest
+            | MessageKind::RecoveryReport => Lane::Control,
         };
         assert_eq!(sample.message_of(*kind, 1).lane(), expected, "{kind:?}");
     }

@@ -344,7 +344,20 @@ impl PeerConnection {
                 self.sequence_received = *sequence;
                 Ok(Delivery::New)
             }
-            _ => Ok(Delivery::New),
+            PeerMessage::NotAppended { .. }
+            | PeerMessage::CommitNoticeMode { .. }
+            | PeerMessage::LeaderRequest { .. }
+            | PeerMessage::LeaderResponse { .. }
+            | PeerMessage::MetaRequest
+            | PeerMessage::Meta { .. }
+            | PeerMessage::PageRequest { .. }
+            | PeerMessage::Pages { .. }
+            | PeerMessage::EntriesRequest { .. }
+            | PeerMessage::Entries { .. }
+            | PeerMessage::Checkpoint { .. }
+            | PeerMessage::Watermark(_)
+            | PeerMessage::RecoveryRequest
+            | PeerMessage::RecoveryReport(_) => Ok(Delivery::New),
         }
     }
 

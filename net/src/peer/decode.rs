@@ -108,7 +108,21 @@ fn decode_kind(
             let last = entry_id(part.fixed()?)?;
             PeerMessage::Checkpoint { last, checksum: Checksum(part.fixed::<U64>()?.get()) }
         }
-        raft_kind => PeerMessage::Raft(decode_raft(raft_kind, part)?),
+        MessageKind::PreVoteRequest
+        | MessageKind::PreVoteResponse
+        | MessageKind::VoteRequest
+        | MessageKind::VoteResponse
+        | MessageKind::Append
+        | MessageKind::AppendResponse
+        | MessageKind::Heartbeat
+        | MessageKind::HeartbeatResponse
+        | MessageKind::Snapshot
+        | MessageKind::TimeoutNow
+        | MessageKind::TransferRequest
+        | MessageKind::ReadIndexRequest
+        | MessageKind::ReadIndexResponse
+        | MessageKind::StaleTerm
+        | MessageKind::Commit => PeerMessage::Raft(decode_raft(kind, part)?),
     })
 }
 
@@ -173,7 +187,22 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
             let index = check_index(fields.index.get())?;
             Body::ReadIndexResponse { round: fields.round.get(), index }
         }
-        _ => return Err(PeerError::Kind),
+        MessageKind::Propose
+        | MessageKind::NotAppended
+        | MessageKind::ProposeInTerm
+        | MessageKind::CommitNoticeMode
+        | MessageKind::LeaderRequest
+        | MessageKind::LeaderResponse
+        | MessageKind::MetaRequest
+        | MessageKind::Meta
+        | MessageKind::PageRequest
+        | MessageKind::Pages
+        | MessageKind::EntriesRequest
+        | MessageKind::Entries
+        | MessageKind::Checkpoint
+        | MessageKind::Watermark
+        | MessageKind::RecoveryRequest
+        | MessageKind::RecoveryReport => return Err(PeerError::Kind),
     };
     Ok(raft::Message { from, to, term, body })
 }

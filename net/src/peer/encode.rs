@@ -27,7 +27,20 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
     let runs_count = match message {
         PeerMessage::PageRequest { pages, .. } => pages.len(),
         PeerMessage::Pages { pages, .. } => pages.len(),
-        _ => 0,
+        PeerMessage::Raft(_)
+        | PeerMessage::Propose { .. }
+        | PeerMessage::NotAppended { .. }
+        | PeerMessage::CommitNoticeMode { .. }
+        | PeerMessage::LeaderRequest { .. }
+        | PeerMessage::LeaderResponse { .. }
+        | PeerMessage::MetaRequest
+        | PeerMessage::Meta { .. }
+        | PeerMessage::EntriesRequest { .. }
+        | PeerMessage::Entries { .. }
+        | PeerMessage::Checkpoint { .. }
+        | PeerMessage::Watermark(_)
+        | PeerMessage::RecoveryRequest
+        | PeerMessage::RecoveryReport(_) => 0,
     };
     let size_bytes = size_bytes(message);
     (runs_count <= PAGE_RUNS_MAX && size_bytes <= MESSAGE_SIZE_BYTES_MAX).then_some(size_bytes)

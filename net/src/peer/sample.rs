@@ -278,7 +278,21 @@ impl Sample {
                 let checksum = Checksum(sequence);
                 PeerMessage::Checkpoint { last: self.entry_id(), checksum }
             }
-            other => unreachable!("{other:?} is one of Raft's, made above"),
+            MessageKind::PreVoteRequest
+            | MessageKind::PreVoteResponse
+            | MessageKind::VoteRequest
+            | MessageKind::VoteResponse
+            | MessageKind::Append
+            | MessageKind::AppendResponse
+            | MessageKind::Heartbeat
+            | MessageKind::HeartbeatResponse
+            | MessageKind::Snapshot
+            | MessageKind::TimeoutNow
+            | MessageKind::TransferRequest
+            | MessageKind::ReadIndexRequest
+            | MessageKind::ReadIndexResponse
+            | MessageKind::StaleTerm
+            | MessageKind::Commit => unreachable!("raft_body generates {kind:?}"),
         }
     }
 

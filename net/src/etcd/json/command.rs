@@ -44,7 +44,21 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
             object.end();
         }),
         Command::AsUser { command, .. } => return write_command(out, command),
-        _ => return false,
+        Command::Genesis { .. }
+        | Command::CompactStep { .. }
+        | Command::Alarm { .. }
+        | Command::MembersBootstrap { .. }
+        | Command::MemberPublish { .. }
+        | Command::MemberAdd { .. }
+        | Command::MemberRemove { .. }
+        | Command::MemberPromote { .. }
+        | Command::MemberUpdate { .. }
+        | Command::MembersReset(_)
+        | Command::ClusterUpgrade(_)
+        | Command::LeaseTick { .. }
+        | Command::LeaseRenew { .. }
+        | Command::Checkpoint
+        | Command::Auth(_) => return false,
     }
     true
 }

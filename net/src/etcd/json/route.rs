@@ -6,60 +6,62 @@ use crate::etcd::method::Method;
 /// gateway serves only POST.
 pub fn method_of_path(path: &str) -> Option<Method> {
     let name = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
-    Some(match name {
-        "kv/range" => Method::Range,
-        "kv/put" => Method::Put,
-        "kv/deleterange" => Method::DeleteRange,
-        "kv/txn" => Method::Txn,
-        "kv/compaction" => Method::Compact,
-        "watch" => Method::Watch,
-        "lease/grant" => Method::LeaseGrant,
-        "lease/revoke" => Method::LeaseRevoke,
-        "kv/lease/revoke" => Method::LeaseRevoke,
-        "lease/keepalive" => Method::LeaseKeepAlive,
-        "lease/timetolive" => Method::LeaseTimeToLive,
-        "kv/lease/timetolive" => Method::LeaseTimeToLive,
-        "lease/leases" => Method::LeaseLeases,
-        "kv/lease/leases" => Method::LeaseLeases,
-        "cluster/member/add" => Method::MemberAdd,
-        "cluster/member/remove" => Method::MemberRemove,
-        "cluster/member/update" => Method::MemberUpdate,
-        "cluster/member/list" => Method::MemberList,
-        "cluster/member/promote" => Method::MemberPromote,
-        "maintenance/alarm" => Method::Alarm,
-        "maintenance/status" => Method::Status,
-        "maintenance/defragment" => Method::Defragment,
-        "maintenance/hash" => Method::Hash,
-        "maintenance/hashkv" => Method::HashKv,
-        "maintenance/snapshot" => Method::Snapshot,
-        "maintenance/transfer-leadership" => Method::MoveLeader,
-        "maintenance/downgrade" => Method::Downgrade,
-        "auth/enable" => Method::AuthEnable,
-        "auth/disable" => Method::AuthDisable,
-        "auth/status" => Method::AuthStatus,
-        "auth/authenticate" => Method::Authenticate,
-        "auth/user/add" => Method::UserAdd,
-        "auth/user/get" => Method::UserGet,
-        "auth/user/list" => Method::UserList,
-        "auth/user/delete" => Method::UserDelete,
-        "auth/user/changepw" => Method::UserChangePassword,
-        "auth/user/grant" => Method::UserGrantRole,
-        "auth/user/revoke" => Method::UserRevokeRole,
-        "auth/role/add" => Method::RoleAdd,
-        "auth/role/get" => Method::RoleGet,
-        "auth/role/list" => Method::RoleList,
-        "auth/role/delete" => Method::RoleDelete,
-        "auth/role/grant" => Method::RoleGrantPermission,
-        "auth/role/revoke" => Method::RoleRevokePermission,
-        "election/campaign" => Method::Campaign,
-        "election/proclaim" => Method::Proclaim,
-        "election/leader" => Method::Leader,
-        "election/observe" => Method::Observe,
-        "election/resign" => Method::Resign,
-        "lock/lock" => Method::Lock,
-        "lock/unlock" => Method::Unlock,
-        _ => return None,
-    })
+    Method::ALL.iter().copied().find(|method| paths_of(*method).contains(&name))
+}
+
+/// The paths of a method below `/v3/`. Empty if the gateway does not serve the method.
+fn paths_of(method: Method) -> &'static [&'static str] {
+    match method {
+        Method::Range => &["kv/range"],
+        Method::Put => &["kv/put"],
+        Method::DeleteRange => &["kv/deleterange"],
+        Method::Txn => &["kv/txn"],
+        Method::Compact => &["kv/compaction"],
+        Method::Watch => &["watch"],
+        Method::LeaseGrant => &["lease/grant"],
+        Method::LeaseRevoke => &["lease/revoke", "kv/lease/revoke"],
+        Method::LeaseKeepAlive => &["lease/keepalive"],
+        Method::LeaseTimeToLive => &["lease/timetolive", "kv/lease/timetolive"],
+        Method::LeaseLeases => &["lease/leases", "kv/lease/leases"],
+        Method::MemberAdd => &["cluster/member/add"],
+        Method::MemberRemove => &["cluster/member/remove"],
+        Method::MemberUpdate => &["cluster/member/update"],
+        Method::MemberList => &["cluster/member/list"],
+        Method::MemberPromote => &["cluster/member/promote"],
+        Method::Alarm => &["maintenance/alarm"],
+        Method::Status => &["maintenance/status"],
+        Method::Defragment => &["maintenance/defragment"],
+        Method::Hash => &["maintenance/hash"],
+        Method::HashKv => &["maintenance/hashkv"],
+        Method::Snapshot => &["maintenance/snapshot"],
+        Method::MoveLeader => &["maintenance/transfer-leadership"],
+        Method::Downgrade => &["maintenance/downgrade"],
+        Method::AuthEnable => &["auth/enable"],
+        Method::AuthDisable => &["auth/disable"],
+        Method::AuthStatus => &["auth/status"],
+        Method::Authenticate => &["auth/authenticate"],
+        Method::UserAdd => &["auth/user/add"],
+        Method::UserGet => &["auth/user/get"],
+        Method::UserList => &["auth/user/list"],
+        Method::UserDelete => &["auth/user/delete"],
+        Method::UserChangePassword => &["auth/user/changepw"],
+        Method::UserGrantRole => &["auth/user/grant"],
+        Method::UserRevokeRole => &["auth/user/revoke"],
+        Method::RoleAdd => &["auth/role/add"],
+        Method::RoleGet => &["auth/role/get"],
+        Method::RoleList => &["auth/role/list"],
+        Method::RoleDelete => &["auth/role/delete"],
+        Method::RoleGrantPermission => &["auth/role/grant"],
+        Method::RoleRevokePermission => &["auth/role/revoke"],
+        Method::Campaign => &["election/campaign"],
+        Method::Proclaim => &["election/proclaim"],
+        Method::Leader => &["election/leader"],
+        Method::Observe => &["election/observe"],
+        Method::Resign => &["election/resign"],
+        Method::Lock => &["lock/lock"],
+        Method::Unlock => &["lock/unlock"],
+        Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
+    }
 }
 
 #[cfg(test)]
@@ -67,7 +69,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_but_the_streamed_range_and_health_has_a_path() {
+    fn every_path_leads_to_its_own_method() {
+        for method in Method::ALL.iter().copied() {
+            for name in paths_of(method) {
+                assert_eq!(method_of_path(&format!("/v3/{name}")), Some(method), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_exact_paths_with_a_known_prefix_match() {
         let names = [
             ("/v3/kv/range", Some(Method::Range)),
             ("/v3beta/kv/range", Some(Method::Range)),
