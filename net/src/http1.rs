@@ -23,6 +23,7 @@ use std::fmt::Write as _;
 use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
 use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
+pub use crate::http2::HttpFields;
 
 /// The protocol of a connection, as detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,9 +107,6 @@ pub struct BodyLimit {
     /// The status and JSON body of the response to a larger request.
     pub refusal: (u16, Vec<u8>),
 }
-
-/// Header fields, by name and value.
-pub type HttpFields = &'static [(&'static str, &'static str)];
 
 /// The state of the current request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,8 @@
 //!
 //! Source: gRPC over HTTP/2, "Responses".
 
-use crate::http2::limits::STATUS_MESSAGE_SIZE_BYTES_MAX;
+/// An encoded `grpc-message` is truncated to this size.
+pub const STATUS_MESSAGE_SIZE_BYTES_MAX: usize = 4096;
 
 /// The call succeeded.
 pub const OK: u32 = 0;

@@ -10,14 +10,11 @@
 //!
 //! Source: RFC 9113, section 5.1.
 
+use super::flow_control::InputPurpose;
+use super::frame::StreamId;
 use super::transmit::Transmit;
 use crate::grpc::Metadata;
 use crate::grpc::metadata::MalformedTimeout;
-
-/// An HTTP/2 stream identifier. A client's streams have odd identifiers that are never reused on a
-/// connection; 0 stands for the connection itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StreamId(pub u32);
 
 /// Whether the application is still working for a stream that has been aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,17 +24,6 @@ pub enum Work {
     /// Work continues, such as a proposal in the log. The stream counts against
     /// [`super::Limits::streams_max`] until the application calls `finish` for it.
     Lingers,
-}
-
-/// What a reservation of the core's input budget is for; see [`Application::reserve_input`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InputPurpose {
-    /// The full size of a partly received message. If this is refused, the stream stalls.
-    Message,
-    /// A larger connection window. If this is refused, only throughput suffers.
-    Window,
-    /// A stream beyond the connection's free allowance. If this is refused, so is the stream.
-    Stream,
 }
 
 /// The head of a request that is not gRPC.

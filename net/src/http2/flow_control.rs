@@ -13,7 +13,6 @@
 //!
 //! Source: RFC 9113, section 5.2.
 
-use super::application::InputPurpose;
 use super::frame::{ConnectionError, ErrorCode};
 use super::limits::{BUDGET_MAX, BUDGET_PER_MESSAGE, WINDOW_BYTES_MAX};
 
@@ -133,6 +132,17 @@ impl ReceiveWindow {
         assert!(0 < base_bytes && base_bytes <= WINDOW_BYTES_MAX);
         self.base = base_bytes;
     }
+}
+
+/// What a reservation of the core's input budget is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InputPurpose {
+    /// The full size of a partly received message. If this is refused, the stream stalls.
+    Message,
+    /// A larger connection window. If this is refused, only throughput suffers.
+    Window,
+    /// A stream beyond the connection's free allowance. If this is refused, so is the stream.
+    Stream,
 }
 
 /// The memory that all connections of a core share for partial messages, enlarged windows, and

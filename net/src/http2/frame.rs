@@ -6,7 +6,10 @@
 //!
 //! Source: RFC 9113, sections 4.1, 6 and 7.
 
-use super::StreamId;
+/// An HTTP/2 stream identifier. A client's streams have odd identifiers that are never reused on a
+/// connection; 0 stands for the connection itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub u32);
 
 /// What a client sends first (RFC 9113 section 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -8,6 +8,8 @@
 //! - The relations between limits are asserted at compile time, or when a connection is created
 //!   from a [`Limits`].
 
+use crate::grpc::status::STATUS_MESSAGE_SIZE_BYTES_MAX;
+
 /// The configurable limits of one connection. [`Limits::default`] matches etcd's defaults.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -98,8 +100,6 @@ pub const HEADER_TABLE_SIZE_BYTES_MAX: usize = 4096;
 pub const PATH_MEMOS_MAX: usize = 64;
 /// Limit on the entries of one SETTINGS frame. Exceeding it gets ENHANCE_YOUR_CALM.
 pub const SETTINGS_ENTRIES_MAX: usize = 32;
-/// An encoded `grpc-message` is truncated to this size.
-pub const STATUS_MESSAGE_SIZE_BYTES_MAX: usize = 4096;
 /// Largest buffer that is kept for reuse. Larger ones are freed.
 pub const RECYCLED_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Stream slots kept for reuse. Streams beyond them keep no buffer while they are idle.

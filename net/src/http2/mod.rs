@@ -18,25 +18,24 @@
 
 mod application;
 mod connection;
-mod control;
-mod deliver;
 mod flow_control;
 pub mod frame;
 mod fuzz;
 pub mod hpack;
 pub mod limits;
-mod prices;
 mod request;
 mod response;
 mod stream;
+mod stream_cost;
 mod stream_map;
-mod timers;
 mod transmit;
 
-pub use application::{Application, HttpRequest, InputPurpose, StreamId, Work};
+pub use application::{Application, HttpRequest, Work};
 pub use connection::Connection;
-pub use flow_control::InputBudget;
+pub use flow_control::{InputBudget, InputPurpose};
+pub use frame::StreamId;
 pub use fuzz::fuzz_feed;
 pub use limits::Limits;
+pub use response::HttpFields;
 pub use stream_map::StreamMap;
 pub use transmit::Transmit;

@@ -11,12 +11,13 @@
 //!
 //! Source: RFC 7541, sections 4.2 and 6; gRPC over HTTP/2, "Responses".
 
-use super::StreamId;
-use super::frame::{self, flag, kind};
+use super::frame::{self, StreamId, flag, kind};
 use super::hpack::encode;
 use super::hpack::tables::{INDEX_CONTENT_LENGTH, INDEX_CONTENT_TYPE, INDEX_STATUS_200};
 use crate::grpc::status;
-use crate::http1::HttpFields;
+
+/// Header fields, by name and value.
+pub type HttpFields = &'static [(&'static str, &'static str)];
 
 /// The entries that the server has added to the client's HPACK table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
-use super::StreamId;
 use super::flow_control::ReceiveWindow;
+use super::frame::StreamId;
 use super::limits::{RECYCLED_BUFFER_BYTES_MAX, RECYCLED_STREAMS_MAX, STREAM_SIZE_BYTES};
 use super::stream_map::SlotIndex;
 

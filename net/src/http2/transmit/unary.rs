@@ -8,8 +8,7 @@
 use super::Transmit;
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
 use crate::grpc::status;
-use crate::http2::StreamId;
-use crate::http2::frame::{self, FrameHeader, HEADER_SIZE_BYTES, kind};
+use crate::http2::frame::{self, FrameHeader, HEADER_SIZE_BYTES, StreamId, kind};
 use crate::http2::response::{HEADERS_FLAGS, INDEXED_HEADERS, INDEXED_TRAILERS, TRAILERS_FLAGS};
 use crate::http2::stream::AppState;
 

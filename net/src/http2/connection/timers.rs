@@ -8,15 +8,15 @@
 //!   ticks are frequent.
 //! - No time passes before the first tick.
 
-use super::application::Application;
-use super::connection::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
-use super::frame::{self, ConnectionError, ErrorCode, kind};
-use super::limits::{
+use super::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
+use crate::grpc::status;
+use crate::http2::application::Application;
+use crate::http2::frame::{self, ConnectionError, ErrorCode, kind};
+use crate::http2::limits::{
     BUDGET_PER_SECOND, CLIENT_PING_IDLE_INTERVAL_MS_MIN, CLIENT_PING_STRIKES_MAX, DRAIN_MS_MAX,
     HEADER_BLOCK_MS_MAX, MESSAGE_PROGRESS_BYTES_MIN, PREFACE_MS_MAX, STALLED_PROGRESS_MS_MAX,
     STALLED_WRITE_MS_MAX, WINDOW_IDLE_MS_MAX,
 };
-use crate::grpc::status;
 
 /// The current time and the times of recent events.
 #[derive(Debug, Default)]

@@ -13,15 +13,17 @@
 //! Source: RFC 9113, sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message". The error
 //! texts are grpc-go's.
 
-use super::StreamId;
-use super::application::{Application, InputPurpose, Work};
-use super::connection::{CONNECTION, Connection, Outcome, check_padding, protocol_error};
-use super::frame::{self, ConnectionError, ErrorCode, FrameHeader, flag};
-use super::limits::{COST_CHEAP, COST_DATA_EMPTY, INFLATED_RATIO_FREE, INFLATED_SIZE_BYTES_FREE};
-use super::stream::{AppState, Encoding, Exchange};
+use super::{CONNECTION, Connection, Outcome, check_padding, protocol_error};
 use crate::grpc::compression::{self, INFLATED_RATIO_MAX, InflateError};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, Prefix, decode_prefix};
 use crate::grpc::status;
+use crate::http2::application::{Application, Work};
+use crate::http2::flow_control::InputPurpose;
+use crate::http2::frame::{self, ConnectionError, ErrorCode, FrameHeader, StreamId, flag};
+use crate::http2::limits::{
+    COST_CHEAP, COST_DATA_EMPTY, INFLATED_RATIO_FREE, INFLATED_SIZE_BYTES_FREE,
+};
+use crate::http2::stream::{AppState, Encoding, Exchange};
 
 impl Connection {
     pub(super) fn on_data(
@@ -210,6 +212,31 @@ impl Connection {
             frame::write_reset(id, ErrorCode::RefusedStream, &mut self.transmit.output);
             self.discard(slot, app);
             self.write_credit();
+        }
+    }
+
+    /// Returns used connection window to the client. If the client keeps using the window up, tries
+    /// to enlarge it from the core's input budget.
+    #[inline]
+    fn credit_connection(&mut self, app: &mut impl Application) {
+        let credit_bytes = self.write_credit();
+        if 0 < credit_bytes {
+            self.maybe_widen_window(credit_bytes, app);
+        }
+    }
+
+    fn maybe_widen_window(&mut self, credit_bytes: i64, app: &mut impl Application) {
+        self.credited_bytes += credit_bytes;
+        let base_bytes = self.transmit.receive_window.base_bytes();
+        let base_bytes_max = i64::from(self.transmit.limits.connection_window_bytes_max);
+        let wider_bytes = (2 * base_bytes).min(base_bytes_max);
+        if base_bytes < wider_bytes && 4 * base_bytes < self.credited_bytes {
+            let more_bytes = (wider_bytes - base_bytes) as usize;
+            if app.reserve_input(more_bytes, InputPurpose::Window) {
+                self.window_reserved_bytes += more_bytes;
+                self.transmit.receive_window.set_base(wider_bytes);
+                self.write_credit();
+            }
         }
     }
 

@@ -10,24 +10,21 @@
 //!
 //! Source: RFC 9113, sections 5.2 and 6.9; gRPC over HTTP/2, "Responses".
 
+mod close;
+mod data_frames;
 mod unary;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::StreamId;
 use super::flow_control::{FrameBudget, ReceiveWindow};
-use super::frame::{self, ErrorCode, FrameHeader, HEADER_SIZE_BYTES, flag, kind};
-use super::limits::{
-    DATA_SIZE_BYTES_MAX, DEFAULT_WINDOW_BYTES, FRAME_SIZE_BYTES_MAX, Limits,
-    RECYCLED_BUFFER_BYTES_MAX, WINDOW_BYTES_MAX,
-};
-use super::response::ResponseHeaders;
+use super::frame::StreamId;
+use super::limits::{DEFAULT_WINDOW_BYTES, FRAME_SIZE_BYTES_MAX, Limits};
+use super::response::{HttpFields, ResponseHeaders};
 use super::stream::{AppState, Ending, Exchange, Streams};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
 use crate::grpc::status;
-use crate::http1::HttpFields;
 
 /// The sending half of a connection.
 pub struct Transmit {
@@ -51,9 +48,11 @@ pub struct Transmit {
     pub(super) sent_since_ping: bool,
     /// Pending bytes were framed since this was last cleared.
     pub(super) progressed: bool,
+    /// The connection's send window.
     window: i64,
     peer_initial_window: i64,
     peer_frame_size_bytes_max: usize,
+    /// Streams that have pending bytes and window, in round-robin order.
     ready: VecDeque<StreamId>,
     pending_total: usize,
     /// The part of `pending_total` that is shared with other streams.
@@ -347,103 +346,6 @@ impl Transmit {
         found.is_some_and(|found| found.id == stream && found.app_state == AppState::Open)
     }
 
-    /// Whether a message may be encoded straight into the output.
-    #[inline]
-    fn sends_directly(&self, slot: usize) -> bool {
-        let stream = &self.streams[slot];
-        stream.pending.is_empty()
-            && 0 < stream.send_window.min(self.window)
-            && self.output.len() < self.limits.output_bytes_max
-    }
-
-    /// Encodes a message into the output. If the last frame there is a DATA frame of the same
-    /// stream, the message is appended to that frame, because h2 clients close a connection on
-    /// which many small DATA frames wait unread. Whatever exceeds the frame size or a window
-    /// becomes pending.
-    fn send_directly(&mut self, slot: usize, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
-        let stream = self.streams[slot].id;
-        let end = self.output.len();
-        let tail = self.tail.filter(|tail| tail.stream == stream && tail.end == end);
-        if tail.is_none() {
-            self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);
-        }
-        let begin = self.output.len();
-        append_message(&mut self.output, encode);
-        let size_bytes = self.output.len() - begin;
-        if let Some(tail) = tail {
-            let joined = end - tail.begin - HEADER_SIZE_BYTES;
-            let fits = joined + size_bytes <= self.frame_size_bytes_max();
-            if fits && size_bytes <= self.allowed_bytes(slot) {
-                self.close_frame(slot, tail.begin, size_bytes);
-                return size_bytes;
-            }
-        }
-        self.frame_message(slot, begin, tail.is_none());
-        size_bytes
-    }
-
-    /// Frames as much of the message at the end of the output as the frame size and the windows
-    /// allow. The rest becomes pending. `has_header_space` means that space for the frame header
-    /// precedes the message.
-    fn frame_message(&mut self, slot: usize, begin: usize, has_header_space: bool) {
-        let size_bytes = self.output.len() - begin;
-        let first = size_bytes.min(self.frame_size_bytes_max()).min(self.allowed_bytes(slot));
-        assert!(0 < first);
-        if first < size_bytes {
-            let rest = &self.output[begin + first..];
-            self.streams[slot].pending.appendable().extend_from_slice(rest);
-            self.pending_total += size_bytes - first;
-            self.output.truncate(begin + first);
-            if RECYCLED_BUFFER_BYTES_MAX + self.output.len() < size_bytes - first {
-                // The message would otherwise take its memory twice. A copy frees the large buffer
-                // as a whole, so that the next large message can reuse it.
-                self.output = self.output.clone();
-            }
-        }
-        let frame_begin = if has_header_space {
-            begin - HEADER_SIZE_BYTES
-        } else {
-            self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);
-            self.output.copy_within(begin..begin + first, begin + HEADER_SIZE_BYTES);
-            begin
-        };
-        self.close_frame(slot, frame_begin, first);
-        if first < size_bytes {
-            self.enqueue(slot);
-        }
-    }
-
-    /// The smaller of the stream's and the connection's send window. Both must be positive.
-    #[inline]
-    fn allowed_bytes(&self, slot: usize) -> usize {
-        self.streams[slot].send_window.min(self.window) as usize
-    }
-
-    /// Writes the header of the DATA frame that spans from `begin` to the end of the output, and
-    /// deducts `added_bytes` from the windows.
-    #[inline]
-    fn close_frame(&mut self, slot: usize, begin: usize, added_bytes: usize) {
-        let stream = self.streams[slot].id;
-        let size_bytes = self.output.len() - begin - HEADER_SIZE_BYTES;
-        assert!(size_bytes <= self.frame_size_bytes_max());
-        let header = FrameHeader { size_bytes, kind: kind::DATA, flags: 0, stream };
-        self.output[begin..begin + HEADER_SIZE_BYTES].copy_from_slice(&header.encode());
-        self.consume_window(slot, added_bytes);
-        self.tail = Some(Tail { stream, begin, end: self.output.len() });
-    }
-
-    /// Deducts sent bytes from the stream's and the connection's send window.
-    #[inline]
-    fn consume_window(&mut self, slot: usize, added_bytes: usize) {
-        self.streams[slot].send_window -= added_bytes as i64;
-        self.window -= added_bytes as i64;
-    }
-
-    #[inline]
-    fn frame_size_bytes_max(&self) -> usize {
-        self.peer_frame_size_bytes_max.min(DATA_SIZE_BYTES_MAX)
-    }
-
     /// Drops the unsent part of an oversized response and fails the call.
     fn refuse_response(&mut self, slot: usize, size_bytes: usize) {
         let stream = self.streams[slot].id;
@@ -454,259 +356,7 @@ impl Transmit {
         self.drop_pending(slot);
         self.finish(stream, status::RESOURCE_EXHAUSTED, &text);
     }
-
-    /// Adds the stream to `ready` if it has pending bytes and window.
-    fn enqueue(&mut self, slot: usize) {
-        let stream = &mut self.streams[slot];
-        if !stream.queued && !stream.pending.is_empty() && 0 < stream.send_window {
-            stream.queued = true;
-            self.ready.push_back(stream.id);
-        }
-    }
-
-    /// Frames pending bytes round-robin, one frame per stream, as far as the windows and the output
-    /// limit allow.
-    #[inline]
-    pub(super) fn pump(&mut self) {
-        if !self.ready.is_empty() {
-            self.frame_pending();
-        }
-    }
-
-    fn frame_pending(&mut self) {
-        let output_bytes_max =
-            if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max };
-        while 0 < self.window && self.output.len() < output_bytes_max {
-            let Some(id) = self.ready.pop_front() else { return };
-            // The queue may hold stale entries for streams that were reset or dropped their pending
-            // bytes.
-            let Some(slot) = self.streams.find(id) else { continue };
-            if !std::mem::take(&mut self.streams[slot].queued) {
-                continue;
-            }
-            let allowed = self.streams[slot].send_window.min(self.window);
-            if allowed <= 0 {
-                continue;
-            }
-            let size_bytes = self.streams[slot].pending.size_bytes();
-            let size_bytes = size_bytes.min(allowed as usize).min(self.frame_size_bytes_max());
-            let begin = self.output.len();
-            self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);
-            let pending = &mut self.streams[slot].pending;
-            let shared_bytes = pending.shared_bytes();
-            pending.take(size_bytes, &mut self.output);
-            self.shared_total -= shared_bytes - pending.shared_bytes();
-            self.pending_total -= size_bytes;
-            self.close_frame(slot, begin, size_bytes);
-            self.progressed = true;
-            if self.streams[slot].pending.is_empty() {
-                self.end(slot);
-            } else {
-                self.enqueue(slot);
-            }
-        }
-    }
-
-    /// Ends the response, if the application has finished it, now that its last pending byte is
-    /// framed.
-    fn end(&mut self, slot: usize) {
-        match self.streams[slot].ending.take() {
-            None => {}
-            Some(Ending::Status { status, message }) => self.write_status(slot, status, &message),
-            Some(Ending::Data) => {
-                let stream = self.streams[slot].id;
-                frame::write(kind::DATA, flag::END_STREAM, stream, &[], &mut self.output);
-                self.on_local_end(slot);
-            }
-        }
-    }
-
-    fn write_status(&mut self, slot: usize, status: u32, message: &str) {
-        let stream = self.streams[slot].id;
-        let out = &mut self.output;
-        if self.streams[slot].headers_sent {
-            self.headers.write_trailers(stream, status, message, out);
-        } else {
-            self.headers.write_trailers_only(stream, 200, status, message, out);
-        }
-        self.sent_since_ping = true;
-        self.on_local_end(slot);
-    }
-
-    /// Refuses a request that the application has not seen.
-    pub(super) fn refuse(&mut self, slot: usize, http_status: u16, status: u32, message: &str) {
-        let stream = self.streams[slot].id;
-        assert!(!self.streams[slot].headers_sent);
-        self.streams[slot].app_state = AppState::Finished;
-        let out = &mut self.output;
-        self.headers.write_trailers_only(stream, http_status, status, message, out);
-        self.on_local_end(slot);
-    }
-
-    /// Records that END_STREAM was sent. The stream then waits for the client's END_STREAM: a reset
-    /// now would cancel the call on a client that is still sending.
-    fn on_local_end(&mut self, slot: usize) {
-        self.streams[slot].local_closed = true;
-        self.maybe_stop_upload(slot);
-        self.maybe_remove(slot);
-    }
-
-    /// Resets a stream whose client keeps sending after the response has ended (RFC 9113, section
-    /// 8.1). This waits until half the window is used, by which time a short request has ended.
-    #[inline]
-    pub(super) fn maybe_stop_upload(&mut self, slot: usize) {
-        let stream = &mut self.streams[slot];
-        if !stream.local_closed || stream.peer_closed {
-            return;
-        }
-        let window = &stream.receive_window;
-        if window.available_bytes() < window.base_bytes() / 2 {
-            stream.peer_closed = true;
-            frame::write_reset(stream.id, ErrorCode::NoError, &mut self.output);
-        }
-    }
-
-    /// Removes the stream if both sides have closed it and no work lingers.
-    pub(super) fn maybe_remove(&mut self, slot: usize) {
-        if self.streams[slot].is_closed() {
-            self.detach(slot);
-            self.streams.remove(slot);
-        }
-    }
-
-    /// Drops the stream's buffered data and removes it from every queue. Usually there is nothing
-    /// to do.
-    #[inline]
-    pub(super) fn detach(&mut self, slot: usize) {
-        let stream = &self.streams[slot];
-        if stream.is_waiting() {
-            return self.detach_waiting(slot);
-        }
-        assert!(stream.receive_window.held_bytes() == 0);
-    }
-
-    fn detach_waiting(&mut self, slot: usize) {
-        self.drop_pending(slot);
-        self.abandon_message(slot);
-        let stream = &mut self.streams[slot];
-        stream.ending = None;
-        if std::mem::take(&mut stream.blocked) {
-            let id = stream.id;
-            self.blocked.retain(|&other| other != id);
-        }
-    }
-
-    /// Empties every queue before all streams are removed, which avoids a linear search per stream.
-    pub(super) fn clear_queues(&mut self) {
-        self.blocked.clear();
-        self.awaiting_grant.clear();
-        self.held_back.clear();
-        self.ready.clear();
-    }
-
-    /// Drops the stream's buffered request bytes and its grant.
-    #[inline]
-    pub(super) fn abandon_message(&mut self, slot: usize) {
-        let stream = &self.streams[slot];
-        if stream.holds_message() {
-            return self.abandon_held_message(slot);
-        }
-        assert!(stream.receive_window.held_bytes() == 0);
-    }
-
-    fn abandon_held_message(&mut self, slot: usize) {
-        let mut message = self.take_message(slot);
-        message.clear();
-        self.streams[slot].recycle_message(message);
-        let stream = &mut self.streams[slot];
-        if std::mem::take(&mut stream.held_back) {
-            let id = stream.id;
-            self.held_back.retain(|&other| other != id);
-        }
-    }
-
-    /// Takes the stream's buffered request bytes and ends its grant.
-    pub(super) fn take_message(&mut self, slot: usize) -> Vec<u8> {
-        let stream = &mut self.streams[slot];
-        let held_bytes = stream.message.len();
-        let reserved_bytes = std::mem::take(&mut stream.reserved_bytes);
-        if 0 < reserved_bytes {
-            stream.receive_window.revoke(reserved_bytes, held_bytes);
-            self.receive_window.revoke(reserved_bytes, held_bytes);
-            self.release_due_bytes += reserved_bytes;
-        } else if 0 < held_bytes {
-            stream.receive_window.unhold(held_bytes);
-            self.receive_window.unhold(held_bytes);
-        }
-        assert!(stream.receive_window.held_bytes() == 0);
-        if std::mem::take(&mut stream.wants_grant) {
-            let id = stream.id;
-            self.awaiting_grant.retain(|&other| other != id);
-        }
-        std::mem::take(&mut stream.message)
-    }
-
-    fn drop_pending(&mut self, slot: usize) {
-        let stream = &mut self.streams[slot];
-        self.pending_total -= stream.pending.size_bytes();
-        self.shared_total -= stream.pending.shared_bytes();
-        stream.pending.clear();
-        // Thousands of streams may be reset at once, so stale entries are removed from the queue in
-        // batches.
-        if std::mem::take(&mut stream.queued)
-            && 2 * self.streams.count() + READY_CLEANUP_LEN_MIN < self.ready.len()
-        {
-            self.ready.retain(|id| {
-                let slot = self.streams.find(*id);
-                slot.is_some_and(|slot| self.streams[slot].queued)
-            });
-        }
-    }
-
-    /// The initial send window of a new stream.
-    pub(super) fn peer_initial_window(&self) -> i64 {
-        self.peer_initial_window
-    }
-
-    /// Adds to the connection's send window. Returns false on overflow.
-    pub(super) fn widen(&mut self, increment_bytes: i64) -> bool {
-        self.window += increment_bytes;
-        self.window <= WINDOW_BYTES_MAX
-    }
-
-    /// Adds to a stream's send window. Returns false on overflow.
-    pub(super) fn widen_stream(&mut self, slot: usize, increment_bytes: i64) -> bool {
-        self.streams[slot].send_window += increment_bytes;
-        if WINDOW_BYTES_MAX < self.streams[slot].send_window {
-            return false;
-        }
-        self.enqueue(slot);
-        true
-    }
-
-    /// Applies a new initial window size. Every stream's window changes by the difference and may
-    /// become negative (RFC 9113, section 6.9.2). Returns false if one overflows.
-    pub(super) fn set_peer_initial_window(&mut self, window_bytes: i64) -> bool {
-        assert!(0 <= window_bytes && window_bytes <= WINDOW_BYTES_MAX);
-        let difference = window_bytes - self.peer_initial_window;
-        self.peer_initial_window = window_bytes;
-        self.streams.in_order().into_iter().all(|slot| self.widen_stream(slot, difference))
-    }
-
-    /// Applies the client's maximum frame size.
-    pub(super) fn set_peer_frame_size(&mut self, size_bytes: usize) {
-        assert!(FRAME_SIZE_BYTES_MAX <= size_bytes);
-        self.peer_frame_size_bytes_max = size_bytes;
-    }
-
-    /// Stops the last frame from growing, because the caller may now take the output.
-    pub(super) fn freeze_output(&mut self) {
-        self.tail = None;
-    }
 }
-
-/// A `ready` queue shorter than this is never searched for stale entries.
-const READY_CLEANUP_LEN_MIN: usize = 64;
 
 /// Appends a message with its gRPC prefix.
 fn append_message(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
