@@ -62,7 +62,9 @@ layouts! {
     NotAppendedFields(24) { sequence: U64, leader: U64, reason: u8, reserved: [u8; 7], }
     CommitNoticeModeFields(8) { mode: u8, reserved: [u8; 7], }
     /// `subject` is a lease ID or a member ID.
-    LeaderRequestFields(24) { sequence: U64, subject: U64, request: u8, keys: u8, reserved: [u8; 6], }
+    LeaderRequestFields(24) {
+        sequence: U64, subject: U64, request: u8, keys: u8, reserved: [u8; 6],
+    }
     /// The keys follow, each preceded by its size.
     LeaderResponseFields(32) {
         sequence: U64, ttl_s: I64, granted_ttl_s: I64, count: U32, response: u8, failure: u8,

@@ -87,8 +87,8 @@ impl<S: Source> Reader<S> {
         self.meta.pages.saturating_mul(u64::from(self.meta.page_size_bytes))
     }
 
-    /// Whether [`Writer`](super::Writer) made the file and no bbolt transaction has changed it since.
-    /// bbolt numbers its first transaction 2.
+    /// Whether [`Writer`](super::Writer) made the file and no bbolt transaction has changed it
+    /// since. bbolt numbers its first transaction 2.
     pub fn is_written_in_one_pass(&self) -> bool {
         self.meta.transaction < 2
     }

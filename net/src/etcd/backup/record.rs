@@ -30,7 +30,8 @@ pub const COMPACTING: &[u8] = b"scheduledCompactRev";
 pub const APPLIED_INDEX: &[u8] = b"consistent_index";
 /// Key in [`META`]: the term of the last applied entry.
 pub const APPLIED_TERM: &[u8] = b"term";
-/// Corestone's own record. Its presence means that the deletions of the compact revision are in the file.
+/// Corestone's own record. Its presence means that the deletions of the compact revision are in the
+/// file.
 pub const KEEPS_DELETIONS: &[u8] = b"corestoneKeepsDeletions";
 /// Key in [`META`]: the version of the storage schema.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";

@@ -41,7 +41,8 @@ pub fn decode_lease_revoke(message: &[u8]) -> Result<i64, Status> {
     Ok(decode_id(message)?)
 }
 
-/// Decodes an `etcdserverpb.LeaseKeepAliveRequest` and returns the lease ID. Fails if it is malformed.
+/// Decodes an `etcdserverpb.LeaseKeepAliveRequest` and returns the lease ID. Fails if it is
+/// malformed.
 pub fn decode_lease_keep_alive(message: &[u8]) -> Result<i64, Status> {
     Ok(decode_id(message)?)
 }

@@ -67,8 +67,8 @@ pub fn encode_watch_events<'a>(
     count
 }
 
-/// Writes only the events of an `etcdserverpb.WatchResponse`. They follow what [`encode_watch`] writes,
-/// and are the same for every watch.
+/// Writes only the events of an `etcdserverpb.WatchResponse`. They follow what [`encode_watch`]
+/// writes, and are the same for every watch.
 pub fn encode_events<'a>(out: &mut Vec<u8>, events: impl IntoIterator<Item = Event<'a>>) {
     for event in events {
         write_event(out, &event);

@@ -1,5 +1,5 @@
-//! Splits the input of an HTTP/2 connection into frames and handles each one. DATA frames are passed
-//! on to the `data` module.
+//! Splits the input of an HTTP/2 connection into frames and handles each one. DATA frames are
+//! passed on to the `data` module.
 //!
 //! Invariants:
 //! - Frames are handled whole and in order, however the input was split.
