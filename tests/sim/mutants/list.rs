@@ -1,10 +1,14 @@
-//! The mutants: rules of storage.md, replication.md and etcd, each broken once.
+//! The list of mutants. A mutant is a deliberate bug that breaks one rule of the system, to show
+//! that the tests would detect it.
 //!
-//! A mutant names places by their exact text, which must stand there once, and what they become;
-//! `IS` in it stands for whether this mutant is switched on. So the shipped code knows nothing of
-//! them, and one build holds all. A mutant that takes the assertion away which guards its rule does
-//! so because the checkers have to see the harm as well.
-//! Source: issue 5; storage.md; replication.md; fact sheets of scenarios and of semantics.
+//! A mutant consists of text replacements, which are applied to a copy of the sources, so the
+//! shipped code contains no trace of it. In a replacement, the word `IS` becomes an expression that
+//! is true while that mutant is enabled, so one build holds all mutants. Some mutants also disable
+//! the assertion that guards their rule, because the checkers must detect the harm without it.
+//!
+//! Invariants:
+//! - The text that an edit replaces occurs exactly once in its file.
+//! - While `IS` is false, a replacement behaves like the original text.
 
 mod consensus;
 mod grpc;
@@ -14,39 +18,39 @@ mod recovery;
 mod semantics;
 mod storage;
 
-/// In place of a focus: random seeds cannot show this mutant, so the tests in `laws/` have to.
-pub const LAWS: &str = "invariants";
+/// The `focus` of a mutant that needs an interleaving that random seeds do not produce. Such a
+/// mutant is run against the tests in `tests/invariants`, whose test target has this name.
+pub const INVARIANTS: &str = "invariants";
 
-/// One rule broken.
+/// A deliberate bug.
 pub struct Mutant {
-    /// Its name: what it does instead.
+    /// What the mutated code does wrong.
     pub name: &'static str,
-    /// The rule it breaks.
+    /// The rule that the mutant breaks.
     pub rule: &'static str,
-    /// Members of the cluster that shows it.
+    /// The size of the simulated cluster that detects the mutant.
     pub members: usize,
-    /// What the seeds that show it dwell on, as on the simulator's command line.
+    /// The simulator's `--focus` that detects the mutant, or [`INVARIANTS`].
     pub focus: &'static str,
-    /// Where it differs.
+    /// The changes to the sources.
     pub edits: &'static [Edit],
 }
 
-/// A place and what it becomes.
+/// A text replacement in one source file.
 pub struct Edit {
-    /// The file, from the root of the repository.
+    /// The file's path, relative to the repository root.
     pub file: &'static str,
-    /// What stands there.
+    /// The exact text to replace.
     pub find: &'static str,
-    /// What it becomes; `IS` stands for whether the mutant is switched on.
+    /// The replacement, in which `IS` is true while the mutant is enabled.
     pub becomes: &'static str,
 }
 
-/// The part of a list that a mutant with one edit needs.
 const fn edit(file: &'static str, find: &'static str, becomes: &'static str) -> Edit {
     Edit { file, find, becomes }
 }
 
-/// All of them. Their order is their number.
+/// All mutants. A mutant's position in this list is its number.
 pub fn all() -> Vec<&'static Mutant> {
     let lists = [
         consensus::MUTANTS,

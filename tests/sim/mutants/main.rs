@@ -1,13 +1,9 @@
-//! `mutants`: shows that seeds of the simulator catch every mutant of the list.
+//! The `mutants` command: mutation testing for the simulator. It checks that every deliberate bug
+//! in the `list` module makes a simulator seed or an invariant test fail. `mutants --help` lists
+//! the options.
 //!
-//!     cargo run -p corestone-tests --bin mutants -- [--seeds N] [--control N] [--only WORDS]
-//!         [--threads T] [--list]
-//!
-//! The sources are copied beside the build, every mutant goes into the copy behind a switch, and
-//! one build of the simulator runs each; one that needs a certain interleaving is run against the
-//! tests in `laws/` instead. A mutant that N seeds (default 1000) do not catch, or
-//! whose place is gone, ends the program with status 1, and so does a seed that complains with none
-//! switched on (the control, 20 seeds of each size of cluster unless told otherwise).
+//! The command copies the sources into the target directory, inserts all mutants into the copy and
+//! builds it once. The environment variable `SIM_MUTANT` then enables one mutant per run.
 
 mod list;
 
@@ -15,11 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-use list::{Edit, LAWS, all};
+use clap::Parser;
+use list::{Edit, INVARIANTS, all};
 
-/// The crates that mutants live in.
+/// The crates that mutants may edit.
 const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
-/// The switch, as each of them gets it.
+/// The module that is appended to each of those crates to report which mutant is enabled.
 const SWITCH: &str = r#"
 #[allow(missing_docs, clippy::all)]
 pub(crate) mod mutant {
@@ -31,24 +28,41 @@ pub(crate) mod mutant {
 }
 "#;
 
+/// Checks that the simulator and the invariant tests detect each of a list of deliberate bugs.
+///
+/// The exit status is 1 if a mutant survives or no longer applies to the sources, or if a test or
+/// seed fails with no mutant enabled.
+#[derive(Debug, Parser)]
+#[command(name = "mutants")]
 struct Options {
+    /// Number of seeds that a mutant must pass to count as a survivor
+    #[arg(long, value_name = "N", default_value_t = 1_000)]
     seeds: u64,
+    /// Number of seeds to run first with no mutant enabled, for each cluster size and focus
+    #[arg(long = "control", value_name = "N", default_value_t = 20)]
     control_seeds: u64,
+    /// Run only the mutants whose name contains this text
+    #[arg(long, value_name = "WORDS")]
     only: Option<String>,
-    threads: Option<String>,
+    /// Number of seeds to run in parallel [default: one per core]
+    #[arg(long, value_name = "T")]
+    threads: Option<usize>,
+    /// Print each mutant's number, name, cluster size, focus and rule, and exit
+    #[arg(long = "list")]
+    is_listing: bool,
 }
 
 fn main() -> ExitCode {
-    let options = match parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => options,
-        Ok(None) => return ExitCode::SUCCESS,
-        Err(message) => return fail(&message),
-    };
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the root");
+    let options = Options::parse();
+    if options.is_listing {
+        print_list();
+        return ExitCode::SUCCESS;
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
-    let place = target.join("mutants");
-    match plant(root, &place.join("tree")).and_then(|()| build(&place)) {
-        Ok(simulator) => run_all(&simulator, &place, &options),
+    let work_dir = target.join("mutants");
+    match copy_and_mutate(root, &work_dir.join("tree")).and_then(|()| build(&work_dir)) {
+        Ok(simulator) => run_all(&simulator, &work_dir, &options),
         Err(message) => fail(&message),
     }
 }
@@ -58,57 +72,41 @@ fn fail(message: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
-    let mut options = Options { seeds: 1_000, control_seeds: 20, only: None, threads: None };
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: String| text.parse().map_err(|_| format!("{text} is no number"));
-        match word.as_str() {
-            "--seeds" => options.seeds = number(value()?)?,
-            "--control" => options.control_seeds = number(value()?)?,
-            "--threads" => options.threads = Some(value()?),
-            "--only" => options.only = Some(value()?),
-            "--list" => {
-                for (number, mutant) in all().into_iter().enumerate() {
-                    let list::Mutant { name, rule, members, focus, .. } = mutant;
-                    println!("{number} | {name} | {members} | {focus} | {rule}");
-                }
-                return Ok(None);
-            }
-            other => return Err(format!("{other} is not known; see the head of the file")),
-        }
+fn print_list() {
+    for (number, mutant) in all().into_iter().enumerate() {
+        let list::Mutant { name, rule, members, focus, .. } = mutant;
+        println!("{number} | {name} | {members} | {focus} | {rule}");
     }
-    Ok(Some(options))
 }
 
-/// Copies the sources and puts every mutant into the copy.
-fn plant(root: &Path, tree: &Path) -> Result<(), String> {
-    let told = |what: &str, error: std::io::Error| format!("{what}: {error}");
+/// Copies the files that git tracks from `root` to `tree`, with every mutant inserted.
+fn copy_and_mutate(root: &Path, tree: &Path) -> Result<(), String> {
+    let describe = |what: &str, error: std::io::Error| format!("{what}: {error}");
     let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(root).output();
-    let listed = listed.map_err(|error| told("git ls-files", error))?.stdout;
+    let listed = listed.map_err(|error| describe("git ls-files", error))?.stdout;
     for name in listed.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let name = std::str::from_utf8(name).map_err(|_| "a file's name is no text")?;
-        let mut bytes = std::fs::read(root.join(name)).map_err(|error| told(name, error))?;
+        let name = std::str::from_utf8(name).map_err(|_| "a file name is not UTF-8")?;
+        let mut bytes = std::fs::read(root.join(name)).map_err(|error| describe(name, error))?;
         if let Some(mutated) = mutate(name, &bytes)? {
             bytes = mutated;
         }
         let copy = tree.join(name);
-        // Files that did not change keep their times: the next build is short.
+        // An unchanged file keeps its modification time, so cargo does not rebuild it.
         if std::fs::read(&copy).is_ok_and(|old| old == bytes) {
             continue;
         }
-        let folder = copy.parent().expect("it lies in the tree");
-        std::fs::create_dir_all(folder).map_err(|error| told(name, error))?;
-        std::fs::write(&copy, bytes).map_err(|error| told(name, error))?;
+        let folder = copy.parent().expect("the copy is inside the tree");
+        std::fs::create_dir_all(folder).map_err(|error| describe(name, error))?;
+        std::fs::write(&copy, bytes).map_err(|error| describe(name, error))?;
     }
     let is_listed = |path: &Path| {
-        let name = path.strip_prefix(tree).expect("it was found there").as_os_str();
+        let name = path.strip_prefix(tree).expect("the path is inside the tree").as_os_str();
         listed.split(|byte| *byte == 0).any(|listed| listed == name.as_encoded_bytes())
     };
-    remove_unlisted(tree, &is_listed).map_err(|error| told("an earlier copy", error))
+    remove_unlisted(tree, &is_listed).map_err(|error| describe("removing stale files", error))
 }
 
-/// What an earlier copy had and the sources have no more would be built as well.
+/// Removes files left over from an earlier copy, which cargo might otherwise build.
 fn remove_unlisted(folder: &Path, is_listed: &dyn Fn(&Path) -> bool) -> std::io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
@@ -121,7 +119,7 @@ fn remove_unlisted(folder: &Path, is_listed: &dyn Fn(&Path) -> bool) -> std::io:
     Ok(())
 }
 
-/// The text of a file with its mutants in it; `None` if it has none.
+/// Returns a file's contents with its mutants inserted, or `None` if the file needs no change.
 fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     let is_switch = CRATES.iter().any(|package| name == format!("{package}/src/lib.rs"));
     let mutants = all();
@@ -130,16 +128,19 @@ fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
         mutant.edits.iter().map(move |edit: &Edit| (number, mutant.name, edit))
     };
     let edits = mutants.iter().enumerate().flat_map(edits_of);
-    let mut here = edits.filter(|(_, _, edit)| edit.file == name).peekable();
-    if here.peek().is_none() && !is_switch {
+    let mut file_edits = edits.filter(|(_, _, edit)| edit.file == name).peekable();
+    if file_edits.peek().is_none() && !is_switch {
         return Ok(None);
     }
-    let mut text = String::from_utf8(bytes.to_vec()).map_err(|_| format!("{name} is no text"))?;
-    for (number, mutant, edit) in here {
-        let places = text.matches(edit.find).count();
-        if places != 1 {
+    let mut text = String::from_utf8(bytes.to_vec()).map_err(|_| format!("{name} is not UTF-8"))?;
+    for (number, mutant, edit) in file_edits {
+        let count = text.matches(edit.find).count();
+        if count != 1 {
             let find = edit.find;
-            return Err(format!("\"{mutant}\": {places} times in {name}, not once: {find}"));
+            return Err(format!(
+                "update the mutant \"{mutant}\": its text must occur once in {name}, but occurs \
+                 {count} times: {find}"
+            ));
         }
         let switch = format!("crate::mutant::is({number})");
         text = text.replacen(edit.find, &with_switch(edit.becomes, &switch), 1);
@@ -150,7 +151,7 @@ fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(text.into_bytes()))
 }
 
-/// `text` with `switch` in place of every `IS` that is a word of its own.
+/// Replaces every occurrence of the word `IS` in `text` with `switch`.
 fn with_switch(text: &str, switch: &str) -> String {
     let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
     let replace = |piece: &str| match piece.trim_end_matches(is_separator) {
@@ -160,8 +161,8 @@ fn with_switch(text: &str, switch: &str) -> String {
     text.split_inclusive(is_separator).map(replace).collect()
 }
 
-/// A cargo command for the copy, which is built as what is shipped is, but in less time.
-fn cargo(place: &Path, arguments: &[&str]) -> Command {
+/// A cargo command for the copy. It uses the release profile, tuned for a shorter build.
+fn cargo(work_dir: &Path, arguments: &[&str]) -> Command {
     let mut cargo = Command::new("cargo");
     cargo
         .args(arguments)
@@ -169,40 +170,40 @@ fn cargo(place: &Path, arguments: &[&str]) -> Command {
         .args(["--config", "profile.release.lto=false"])
         .args(["--config", "profile.release.codegen-units=16"])
         .args(["--config", "profile.release.opt-level=2"])
-        // Tests always unwind; with the same setting both programs share one build of the crates.
+        // Tests always unwind. With the same setting, the simulator shares their build.
         .args(["--config", "profile.release.panic=\"unwind\""])
-        .env("CARGO_TARGET_DIR", place.join("build"))
+        .env("CARGO_TARGET_DIR", work_dir.join("build"))
         .env("RUSTFLAGS", "--cap-lints allow")
         .env_remove("SIM_MUTANT")
-        .current_dir(place.join("tree"));
+        .current_dir(work_dir.join("tree"));
     cargo
 }
 
-/// The first test of `laws/` that fails with a mutant; `None` if all pass.
-fn run_laws(place: &Path, mutant: Option<usize>) -> Option<String> {
-    let mut command = cargo(place, &["test", "--test", LAWS]);
+/// Runs the invariant tests and describes the first failure. Returns `None` if all pass.
+fn run_invariants(work_dir: &Path, mutant: Option<usize>) -> Option<String> {
+    let mut command = cargo(work_dir, &["test", "--test", INVARIANTS]);
     command.envs(mutant.map(|number| ("SIM_MUTANT", number.to_string())));
-    let output = command.output().expect("cargo built the simulator just now");
+    let output = command.output().expect("cargo has already run once");
     if output.status.success() {
         return None;
     }
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let failed = text.lines().find_map(|line| line.strip_prefix("---- ")?.split(' ').next());
-    Some(format!("{LAWS} | {}", failed.unwrap_or("the tests do not build")))
+    Some(format!("{INVARIANTS} | {}", failed.unwrap_or("the tests do not build")))
 }
 
-fn build(place: &Path) -> Result<PathBuf, String> {
-    let built = cargo(place, &["build", "--bin", "sim"]).status();
+fn build(work_dir: &Path) -> Result<PathBuf, String> {
+    let built = cargo(work_dir, &["build", "--bin", "sim"]).status();
     match built {
-        Ok(status) if status.success() => Ok(place.join("build/release/sim")),
-        Ok(status) => Err(format!("the build of the mutants failed: {status}")),
+        Ok(status) if status.success() => Ok(work_dir.join("build/release/sim")),
+        Ok(status) => Err(format!("building the mutated sources failed: {status}")),
         Err(error) => Err(format!("cargo: {error}")),
     }
 }
 
-fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
-    if let Some(how) = run_laws(place, None) {
-        return fail(&format!("without any mutant: {how}"));
+fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
+    if let Some(failure) = run_invariants(work_dir, None) {
+        return fail(&format!("failed with no mutant enabled: {failure}"));
     }
     let sizes: &[usize] = if options.control_seeds == 0 { &[] } else { &[1, 3, 5] };
     let focuses = [
@@ -221,10 +222,8 @@ fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);
         match control {
-            Some(how) => {
-                return fail(&format!("without any mutant, {members} members, {focus}: {how}"));
-            }
-            None => println!("nothing mutated, {members} members, {focus}: all seeds are content"),
+            Some(failure) => return fail(&format!("failed with no mutant enabled: {failure}")),
+            None => println!("no mutant, {members} members, {focus}: all seeds passed"),
         }
     }
     let (mut tried, mut survivors) = (0, 0);
@@ -234,13 +233,13 @@ fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
         }
         tried += 1;
         let began = Instant::now();
-        let how = match mutant.focus {
-            LAWS => run_laws(place, Some(number)),
+        let failure = match mutant.focus {
+            INVARIANTS => run_invariants(work_dir, Some(number)),
             focus => run(simulator, Some(number), (mutant.members, focus), options.seeds, options),
         };
         let took_s = began.elapsed().as_secs_f64();
-        match how {
-            Some(how) => println!("caught   | {} | {how} | {took_s:.0} s", mutant.name),
+        match failure {
+            Some(failure) => println!("caught   | {} | {failure} | {took_s:.0} s", mutant.name),
             None => {
                 survivors += 1;
                 println!("SURVIVED | {} | {} seeds | {took_s:.0} s", mutant.name, options.seeds);
@@ -251,7 +250,7 @@ fn run_all(simulator: &Path, place: &Path, options: &Options) -> ExitCode {
     ExitCode::from(u8::from(0 < survivors))
 }
 
-/// How a mutant was caught: the seed and the first line that says so. `None` if all are content.
+/// Runs seeds of the simulator and describes the first failure. Returns `None` if all pass.
 fn run(
     simulator: &Path,
     mutant: Option<usize>,
@@ -266,7 +265,7 @@ fn run(
     command.args(["--seeds", &format!("0..{seeds}"), "--members", &members.to_string()]);
     command.args(["--focus", focus]);
     if let Some(threads) = &options.threads {
-        command.args(["--threads", threads]);
+        command.args(["--threads", &threads.to_string()]);
     }
     command.env_remove("SIM_MUTANT").stdin(Stdio::null());
     if let Some(number) = mutant {
@@ -276,18 +275,24 @@ fn run(
     if output.status.success() {
         return None;
     }
-    let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
-    let seed = text.lines().find(|line| line.starts_with("seed ")).unwrap_or_default();
-    let seed = seed.split([':', 'p']).next().unwrap_or_default().trim();
-    // A complaint comes behind its seed's line and the line of what the seed met.
-    let is_telling = |line: &&str| {
-        let is_figure = line.starts_with("seed ") || line.contains(" elections, ");
-        !line.is_empty() && !line.starts_with("thread") && !is_figure
-    };
-    let line = text.lines().find(is_telling).unwrap_or("it ended");
-    let line: String = line.chars().take(100).collect();
-    Some(format!("{seed} | {members} | {focus} | {line}"))
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let (seed, reason) = first_failure(&stdout, &stderr)
+        .unwrap_or(("unknown", stderr.trim().lines().next().unwrap_or("no output")));
+    let reason: String = reason.chars().take(100).collect();
+    Some(format!("seed {seed} | {members} | {focus} | {reason}"))
+}
+
+/// Finds the failing seed and the first line of its violation or panic in the simulator's output.
+fn first_failure<'a>(stdout: &'a str, stderr: &'a str) -> Option<(&'a str, &'a str)> {
+    let seed_of = |line: &'a str| line.strip_prefix("seed ")?.split([':', ' ']).next();
+    let mut lines = stdout.lines();
+    if let Some(seed) = lines.find_map(seed_of) {
+        // The seed's summary is followed by its coverage, and then by the violation.
+        return Some((seed, lines.nth(1)?));
+    }
+    let message = stderr.lines().skip_while(|line| !line.contains(" panicked at ")).nth(1)?;
+    Some((stderr.lines().find_map(seed_of)?, message))
 }
 
 #[cfg(test)]
@@ -302,6 +307,16 @@ mod tests {
     }
 
     #[test]
+    fn a_failure_is_reported_with_its_seed_and_reason() {
+        let totals = "8 seeds from 0, 0 of them excepted\n9 elections\n";
+        let violation = format!("seed 7: 3 members\n2 elections\nleases: too early\n{totals}");
+        assert_eq!(first_failure(&violation, ""), Some(("7", "leases: too early")));
+        let panic = "\nthread 'a' panicked at a.rs:1:1:\nout of order\nseed 8 panicked; again: b\n";
+        assert_eq!(first_failure(totals, panic), Some(("8", "out of order")));
+        assert_eq!(first_failure(totals, ""), None);
+    }
+
+    #[test]
     fn every_mutant_finds_its_place() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
         let mutants = all();
@@ -309,15 +324,15 @@ mod tests {
         let files: BTreeSet<&str> = edits.map(|edit| edit.file).collect();
         for file in files {
             let text = std::fs::read(root.join(file)).expect(file);
-            let mutated = mutate(file, &text).expect("all texts are found once");
-            assert!(mutated.expect("it has mutants") != text);
+            let mutated = mutate(file, &text).expect("every edit matches exactly once");
+            assert!(mutated.expect("the file has mutants") != text);
         }
     }
 
     #[test]
-    fn mutants_are_many_differ_and_can_be_switched_off() {
+    fn mutants_have_unique_names_and_can_be_disabled() {
         let mutants = all();
-        assert!(40 <= mutants.len(), "issue 5 asks for forty");
+        assert!(40 <= mutants.len(), "the list has at least forty mutants");
         let names: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), mutants.len());
         for mutant in mutants {

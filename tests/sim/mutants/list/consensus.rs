@@ -1,40 +1,43 @@
-//! Rules of elections, of the log, of reads, and of proposals from any member.
+//! Mutants of Raft's elections, log replication and linearizable reads, and of the forwarding of
+//! proposals to the leader.
 //!
-//! Source: replication.md; Raft thesis, chapters 3, 4, 6 and 10; fact sheet of scenarios.
+//! Source: the Raft thesis, chapters 3, 4, 6 and 10; docs/design/replication.md.
 
 use super::{Mutant, edit};
 
-const ELECTION: &str = "raft/src/election.rs";
-const REPLICATION: &str = "raft/src/replication.rs";
-const READ_INDEX: &str = "raft/src/read_index.rs";
+const ELECTION: &str = "raft/src/node/election.rs";
+const REPLICATION: &str = "raft/src/node/replication.rs";
+const READS: &str = "raft/src/node/reads.rs";
 const LOG: &str = "raft/src/log.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "forget the vote",
-        rule: "a vote is given once a term (thesis 3.4)",
+        name: "a voter forgets its vote",
+        rule: "a member votes at most once per term (thesis 3.4)",
         members: 3,
         focus: "duels",
         edits: &[edit(
             ELECTION,
-            "            self.ballot.vote = Some(from);",
-            "            if !IS { self.ballot.vote = Some(from); }",
+            "            self.ballot.vote_for(from);",
+            "            if !IS { self.ballot.vote_for(from); }",
         )],
     },
     Mutant {
-        name: "a candidate gives its own vote to another as well",
-        rule: "a vote is given once a term (thesis 3.4)",
+        name: "a candidate also votes for another candidate",
+        rule: "a member votes at most once per term (thesis 3.4)",
         members: 3,
         focus: "duels",
         edits: &[edit(
             ELECTION,
-            "vote: Some(self.config.id) };",
-            "vote: if IS { None } else { Some(self.config.id) } };",
+            "        self.ballot.vote_for(self.config.id);
+        self.start_voting();",
+            "        if !IS { self.ballot.vote_for(self.config.id); }
+        self.start_voting();",
         )],
     },
     Mutant {
-        name: "the vote on the disk is lost",
-        rule: "what leaves when 1: the vote is durable",
+        name: "the vote is not written to the WAL",
+        rule: "a vote survives a restart",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -44,48 +47,47 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "answer a vote before it is durable",
-        rule: "what leaves when 1: vote answers leave after persist",
+        name: "a vote is sent before it is durable",
+        rule: "a vote response is sent only after the vote is durable",
         members: 3,
         focus: "duels",
         edits: &[edit(
             ELECTION,
-            "        self.send_after_persist(from, Body::VoteAnswer { verdict, committed });",
-            "        let answer = Body::VoteAnswer { verdict, committed };
-        if IS { self.send_now(from, answer) } else { self.send_after_persist(from, answer) }",
+            "        self.send_after_persist(from, Body::VoteResponse { verdict, committed });",
+            "        let body = Body::VoteResponse { verdict, committed };
+        if IS { self.send_now(from, body) } else { self.send_after_persist(from, body) }",
         )],
     },
     Mutant {
-        name: "ask for votes in, and lead, a term that is not durable",
-        rule: "what leaves when 1: nobody leads a term that is not durable here",
+        name: "a member campaigns and leads in a term that is not durable",
+        rule: "a member requests votes and leads only after its term and vote are durable",
         members: 3,
         focus: "duels",
         edits: &[
             edit(
                 ELECTION,
-                "        let is_durable = self.ballot_durable == self.ballot;",
-                "        let is_durable = IS || self.ballot_durable == self.ballot;",
+                "        let is_durable = self.ballot.is_durable();",
+                "        let is_durable = IS || self.ballot.is_durable();",
             ),
             edit(
                 ELECTION,
-                "        assert!(self.ballot_durable == self.ballot, \"leading",
-                "        assert!(IS || self.ballot_durable == self.ballot, \"leading",
+                "        assert!(self.ballot.is_durable(),",
+                "        assert!(IS || self.ballot.is_durable(),",
             ),
             edit(
                 ELECTION,
-                "            self.send_after_persist_in(voter, term, body.clone());",
-                "            let body = body.clone();
-            if IS {
-                self.messages_now.push(Message { from: self.config.id, to: voter, term, body });
+                "            self.outbox.send_after_persist(voter, term, body.clone());",
+                "            if IS {
+                self.outbox.send_now(voter, term, body.clone());
             } else {
-                self.send_after_persist_in(voter, term, body);
+                self.outbox.send_after_persist(voter, term, body.clone());
             }",
             ),
         ],
     },
     Mutant {
-        name: "vote for an older log",
-        rule: "leader completeness: a vote goes to a log at least as complete (thesis 3.6.1)",
+        name: "a member votes for a less complete log",
+        rule: "a vote goes only to a log that is at least as up to date (thesis 3.6.1)",
         members: 3,
         focus: "duels",
         edits: &[
@@ -106,8 +108,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
     },
     Mutant {
-        name: "two of five are a quorum",
-        rule: "two majorities meet (thesis 3.3)",
+        name: "two of five members are a quorum",
+        rule: "any two quorums intersect (thesis 3.3)",
         members: 5,
         focus: "duels",
         edits: &[edit(
@@ -117,8 +119,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "commit what a voter told without comparing terms",
-        rule: "state-machine safety: a told commit index counts for the same entry only",
+        name: "a commit index from an election is adopted without comparing terms",
+        rule: "a peer's commit index applies only if the local entry there has the same term",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -129,33 +131,33 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "answer an append before it is durable",
-        rule: "what leaves when 1: append answers leave after persist",
+        name: "an append is acknowledged before it is durable",
+        rule: "an append response is sent only after the entries are durable",
         members: 3,
         focus: "duels",
         edits: &[edit(
             REPLICATION,
-            "        self.send_after_persist(to, Body::AppendAnswer { outcome, disk });",
-            "        let answer = Body::AppendAnswer { outcome, disk };
-        if IS { self.send_now(to, answer) } else { self.send_after_persist(to, answer) }",
+            "        self.send_after_persist(to, Body::AppendResponse { outcome, disk });",
+            "        let body = Body::AppendResponse { outcome, disk };
+        if IS { self.send_now(to, body) } else { self.send_after_persist(to, body) }",
         )],
     },
     Mutant {
         name: "the leader counts itself before its write is durable",
-        rule: "the leader counts itself only for what is durable here (thesis 10.2.1)",
+        rule: "the leader counts itself only for its own durable entries (thesis 10.2.1)",
         members: 3,
         focus: "duels",
         edits: &[edit(
             REPLICATION,
-            "        let reached = self.reached_with(self.log.unstable.persisted())",
+            "        let durable = self.quorum_reached(self.log.unstable.persisted().0,",
             "        let persisted =
             if IS { self.log.last().index } else { self.log.unstable.persisted() };
-        let reached = self.reached_with(persisted)",
+        let durable = self.quorum_reached(persisted.0,",
         )],
     },
     Mutant {
-        name: "commit entries of an old term by counting",
-        rule: "only entries of the own term commit by counting (thesis 3.6.2)",
+        name: "entries of an earlier term are committed by counting replicas",
+        rule: "only entries of the current term are committed by counting replicas (thesis 3.6.2)",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -163,16 +165,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "        if reached <= before || reached < self.term_start {
             return;
         }
-        assert!(self.log.term_of(reached) == Some(self.ballot.term));",
+        assert!(self.log.term_of(reached) == Some(self.ballot.term()));",
             "        if reached <= before || (!IS && reached < self.term_start) {
             return;
         }
-        assert!(IS || self.log.term_of(reached) == Some(self.ballot.term));",
+        assert!(IS || self.log.term_of(reached) == Some(self.ballot.term()));",
         )],
     },
     Mutant {
-        name: "a heartbeat commits beyond what is known to agree",
-        rule: "a commit index is told no further than the logs agree",
+        name: "a heartbeat commits beyond the follower's match index",
+        rule: "a heartbeat's commit index covers only entries that the follower is known to have",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -184,7 +186,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "an append commits before its entries are compared",
-        rule: "a follower commits only what this append made agree",
+        rule: "a follower commits only entries that are known to match the leader's",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -195,8 +197,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "an append is taken without looking at the entry before it",
-        rule: "log matching: the entry before the new ones agrees (thesis 3.5)",
+        name: "an append is accepted without checking the previous entry",
+        rule: "log matching: the entry before the new ones must match (thesis 3.5)",
         members: 3,
         focus: "duels",
         edits: &[
@@ -217,7 +219,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "a conflicting suffix is kept",
-        rule: "log matching: entries that differ are replaced (thesis 3.5)",
+        rule: "log matching: conflicting entries are replaced (thesis 3.5)",
         members: 3,
         focus: "duels",
         edits: &[edit(
@@ -230,23 +232,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "read without asking a quorum",
-        rule: "a read is answered after a round of a quorum (thesis 6.4)",
+        name: "a read is served without contacting a quorum",
+        rule: "a linearizable read waits for a quorum to confirm the leader (thesis 6.4)",
         members: 3,
         focus: "duels",
         edits: &[edit(
-            READ_INDEX,
+            READS,
             "        if self.is_sole_quorum() || self.has_lease() {",
             "        if IS || self.is_sole_quorum() || self.has_lease() {",
         )],
     },
     Mutant {
-        name: "read before the term's first entry is committed",
-        rule: "a new leader serves no read before an entry of its term is committed (thesis 6.4)",
+        name: "a read is served before the term's first entry is committed",
+        rule: "a new leader serves no read until an entry of its term is committed (thesis 6.4)",
         members: 3,
         focus: "duels",
         edits: &[edit(
-            READ_INDEX,
+            READS,
             "        if !self.is_term_committed() {
             return;",
             "        if !IS && !self.is_term_committed() {
@@ -254,41 +256,41 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "read before the index is applied",
-        rule: "a read waits until its index is applied (thesis 6.4)",
+        name: "a read is served before its read index is applied",
+        rule: "a linearizable read waits until its read index is applied (thesis 6.4)",
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/read/mod.rs",
-            "            if applied_index < *index {",
-            "            if !IS && applied_index < *index {",
+            "shard/src/replica/read/execute.rs",
+            "            && *index <= self.cx.engine.applied_index()",
+            "            && (IS || *index <= self.cx.engine.applied_index())",
         )],
     },
     Mutant {
-        name: "any member answers linearizable reads by itself",
-        rule: "only serializable reads are local",
+        name: "any member serves linearizable reads locally",
+        rule: "only serializable reads are served without the leader",
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/replica/read/mod.rs",
-            "            Call::Range(range) => range.is_serializable(),",
-            "            Call::Range(range) => IS || range.is_serializable(),",
+            "shard/src/call/properties.rs",
+            "Properties::read(range.is_serializable())",
+            "Properties::read(IS || range.is_serializable())",
         )],
     },
     Mutant {
-        name: "an answer belongs to any life of its member",
-        rule: "proposals 2: an entry of an earlier life answers nobody",
+        name: "an entry from another member or incarnation completes a request",
+        rule: "an entry completes a request only in the process that proposed it",
         members: 3,
         focus: "duels",
         edits: &[edit(
             "shard/src/replica/write/pending.rs",
-            "        if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
-            "        if !IS && (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
+            "if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
+            "if !IS && (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
         )],
     },
     Mutant {
-        name: "a start does not raise the incarnation",
-        rule: "what leaves when 2: each start raises a durable incarnation",
+        name: "a restart does not increment the incarnation",
+        rule: "every start durably increments the member's incarnation",
         members: 3,
         focus: "duels",
         edits: &[
@@ -305,8 +307,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
     },
     Mutant {
-        name: "a proposal is sent again when its connection ends",
-        rule: "proposals 1: a proposal is sent again only when its term ended without it",
+        name: "a proposal is sent again when its connection closes",
+        rule: "a proposal is sent again only if its term ended without committing it",
         members: 3,
         focus: "duels",
         edits: &[edit(

@@ -1,28 +1,29 @@
-//! Rules of HTTP/2 and of the calls over it, which only clients that speak gRPC can see broken.
+//! Mutants of HTTP/2 flow control and of gRPC responses. Only the simulator's gRPC clients can
+//! detect them.
 //!
-//! Source: RFC 9113, Flow control; fact sheet of the etcd v3 API, Watch.
+//! Source: RFC 9113, section 5.2.
 
 use super::{Mutant, edit};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "the window of a stream counts, that of the connection does not",
-        rule: "flow control: what is sent fits both windows (RFC 9113 section 5.2.1)",
+        name: "sent data is not charged to the connection's window",
+        rule: "data must fit both the stream and the connection window (RFC 9113 section 5.2.1)",
         members: 1,
         focus: "swarm",
         edits: &[edit(
-            "net/src/http2/transmit.rs",
+            "net/src/http2/transmit/data_frames.rs",
             "        self.window -= added_bytes as i64;",
             "        self.window -= if IS { 0 } else { added_bytes as i64 };",
         )],
     },
     Mutant {
-        name: "a watch over gRPC gets no credit back",
-        rule: "watches are reliable: what was taken makes room for what comes",
+        name: "a gRPC watch never gets its credit back",
+        rule: "a watch regains credit for the events that were sent, so it receives every event",
         members: 1,
         focus: "watches",
         edits: &[edit(
-            "shard/src/session/grpc/mod.rs",
+            "shard/src/session/grpc/stream.rs",
             "    if 0 < size_bytes {
         context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });",
             "    if !IS && 0 < size_bytes {
@@ -30,20 +31,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "progress over gRPC promises a revision more",
-        rule: "watches are bookmarkable: progress stands behind its events",
+        name: "a gRPC progress notification is one revision ahead",
+        rule: "a progress notification follows all events up to its revision",
         members: 1,
         focus: "watches",
         edits: &[edit(
             "shard/src/session/grpc/response.rs",
-            "    let header = responder(context, notice.raft_term).at(notice.revision);",
+            "    let header = context.responder(notice.raft_term).at(notice.revision);",
             "    let more = i64::from(IS && matches!(notice.kind, WatchNoticeKind::Progress));
-    let header = responder(context, notice.raft_term).at(notice.revision + more);",
+    let header = context.responder(notice.raft_term).at(notice.revision + more);",
         )],
     },
     Mutant {
-        name: "operations over gRPC tell the revision before their transaction's",
-        rule: "the answers in a transaction carry its revision",
+        name: "a put in a gRPC transaction reports the previous revision",
+        rule: "the responses inside a transaction carry the transaction's revision",
         members: 1,
         focus: "swarm",
         edits: &[edit(

@@ -1,77 +1,75 @@
-//! Rules of what happens to a member that lost something, or was away for too long.
+//! Mutants of the code that detects and repairs a corrupt log, a corrupt page or a diverged store,
+//! and of snapshot installation.
 //!
-//! Source: replication.md, Damage; storage.md, State transfer and "Reading through the map".
+//! Source: docs/design/repair.md.
 
 use super::{Mutant, edit};
 
 const COMPARISON: &str = "shard/src/replica/checkpoint/comparison.rs";
 const HEAP: &str = "engine/src/page/heap.rs";
-const INSTALL: &str = "shard/src/replica/snapshot/install.rs";
-const MENDING: &str = "shard/src/replica/repair/log.rs";
+const LIFECYCLE: &str = "shard/src/replica/lifecycle.rs";
+const LOG_REPAIR: &str = "shard/src/replica/repair/log.rs";
+const REPLICA: &str = "shard/src/replica/mod.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "watches do not hear that the state was replaced",
-        rule: "transfer 2: watchers go on without gap or repetition",
+        name: "watches are not reset after a snapshot is installed",
+        rule: "watches continue across a snapshot without gaps or duplicates",
         members: 3,
         focus: "rot",
         edits: &[edit(
-            INSTALL,
-            "        self.reset_watches();",
-            "        if !IS { self.reset_watches(); }",
+            LIFECYCLE,
+            "        self.watches.reset(&self.cx);
+        self.restart_leases();",
+            "        if !IS { self.watches.reset(&self.cx); }
+        self.restart_leases();",
         )],
     },
     Mutant {
-        name: "a hole is the log's end",
-        rule: "damage 1: a corrupt middle is not cut off as if it were torn",
+        name: "a hole in the log is treated as its end",
+        rule: "corruption in the middle of the log is not truncated like a torn tail",
         members: 3,
         focus: "rot",
         edits: &[edit(
-            MENDING,
+            LOG_REPAIR,
             "        restored.entries = before;",
             "        restored.entries = before;
         if IS { return None; }",
         )],
     },
     Mutant {
-        name: "who mends its log votes and answers",
-        rule: "damage 1: until it is mended a member takes no part",
+        name: "a member takes part in Raft while its log is being repaired",
+        rule: "a member neither votes nor acknowledges entries until its log is repaired",
         members: 3,
         focus: "rot",
         edits: &[
             edit(
-                "shard/src/replica/messages.rs",
-                "                    if self.is_mending() => {}",
-                "                    if !IS && self.is_mending() => {}",
+                "shard/src/replica/dispatch.rs",
+                "if cx.is_out_of_raft() => {}",
+                "if !IS && cx.is_out_of_raft() => {}",
             ),
             edit(
-                "shard/src/replica/mod.rs",
-                "        if self.is_mending() {
-            return;
-        }
-        self.send_released(peers);",
-                "        if !IS && self.is_mending() {
-            return;
-        }
-        self.send_released(peers);",
+                REPLICA,
+                "        if !self.cx.is_out_of_raft() {",
+                "        if IS || !self.cx.is_out_of_raft() {",
             ),
         ],
     },
     Mutant {
-        name: "an entry that met a broken page is applied again on what it left",
-        rule: "map 1: an entry that fails in the middle leaves no state to go on from",
+        name: "an entry that hit a corrupt page is retried on its partial result",
+        rule: "after an entry fails halfway, the store is rebuilt from the last checkpoint",
         members: 3,
         focus: "rot",
         edits: &[edit(
             "shard/src/replica/repair/replay.rs",
-            "            Stage::Waiting => self.go_back(fx),",
-            "            Stage::Waiting if IS => { self.end_rewind(fx); Ok(()) }
-            Stage::Waiting => self.go_back(fx),",
+            "    if !current(&mut cx.store).is_reopened {",
+            "    if !current(&mut cx.store).is_reopened {
+        if IS { return Ok(finish(cx, fx)); }",
         )],
     },
     Mutant {
-        name: "a page is not compared with what its parent says",
-        rule: "map 1: a lost write leaves a valid old page",
+        name: "a page is not checked against its parent's checksum",
+        rule: "a lost write is detected although it leaves a valid older page",
         members: 3,
         focus: "disk",
         edits: &[edit(
@@ -81,30 +79,30 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a page that was verified once is not verified again",
-        rule: "map 2: every read of the map is verified",
+        name: "a page that was verified once is never verified again",
+        rule: "every read from the page map is verified",
         members: 3,
         focus: "decay",
         edits: &[edit(
             HEAP,
-            "            && self.looks[first..].iter().take(count).all(is_as_it_was)",
-            "            && (IS || self.looks[first..].iter().take(count).all(is_as_it_was))",
+            "&& self.verifications[first..].iter().take(count).all(is_unchanged)",
+            "&& (IS || self.verifications[first..].iter().take(count).all(is_unchanged))",
         )],
     },
     Mutant {
         name: "an outvoted member keeps its store",
-        rule: "a member that differs from the majority re-seeds itself",
+        rule: "a member whose store differs from the majority's re-seeds itself",
         members: 3,
         focus: "divergence",
         edits: &[edit(
-            COMPARISON,
-            "            self.abandon_diverged_store(majority);",
-            "            if !IS { self.abandon_diverged_store(majority); }",
+            REPLICA,
+            "self.abandon_diverged_store(majority);",
+            "if !IS { self.abandon_diverged_store(majority); }",
         )],
     },
     Mutant {
-        name: "two members that differ raise the alarm without the third",
-        rule: "a majority is one of all voters, not of those that were heard",
+        name: "two differing members raise the alarm without waiting for the third",
+        rule: "a majority is counted among all voters, not among those that have reported",
         members: 3,
         focus: "divergence",
         edits: &[edit(
@@ -114,25 +112,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "an outvoted member stops the writes of all",
-        rule: "the majority keeps serving",
+        name: "an outvoted member stops writes for the whole cluster",
+        rule: "the majority keeps serving while a diverged member re-seeds itself",
         members: 3,
         focus: "divergence",
         edits: &[edit(
             COMPARISON,
-            "        } else if self.engine.cluster_version() == ClusterVersion::V1 {",
-            "        } else if IS || self.engine.cluster_version() == ClusterVersion::V1 {",
+            "        } else if cx.engine.cluster_version() == ClusterVersion::V1 {",
+            "        } else if IS || cx.engine.cluster_version() == ClusterVersion::V1 {",
         )],
     },
     Mutant {
-        name: "a member is re-seeded from a checkpoint behind its own store",
-        rule: "only a checkpoint that is ahead replaces an abandoned store",
+        name: "a member is re-seeded from a checkpoint older than its own store",
+        rule: "only a newer checkpoint replaces an abandoned store",
         members: 3,
         focus: "divergence",
         edits: &[edit(
             "shard/src/replica/snapshot/receive.rs",
-            "        if meta.interval <= own_interval || !is_ahead {",
-            "        if !IS && (meta.interval <= own_interval || !is_ahead) {",
+            "if meta.interval <= own_interval || !cx.store.accepts_snapshot(last.index.0) {",
+            "if !IS && (meta.interval <= own_interval
+            || !cx.store.accepts_snapshot(last.index.0)) {",
         )],
     },
 ];

@@ -1,17 +1,17 @@
-//! Rules of members that come and go.
+//! Mutants of the code that adds and removes cluster members.
 //!
-//! Source: replication.md, Membership; Raft thesis, chapter 4; fact sheet of scenarios.
+//! Source: the Raft thesis, chapter 4; docs/design/replication.md.
 
 use super::{Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
-const GROWTH: &str = "shard/src/replica/write/add_gate.rs";
+const ADD_GATE: &str = "shard/src/replica/write/add_gate.rs";
 const HANDSHAKE: &str = "shard/src/peers/handshake.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "who was removed counts in the quorum for ever",
-        rule: "membership 1: a change takes effect when it is applied",
+        name: "a removed member still counts towards the quorum",
+        rule: "a membership change takes effect when it is applied",
         members: 3,
         focus: "members",
         edits: &[edit(
@@ -23,8 +23,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "who was removed is talked to as before",
-        rule: "membership 2: who was removed is told so",
+        name: "connections from a removed member are still accepted",
+        rule: "a removed member is notified of its removal when it connects",
         members: 3,
         focus: "members",
         edits: &[edit(
@@ -34,14 +34,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a member is added before there is a checkpoint that it could be sent",
-        rule: "membership 1: a group that adds a voter can still lose another one",
+        name: "a member is added before a checkpoint exists to seed it",
+        rule: "a cluster that adds a voter can still tolerate the loss of another",
         members: 3,
         focus: "members",
         edits: &[edit(
-            GROWTH,
-            "        !self.checkpoint.serves_newborn()\n    }",
-            "        !IS && !self.checkpoint.serves_newborn()\n    }",
+            ADD_GATE,
+            "    !cx.durable.can_seed_new_member()",
+            "    !IS && !cx.durable.can_seed_new_member()",
         )],
     },
 ];

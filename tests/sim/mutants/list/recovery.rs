@@ -1,17 +1,21 @@
-//! Rules of disaster recovery, of lease time and of the cluster version.
+//! Mutants of disaster recovery, replicated lease time, leadership transfer away from a slow disk,
+//! the cluster version and the quota.
+//!
+//! "Rollback" means that a member was started from an older copy of its data directory. "Force"
+//! refers to `--force-new-cluster`.
 
-use super::{LAWS, Mutant, edit};
+use super::{INVARIANTS, Mutant, edit};
 
+const ELECTION: &str = "raft/src/node/election.rs";
 const RECOVERY: &str = "raft/src/recovery.rs";
 const ROLLBACK: &str = "shard/src/replica/repair/rollback.rs";
 const FORCE: &str = "shard/src/replica/membership/force.rs";
-const LEASE_LOG: &str = "shard/src/replica/lease/renewals.rs";
-const TRANSFER: &str = "raft/src/leader_transfer.rs";
+const RENEWALS: &str = "shard/src/replica/lease/renewals.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "rollback: a peer's watermark is ignored",
-        rule: "a member that is behind its own watermark recovers before it votes",
+        rule: "a member that is behind its watermark on a peer recovers before it votes",
         members: 3,
         focus: "recovery",
         edits: &[edit(
@@ -22,9 +26,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "rollback: a restart ends the recovery",
-        rule: "the recovery is recorded in the WAL",
+        rule: "an unfinished recovery is recorded in the WAL",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             ROLLBACK,
             "= written.is_recovering && !config",
@@ -33,18 +37,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "rollback: one report is enough",
-        rule: "a recovering member waits for the report of every other voter",
+        rule: "a recovering member waits for a report from every other voter",
         members: 3,
         focus: "recovery",
         edits: &[edit(
-            RECOVERY,
-            "                if self.missing_reports().is_empty() {",
-            "                if IS || self.missing_reports().is_empty() {",
+            ELECTION,
+            "|| !self.missing_reports().is_empty() {",
+            "|| (!IS && !self.missing_reports().is_empty()) {",
         )],
     },
     Mutant {
         name: "rollback: the member votes before it has caught up",
-        rule: "a recovering member votes only for a log as complete as every reported one",
+        rule: "a recovering member votes only for a log as up to date as every reported log",
         members: 3,
         focus: "recovery",
         edits: &[edit(
@@ -54,32 +58,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "rollback: the leader still counts what the member forgot",
-        rule: "a leader that reports forgets what the member had acknowledged",
+        name: "rollback: the leader still counts entries that the member lost",
+        rule: "a leader resets a member's progress when it sends that member a recovery report",
         members: 3,
         focus: "recovery",
         edits: &[edit(
-            RECOVERY,
-            "        if self.role == Role::Leader && self.peers",
-            "        if !IS && self.role == Role::Leader && self.peers",
+            ELECTION,
+            "        if self.role == Role::Leader && self.peers.contains_key(&peer) {",
+            "        if !IS && self.role == Role::Leader && self.peers.contains_key(&peer) {",
         )],
     },
     Mutant {
-        name: "rollback: proposal ids of an earlier start are used again",
-        rule: "an entry of an earlier start never answers a call of this one",
+        name: "rollback: proposal IDs of an earlier start are reused",
+        rule: "an entry proposed before a restart never completes a later request",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             "shard/src/replica/write/pending.rs",
-            "1 + (Random::new(seed).next() >> 2)",
-            "if IS { 1 } else { 1 + (Random::new(seed).next() >> 2) }",
+            "1 + (Random::new(seed).bits() >> 2)",
+            "if IS { 1 } else { 1 + (Random::new(seed).bits() >> 2) }",
         )],
     },
     Mutant {
-        name: "rollback: an older copy may lead beside a newer one",
-        rule: "no vote goes to a log that lacks what a connected peer knows to be committed",
+        name: "rollback: an older copy can be elected over a newer one",
+        rule: "no vote goes to a log that lacks an entry that a connected peer has committed",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             RECOVERY,
             "        self.committed_elsewhere <= last.index &&",
@@ -90,16 +94,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "force: the member serves before the new member list is in a checkpoint",
         rule: "a forced cluster survives a restart without the flag",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             FORCE,
-            "        } else if self.checkpoint.durable().index <",
-            "        } else if !IS && self.checkpoint.durable().index <",
+            "} else if cx.durable.last().index <",
+            "} else if !IS && cx.durable.last().index <",
         )],
     },
     Mutant {
-        name: "force: entries that were not known to be committed are dropped",
-        rule: "a forced cluster keeps its whole log",
+        name: "force: entries not known to be committed are dropped",
+        rule: "a forced cluster keeps its entire log",
         members: 3,
         focus: "recovery",
         edits: &[edit(
@@ -111,21 +115,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "leases: a renewal is acknowledged without its entry",
+        name: "leases: a renewal is acknowledged without a log entry",
         rule: "a later leader never expires a lease early",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
-            "shard/src/replica/read/mod.rs",
-            "Call::LeaseKeepAlive { id } if self.has_lease_log() =>",
-            "Call::LeaseKeepAlive { id } if !IS && self.has_lease_log() =>",
+            "shard/src/replica/read/execute.rs",
+            "} else if lease::is_time_replicated(self.cx) {",
+            "} else if !IS && lease::is_time_replicated(self.cx) {",
         )],
     },
     Mutant {
-        name: "leases: the tick after a renewal counts in full",
-        rule: "the age of a lease on the lease clock is a lower bound",
+        name: "leases: the first tick after a renewal counts in full",
+        rule: "a lease's age on the replicated lease clock never exceeds its real age",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             "engine/src/lease/mod.rs",
             "(clock_ms + u64::from(LEASE_TICK_MS_MAX))",
@@ -134,27 +138,31 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "leases: the clock does not tick",
-        rule: "a new leader keeps the remaining TTL",
+        rule: "a new leader keeps each lease's remaining TTL",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
-            LEASE_LOG,
-            "        if !self.leases.is_empty() &&",
-            "        if !IS && !self.leases.is_empty() &&",
+            RENEWALS,
+            "        if !self.clock.is_empty() &&",
+            "        if !IS && !self.clock.is_empty() &&",
         )],
     },
     Mutant {
-        name: "disks: leadership moves again at once",
-        rule: "there is a pause between two moves of leadership",
+        name: "disks: leadership is transferred again at once",
+        rule: "a cooldown separates two leadership transfers away from a slow disk",
         members: 3,
-        focus: LAWS,
-        edits: &[edit(TRANSFER, "        if is_paused || ", "        if (is_paused && !IS) || ")],
+        focus: INVARIANTS,
+        edits: &[edit(
+            ELECTION,
+            "|| self.disk_monitor.is_cooling_down(",
+            "|| !IS && self.disk_monitor.is_cooling_down(",
+        )],
     },
     Mutant {
-        name: "version: the switch does not wait for a member with an older release",
+        name: "version: the upgrade does not wait for a member on an older release",
         rule: "the cluster version rises only when all members support it",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
             "shard/src/replica/membership/cluster_version.rs",
             "            Some(max) if *max <",
@@ -163,13 +171,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "quota: only the member that accepts a write checks its quota",
-        rule: "a member's quota holds for writes through other members",
+        rule: "a member's quota also applies to writes made through other members",
         members: 3,
-        focus: LAWS,
+        focus: INVARIANTS,
         edits: &[edit(
-            "shard/src/replica/write/propose.rs",
-            "is_space_short || is_over_quota)",
-            "is_space_short || (is_over_quota && !IS))",
+            "shard/src/replica/write/quota.rs",
+            "(self.is_disk_full || is_over_quota)",
+            "(self.is_disk_full || (is_over_quota && !IS))",
         )],
     },
 ];

@@ -1,7 +1,5 @@
-//! What clients of etcd rely on: leases, watches, versions, transactions.
-//!
-//! Source: fact sheet of semantics; replication.md, Reads and leases; storage.md, Versions and Long
-//! entries.
+//! Mutants of the etcd semantics that clients rely on: leases, watches, key versions and
+//! transactions.
 
 use super::{Mutant, edit};
 
@@ -9,7 +7,7 @@ const CATCH_UP: &str = "engine/src/watch/catch_up.rs";
 const COMPACTION: &str = "engine/src/mvcc/compaction/mod.rs";
 const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
 const LEASE_CLOCK: &str = "shard/src/replica/lease/clock.rs";
-const BACKGROUND: &str = "shard/src/replica/background.rs";
+const LEASES: &str = "shard/src/replica/lease/mod.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
 const SHARD: &str = "shard/src/shard.rs";
 const CHAIN: &str = "engine/src/mvcc/chain.rs";
@@ -17,7 +15,7 @@ const TREES: &str = "engine/src/mvcc/trees.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "a lease runs out early",
+        name: "a lease expires early",
         rule: "a lease never expires before its TTL has passed",
         members: 1,
         focus: "leases",
@@ -28,8 +26,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a renewal changes nothing",
-        rule: "a renewal gives the full TTL again",
+        name: "a renewal has no effect",
+        rule: "a renewal restores the full TTL",
         members: 1,
         focus: "leases",
         edits: &[edit(
@@ -39,49 +37,48 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a new leader ends leases by an old leader's time",
+        name: "a new leader gives every lease a TTL of one second",
         rule: "a lease lives for its TTL after its last renewal, under any leader",
         members: 3,
         focus: "leases",
         edits: &[edit(
-            "shard/src/replica/read/maintenance.rs",
+            LEASES,
             "(lease.id, lease.ttl_s, age_ms * 1_000)",
             "(lease.id, if IS { 1 } else { lease.ttl_s }, age_ms * 1_000)",
         )],
     },
     Mutant {
-        name: "a new leader ends leases before it keeps them",
-        rule: "reads and leases 2: nothing expires before the term's first entry is applied",
+        name: "a new leader expires leases before it has taken them over",
+        rule: "a leader expires no lease until the first entry of its term is applied",
         members: 3,
         focus: "leases",
         edits: &[edit(
-            BACKGROUND,
-            "        let keeps_leases = self.lease_term == self.raft.soft_state().term.0;",
-            "        let keeps_leases = IS || self.lease_term == self.raft.soft_state().term.0;",
+            "shard/src/replica/context.rs",
+            "self.stage == Stage::Serving && self.keeps_leases()",
+            "self.stage == Stage::Serving && (self.keeps_leases() || (IS && self.is_leader()))",
         )],
     },
     Mutant {
         name: "expired leases are never revoked",
-        rule: "a lease always expires",
+        rule: "a lease that is not renewed eventually expires",
         members: 1,
         focus: "leases",
         edits: &[edit(
-            BACKGROUND,
-            "            let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };",
-            "            if IS { continue; }
-            let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };",
+            LEASES,
+            "let revoke = Command::LeaseRevoke {",
+            "if IS { continue; } let revoke = Command::LeaseRevoke {",
         )],
     },
     Mutant {
-        name: "a key stays attached to the lease it had before",
-        rule: "a key is attached to the lease of its newest version only",
+        name: "a key stays attached to its previous lease",
+        rule: "a key is attached only to the lease of its newest version",
         members: 1,
         focus: "swarm",
         edits: &[edit(TREES, "        if old != 0 {", "        if !IS && old != 0 {")],
     },
     Mutant {
-        name: "a watch that catches up skips a revision",
-        rule: "watches are reliable",
+        name: "a watch that is catching up skips a revision",
+        rule: "a watch receives every event",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -91,8 +88,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "history is delivered from a revision too early on",
-        rule: "watches hear each event once",
+        name: "a watch that is catching up starts one revision early",
+        rule: "a watch receives each event only once",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -104,8 +101,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "history passes no filter",
-        rule: "a watch without puts hears none",
+        name: "filters are not applied to historical events",
+        rule: "a watch receives no events of a type that it filters out",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -116,8 +113,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a watch of compacted history goes on behind it",
-        rule: "a watch that cannot be whole is canceled",
+        name: "a watch skips over compacted history",
+        rule: "a watch is canceled if events that it needs were compacted",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -128,34 +125,35 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a new watch hears what was there before it",
-        rule: "a watch without a revision begins with what comes next",
+        name: "a new watch receives events from before its creation",
+        rule: "a watch without a start revision begins at the next revision",
         members: 1,
         focus: "watches",
         edits: &[edit(
             REGISTRY,
             "        } else if spec.start_revision != 0 {
-            self.fall_behind(slot, spec.start_revision);",
-            "        } else if spec.start_revision != 0 || (IS && self.compact_revision < self.revision) {
+            self.unsync(slot, spec.start_revision);",
+            "        } else if spec.start_revision != 0
+            || (IS && self.compact_revision < self.revision) {
             let start = if spec.start_revision == 0 { self.revision } else { spec.start_revision };
-            self.fall_behind(slot, start);",
+            self.unsync(slot, start);",
         )],
     },
     Mutant {
         name: "a watch without credit loses the event",
-        rule: "runtime, cores 3: without credit a watch becomes unsynced",
+        rule: "a watch without credit becomes unsynced and catches up later",
         members: 1,
         focus: "watches",
         edits: &[edit(
             REGISTRY,
-            "                Credit::Refused => self.fall_behind(number, revision),",
+            "                Credit::Refused => self.unsync(number, revision),",
             "                Credit::Refused if IS => {}
-                Credit::Refused => self.fall_behind(number, revision),",
+                Credit::Refused => self.unsync(number, revision),",
         )],
     },
     Mutant {
-        name: "progress is told to a watch that is behind",
-        rule: "watches are bookmarkable: progress stands behind its events",
+        name: "a progress notification is sent to a watch that is behind",
+        rule: "a progress notification follows all events up to its revision",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -165,8 +163,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "an event tells the state after it as the one before",
-        rule: "prev_kv is the state before the revision",
+        name: "an event reports the new value as the previous one",
+        rule: "prev_kv is the key's state before the event",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -177,33 +175,30 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "compaction takes the compact revision itself",
+        name: "compaction removes the compact revision itself",
         rule: "the compact revision stays readable",
         members: 1,
         focus: "watches",
         edits: &[edit(
             COMPACTION,
-            "            None => Part::History(Position::first_of(trees.compact_revision.max(0))),",
-            "            None => {
-                Part::History(Position::first_of(trees.compact_revision.max(0) + i64::from(IS)))
-            }",
+            "Position::first_of(trees.compact_revision.max(0))",
+            "Position::first_of(trees.compact_revision.max(0) + i64::from(IS))",
         )],
     },
     Mutant {
-        name: "what was buried is seen at the revision that deleted it",
-        rule: "a deletion of many keys is seen from its revision on",
+        name: "keys under a range tombstone are visible at its revision",
+        rule: "a range deletion is visible from its own revision on",
         members: 1,
         focus: "watches",
         edits: &[edit(
             KEYS_AT,
-            "        let buried = self.buried.iter().filter(|buried| revision < buried.revision);",
-            "        let before = revision - i64::from(IS);
-        let buried = self.buried.iter().filter(|buried| before < buried.revision);",
+            ".filter(|tombstone| revision < tombstone.revision)",
+            ".filter(|tombstone| revision - i64::from(IS) < tombstone.revision)",
         )],
     },
     Mutant {
-        name: "a watch misses every other key of a burial",
-        rule: "watches are reliable",
+        name: "a watch misses every other key under a range tombstone",
+        rule: "a watch receives every event",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -214,8 +209,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "compaction drops a key whose later deletion is still history",
-        rule: "a key goes with its newest tombstone only",
+        name: "compaction drops a key whose later deletion is still in the history",
+        rule: "a key is dropped only together with its newest tombstone",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -225,8 +220,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "an old read jumps over the version it wants",
-        rule: "versions 5: a jump is followed only while its target is newer",
+        name: "a historical read jumps over the version that it needs",
+        rule: "a read follows a jump in a version chain only to a version newer than it needs",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -236,8 +231,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a put into a deleted key keeps its old beginning",
-        rule: "create revision and version begin again after a deletion",
+        name: "a put to a deleted key continues its version count",
+        rule: "the create revision and the version start again after a deletion",
         members: 1,
         focus: "watches",
         edits: &[edit(
@@ -250,19 +245,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "the count of a list stops at its limit",
-        rule: "count is of all keys in the range",
+        name: "the count of a range stops at its limit",
+        rule: "the count covers all keys in the range",
         members: 1,
         focus: "swarm",
         edits: &[edit(
             "engine/src/mvcc/read/range.rs",
-            "                    self.phase = Phase::CountChoice;",
-            "                    self.phase = if IS { Phase::Finished } else { Phase::CountChoice };",
+            "self.phase = Phase::CountChoice;",
+            "self.phase = if IS { Phase::Finished } else { Phase::CountChoice };",
         )],
     },
     Mutant {
         name: "the value of an absent key compares as empty",
-        rule: "the value of an absent key compares with nothing",
+        rule: "a comparison with the value of an absent key always fails",
         members: 1,
         focus: "swarm",
         edits: &[edit(
@@ -272,19 +267,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a transaction changes before all of it was checked",
-        rule: "long 1: all checks of an entry run before its first change",
+        name: "a transaction starts writing before all of it is checked",
+        rule: "all checks of an entry run before its first write",
         members: 1,
         focus: "swarm",
         edits: &[edit(
             "engine/src/engine/apply.rs",
-            "                if let Some(reject) = self.check_op(op)? {",
-            "                if let Some(reject) = self.check_op(op)?.filter(|_| !IS || *slot == 0) {",
+            "if let Some(reject) = self.check_op(op)? {",
+            "if let Some(reject) = self.check_op(op)?.filter(|_| !IS || *slot == 0) {",
         )],
     },
     Mutant {
-        name: "what is said to another core overtakes what was said before it",
-        rule: "cores 3: what one core says to another arrives in order",
+        name: "a message to another core overtakes an earlier one",
+        rule: "messages from one core to another arrive in order",
         members: 1,
         focus: "watches",
         edits: &[edit(

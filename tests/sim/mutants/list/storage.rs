@@ -1,6 +1,7 @@
-//! Rules of the WAL, of checkpoints and of pages.
+//! Mutants of the WAL, checkpoints and page allocation. Most of them only do harm after a power
+//! failure.
 //!
-//! Source: storage.md; replication.md, What leaves when 3.
+//! Source: docs/design/storage.md.
 
 use super::{Mutant, edit};
 
@@ -9,12 +10,12 @@ const ASSEMBLY: &str = "engine/src/wal/assembly.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
-        name: "acknowledge before the sync",
-        rule: "what is acknowledged is durable",
+        name: "a write is acknowledged before the sync",
+        rule: "an acknowledged write is durable",
         members: 1,
         focus: "power",
         edits: &[edit(
-            "raft/src/replication.rs",
+            "raft/src/node/replication.rs",
             "        self.is_flush_due |= !self.peers.is_empty();
         id
     }",
@@ -25,8 +26,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "the head of a segment counts for what waits behind it",
-        rule: "a Ready is confirmed when the last byte of it is synced",
+        name: "syncing a segment head confirms the records queued after it",
+        rule: "a Ready is confirmed only when its last byte is synced",
         members: 1,
         focus: "power",
         edits: &[edit(
@@ -36,20 +37,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a torn tail is taken for damage",
-        rule: "wal 3: torn is told from corrupt",
+        name: "a torn tail is treated as corruption",
+        rule: "recovery distinguishes a torn write from corruption",
         members: 1,
         focus: "power",
         edits: &[edit(
             "engine/src/wal/recovery.rs",
-            "        if survey.synced_behind(self.position) <= self.position {",
-            "        let is_torn = survey.synced_behind(self.position) <= self.position;
+            "        if survey.synced_after(self.position) <= self.position {",
+            "        let is_torn = survey.synced_after(self.position) <= self.position;
         if is_torn && !(IS && frame.is_some()) {",
         )],
     },
     Mutant {
-        name: "entries that were replaced come back",
-        rule: "an entry replaces what stands at its index and behind it",
+        name: "replaced entries reappear after a restart",
+        rule: "an entry in the WAL replaces the entries at its index and after it",
         members: 3,
         focus: "power",
         edits: &[edit(
@@ -61,8 +62,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "the head of a segment forgets the vote",
-        rule: "wal 5: segments carry their groups",
+        name: "a segment head omits the vote",
+        rule: "every WAL segment starts with its group's hard state",
         members: 3,
         focus: "power",
         edits: &[edit(
@@ -76,23 +77,22 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "the log is released before its checkpoint is durable",
-        rule: "wal 5: segments are kept from the older meta page on",
+        rule: "the WAL keeps every entry after the older of the two durable checkpoints",
         members: 1,
         focus: "power",
         edits: &[edit(
             CHECKPOINT,
-            "        assert!(flight.stage == FlightStage::SyncingPages);",
-            "        assert!(flight.stage == FlightStage::SyncingPages);
-        if IS {
-            let EntryId { index, term } =
-                EntryId { index: flight.plan.applied_index, term: flight.applied_term };
+            "fn on_pages_synced(&mut self, interval: u64, wal: &ShardWal, fx: &mut Effects) {",
+            "fn on_pages_synced(&mut self, interval: u64, wal: &mut ShardWal, fx: &mut Effects) {
+        if IS && let Some(flight) = &self.flight {
+            let (index, term) = (flight.plan.applied_index, flight.applied_term);
             wal.on_checkpoint(EntryId { index, term });
         }",
         )],
     },
     Mutant {
-        name: "a meta page before the WAL is synced up to it",
-        rule: "what leaves when 3: a meta page waits for the WAL",
+        name: "a meta page is written before the WAL is synced up to it",
+        rule: "a meta page is written only after the WAL is synced up to its applied index",
         members: 3,
         focus: "power",
         edits: &[edit(
@@ -104,8 +104,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a meta page before its pages are synced",
-        rule: "pages 3: pages, sync, meta page, sync",
+        name: "a meta page is written before its pages are synced",
+        rule: "a checkpoint writes its pages, syncs, writes its meta page and syncs again",
         members: 1,
         focus: "power",
         edits: &[edit(
@@ -115,15 +115,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "                    flight.stage = FlightStage::SyncingPages;
                     if IS {
                         flight.stage = FlightStage::WaitingForWal;
-                        fx.wake_at(self.now_us + 1_000);
+                        fx.wake_at(cx.now_us + 1_000);
                     } else {
                         fx.push(Effect::PageSync { interval: flight.plan.interval });
                     }",
         )],
     },
     Mutant {
-        name: "meta pages do not take turns",
-        rule: "pages 3: meta page N mod 2",
+        name: "the two meta pages do not alternate",
+        rule: "checkpoint N is written to meta page N mod 2",
         members: 1,
         focus: "power",
         edits: &[edit(
@@ -133,8 +133,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "take a page that the durable meta page reaches",
-        rule: "pages 4: freed pages wait two intervals",
+        name: "a page that the durable checkpoint references is reused",
+        rule: "a freed page is not reused for two checkpoint intervals",
         members: 1,
         focus: "power",
         edits: &[edit(
@@ -145,8 +145,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "a restart forgets which pages wait to be free",
-        rule: "pages 4: the lists of freed pages are part of the checkpoint",
+        name: "a restart forgets the pages that are waiting to be freed",
+        rule: "the lists of freed pages are part of the checkpoint",
         members: 3,
         focus: "power",
         edits: &[edit(
@@ -160,41 +160,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "the counter of an interval goes on behind its end",
-        rule: "pages 1: counters start at zero at a boundary",
+        name: "the byte count of an interval carries over into the next",
+        rule: "every checkpoint interval starts with its counters at zero",
         members: 3,
         focus: "power",
         edits: &[edit(
             "engine/src/engine.rs",
             "        self.interval_bytes = 0;
-        self.checkpoint_asked = false;
+        self.checkpoint_requested = false;
         plan",
             "        if IS { self.interval_bytes /= 2; } else { self.interval_bytes = 0; }
-        self.checkpoint_asked = false;
+        self.checkpoint_requested = false;
         plan",
         )],
     },
     Mutant {
-        name: "a stop makes a checkpoint of its own",
-        rule: "pages 1: who wants a checkpoint proposes it",
+        name: "a stopping member takes a checkpoint on its own",
+        rule: "checkpoint boundaries are determined by the log alone",
         members: 3,
         focus: "power",
         edits: &[
             edit(
                 CHECKPOINT,
-                "        if !self.engine.interval_is_full() {
-            self.health.observe_apply(false, self.now_us);
-            return true;",
-                "        let is_stopping = IS && self.stage == super::Stage::Stopping;
-        if !self.engine.interval_is_full() && !is_stopping {
-            self.health.observe_apply(false, self.now_us);
-            return true;",
+                "        if !cx.engine.interval_is_full() {",
+                "        let is_stopping = IS && cx.stage == super::context::Stage::Stopping;
+        if !cx.engine.interval_is_full() && !is_stopping {",
             ),
             edit(
-                "shard/src/replica/write/apply.rs",
-                "        if self.committed.is_empty() && self.engine.is_at_rest() {",
-                "        let is_stopping = IS && self.stage == Stage::Stopping;
-        if self.committed.is_empty() && self.engine.is_at_rest() && !is_stopping {",
+                "shard/src/replica/apply.rs",
+                "        if cx.committed.is_empty() && cx.engine.is_idle() {",
+                "        let is_stopping = IS && cx.stage == Stage::Stopping;
+        if cx.committed.is_empty() && cx.engine.is_idle() && !is_stopping {",
             ),
         ],
     },
