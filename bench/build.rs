@@ -1,10 +1,11 @@
-//! Compiles the etcd services' `.proto` files into a tonic client: protox reads them, so no protoc
-//! is needed.
+//! Generates a tonic client from the etcd `.proto` files. protox parses them, so `protoc` is not
+//! needed.
 
 use std::path::Path;
 
 fn main() {
-    // Asked when it runs: the checkout may have moved since this was built.
+    // Read the variable at run time, because the checkout may have moved since this script was
+    // compiled.
     let here = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
     let protos = Path::new(&here).join("../net/proto");
     println!("cargo::rerun-if-changed={}", protos.display());

@@ -1,8 +1,8 @@
-//! Generates the message types of `net/src/etcd/proto/` and the field tables of the JSON gateway
-//! from `net/proto/*.proto`, and proves that what is committed is what the generator makes, so
-//! that they never drift apart.
+//! Checks that the committed protobuf types in `net/src/etcd/proto/` and the JSON gateway's field
+//! tables match what `net/proto/*.proto` generates.
 //!
-//! After a change of a `.proto` file: `UPDATE=1 cargo test -p corestone-tests --test proto_generated`.
+//! To regenerate them after editing a `.proto` file, run `UPDATE=1 cargo test -p corestone-tests
+//! --test proto_generated`.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use protox::prost_reflect::prost_types::{
 const PROTO_FILES: [&str; 6] =
     ["kv.proto", "auth.proto", "rpc.proto", "v3election.proto", "v3lock.proto", "health.proto"];
 
-/// Package of a `.proto` file, as the generator names its output, and the committed file.
+/// For each protobuf package, the names of the generator's output file and of the committed file.
 const GENERATED: [(&str, &str); 6] = [
     ("mvccpb.rs", "mvccpb.rs"),
     ("authpb.rs", "authpb.rs"),
@@ -26,14 +26,14 @@ const GENERATED: [(&str, &str); 6] = [
     ("grpc.health.v1.rs", "health.rs"),
 ];
 
-/// Messages that no call carries.
+/// Messages that are only stored and never appear in an RPC.
 const STORED_RECORDS: [&str; 2] = ["User", "Role"];
 
 fn net_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../net")
 }
 
-/// The generator spells `peerURLs` as `peer_ur_ls`; everybody else says `peer_urls`.
+/// Renames the generator's `peer_ur_ls` and `client_ur_ls` to `peer_urls` and `client_urls`.
 fn readable(code: &str) -> String {
     code.replace("peer_ur_ls", "peer_urls").replace("client_ur_ls", "client_urls")
 }
@@ -109,8 +109,8 @@ fn write_enum(code: &mut String, scope: &str, named: &EnumDescriptorProto) -> st
     writeln!(code, "] }};")
 }
 
-/// Tables of the fields by message and of the messages by method, for the gateway: all packages
-/// but the health service's, which the gateway does not serve.
+/// Generates the gateway's tables: the fields of each message and the messages of each method. The
+/// gateway does not serve the health service, so that package is skipped.
 fn generate_json_schema() -> Result<String, std::fmt::Error> {
     let descriptors = descriptors();
     let of_gateway = |file: &&FileDescriptorProto| file.package() != "grpc.health.v1";
@@ -143,7 +143,7 @@ fn generate_json_schema() -> Result<String, std::fmt::Error> {
     Ok(code)
 }
 
-/// Compares with what is committed; with `UPDATE` in the environment, commits it first.
+/// Compares `code` with the committed file. If `UPDATE` is set, overwrites the file first.
 fn verify_committed(committed: &str, code: &str) {
     let place = net_directory().join("src/etcd").join(committed);
     if std::env::var_os("UPDATE").is_some() {

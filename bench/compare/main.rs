@@ -1,5 +1,7 @@
-//! `compare`: the same loads on corestone and on etcd, in turn, so that what the machine does
-//! meanwhile falls on both; prints a table of medians and their ratios in Markdown.
+//! `compare`: runs the same loads against one corestone member and one etcd member, and prints a
+//! Markdown table of medians and their ratios.
+//!
+//! The two servers alternate within each case, so that noise on the machine affects both.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -18,27 +20,27 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(about = "Compares corestone with etcd, and prints a table in Markdown.")]
 struct Arguments {
-    /// The etcd to compare with.
+    /// Path of an etcd binary to compare with.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// The corestone to compare, if not the one beside this program.
+    /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// How often everything is measured.
+    /// Number of times each case is measured.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Seconds of each load that are counted.
+    /// Measured duration of each run, in seconds.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// Where data directories are made.
+    /// Directory in which to create data directories.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
-    /// Where the table is written, besides standard output.
+    /// Also write the table to this file.
     #[arg(long)]
     output: Option<PathBuf>,
 }
 
-/// One load.
+/// One load configuration.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     operation: Operation,
@@ -58,7 +60,7 @@ const fn case(
 use Operation::{Get, Put, Txn};
 use Protocol::{Binary, Grpc};
 
-/// Through gRPC both are measured, through the binary protocol corestone alone.
+/// The gRPC cases run against both servers, and the binary-protocol cases only against corestone.
 const CASES: [Case; 12] = [
     case(Put, Grpc, [1, 1]),
     case(Put, Grpc, [64, 16]),
@@ -74,7 +76,7 @@ const CASES: [Case; 12] = [
     case(Txn, Binary, [64, 4]),
 ];
 
-/// What one round of a case showed, or the medians of all.
+/// The results of one round, or the medians over all rounds.
 #[derive(Clone, Copy, Debug)]
 struct Figures {
     per_s: f64,

@@ -1,8 +1,9 @@
-//! `load`: one load on one member, on one line, with the floor measured in the same run where one
-//! call is outstanding.
+//! `load`: runs one load against one member, and prints throughput, latency and server CPU time on
+//! one line. With one client, it also measures the latency floor (see [`bench::floor`]).
 //!
-//! Without `--address` it starts the `corestone` that was built beside it (or `--program`, or
-//! `--etcd`) with an empty data directory, pinned to `--cores` cores, and runs on the others.
+//! Unless `--address` is given, it starts the `corestone` next to this program (or `--program`, or
+//! `--etcd`) with an empty data directory. The member is pinned to `--cores` cores, and the load
+//! runs on the others.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,58 +21,59 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(about = "Loads one member and prints what it did on one line.")]
 struct Arguments {
-    /// Protocol to speak.
+    /// Client protocol.
     #[arg(long, value_enum, default_value_t = Protocol::Grpc)]
     protocol: Protocol,
-    /// What to call.
+    /// Type of request.
     #[arg(long, value_enum, default_value_t = Operation::Put)]
     operation: Operation,
-    /// Calls outstanding, over all connections.
+    /// Number of requests in flight, over all connections.
     #[arg(long, default_value_t = 256)]
     clients: usize,
-    /// Connections [16 through gRPC, 4 through the binary protocol; at most one a client].
+    /// Number of connections, at most one per client [default: 16 for gRPC, 4 for binary].
     #[arg(long)]
     connections: Option<usize>,
-    /// Calls a second at a fixed rate, instead of `--clients` outstanding.
+    /// Send this many requests per second, instead of keeping `--clients` requests in flight.
     #[arg(long)]
     rate: Option<u32>,
-    /// Seconds that are counted.
+    /// Measured duration, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Seconds before that are not.
+    /// Warm-up time before the measurement, in seconds.
     #[arg(long, default_value_t = 1.0)]
     warmup_seconds: f64,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// Size of a key.
+    /// Key size in bytes.
     #[arg(long, default_value_t = 16)]
     key_bytes: usize,
-    /// Size of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
-    /// `host:port` of a running member, in the protocol chosen.
+    /// Use the running member at this `host:port` (the port of `--protocol`) instead of starting
+    /// one.
     #[arg(long)]
     address: Option<String>,
-    /// Process of that member, to count its processor time.
+    /// Process ID of the member at `--address`, for measuring its CPU time.
     #[arg(long)]
     pid: Option<u32>,
-    /// The corestone to start.
+    /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Starts this etcd instead.
+    /// Start this etcd binary instead of corestone.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Cores of the member that is started; 0 is all.
+    /// Number of cores for the started member; 0 means all.
     #[arg(long, default_value_t = 1)]
     cores: usize,
-    /// Where its data directory is made.
+    /// Directory in which to create the member's data directory.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
-    /// Leaves out the floor.
+    /// Do not measure the latency floor (one durable write plus one loopback round trip).
     #[arg(long)]
     no_floor: bool,
-    /// Further flags for the member, after `--`.
+    /// Extra flags for the member, after `--`.
     #[arg(last = true)]
     flags: Vec<String>,
 }
@@ -118,19 +120,21 @@ fn run(arguments: &Arguments) -> Result<String, BenchError> {
         let floor = gauge.map(|gauge| against_floor(&running, &gauge)).transpose()?;
         Ok(format!("{}: {}{}", title(arguments), report::line(&outcome), floor.unwrap_or_default()))
     });
-    // What ended the load says more than that it ended.
+    // If the load failed, report its error rather than the fact that it ended early.
     running.stop()?;
     line
 }
 
-/// The load and the floor in turn, a moment each, and the medians of what each turn showed. A shared disk
-/// changes its pace by half within seconds: a floor from before or after the load is that of another disk.
+/// Alternates short measurements of the load and of the floor, and formats the medians.
+///
+/// A shared disk's speed can change by half within seconds, so a floor measured before or after the
+/// load would not be comparable.
 fn against_floor(running: &Running, gauge: &Gauge<'_>) -> Result<String, BenchError> {
     let mut turns = Vec::with_capacity(TURNS);
     for _ in 0..TURNS {
         let floor = running.pause_for(|| gauge.measure(TURN_SAMPLES))?;
         let tally = running.measure([Duration::ZERO, TURN_TIME], &[])?.tally;
-        // Calls that take longer than a turn show in some turns only.
+        // A turn may complete no request if requests take longer than the turn.
         turns.extend((0 < tally.calls()).then(|| (tally.latency(0.5), floor)));
     }
     if turns.is_empty() {
@@ -186,7 +190,7 @@ fn plan_of(arguments: &Arguments, address: String) -> Plan {
     }
 }
 
-/// Writes every key once, so that there is something to read.
+/// Writes every key once, so that reads find a value.
 fn fill(plan: &Plan) -> Result<(), BenchError> {
     let fill = Plan {
         operation: Operation::Put,
@@ -210,7 +214,7 @@ fn title(arguments: &Arguments) -> String {
     format!("{:?} {:?}, {loops}", arguments.operation, arguments.protocol).to_lowercase()
 }
 
-/// Turns of the floor and the load; the floor's samples of each kind in one, and the load's time.
+/// The number of turns, the floor samples per turn, and the duration of the load per turn.
 const TURNS: usize = 60;
 const TURN_SAMPLES: u64 = 60;
 const TURN_TIME: Duration = Duration::from_millis(30);

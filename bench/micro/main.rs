@@ -1,7 +1,6 @@
-//! Microbenchmarks of the pure parts of a put's path: `cargo bench -p corestone-bench`.
+//! Microbenchmarks of the CPU work on a put's path. Run them with `cargo bench -p corestone-bench`.
 //!
-//! Each measures one room on heap memory, without a driver: what stands here is what the processor
-//! must spend on a put before any system call.
+//! Each one measures a single module on heap memory, without an I/O driver or any system call.
 
 mod storage;
 mod wire;
@@ -24,6 +23,6 @@ criterion_group! {
 }
 criterion_main!(micro);
 
-/// Size of a key and of a value, in bytes.
+/// The key and value sizes of all benchmarks.
 const KEY_SIZE_BYTES: usize = 16;
 const VALUE_SIZE_BYTES: usize = 256;

@@ -1,4 +1,5 @@
-//! The engine on heap pages, and the WAL's frames.
+//! Microbenchmarks of the storage engine on heap pages (put, get and history scan) and of WAL frame
+//! encoding.
 
 use std::hint::black_box;
 
@@ -17,7 +18,7 @@ use engine::wal::writer::{Start, Writer};
 
 use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 
-/// A store that ends its intervals by itself, each of them durable at once.
+/// An engine whose checkpoints become durable as soon as an interval is full.
 struct Store {
     engine: Engine<HeapPages>,
     workload: Workload,
@@ -26,7 +27,7 @@ struct Store {
 }
 
 impl Store {
-    /// `keys` keys in random order.
+    /// Creates a store with `keys` keys, inserted in random order.
     fn filled(keys: u64) -> Store {
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let workload = Workload::new("micro/", keys, sizes, KeyOrder::Shuffled);
@@ -72,7 +73,7 @@ impl Store {
         }
     }
 
-    /// Reads some events; returns where to go on.
+    /// Reads [`EVENTS_READ`] events, and returns the position to continue from.
     fn read_events(&self, from: Position) -> Position {
         let (mut budget, mut left) = (WorkBudget::unlimited(), EVENTS_READ);
         let mut sink = |event: Event<'_>| {
@@ -115,12 +116,12 @@ pub(crate) fn gets(criterion: &mut Criterion) {
     }
 }
 
-/// What a watch that catches up reads, or a hash: events, each with what it put.
+/// Scans events with their values, as a hash or a watch that is catching up does.
 pub(crate) fn history(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("engine");
     for keys in STORE_KEYS {
         let mut store = Store::filled(keys);
-        // Half of the events are of versions that were replaced since.
+        // Overwrite keys, so that about half of the events refer to superseded versions.
         (0..keys).for_each(|_| store.put());
         let mut next = Position::first_of(1);
         group.throughput(Throughput::Elements(EVENTS_READ));
@@ -130,7 +131,7 @@ pub(crate) fn history(criterion: &mut Criterion) {
     }
 }
 
-/// A batch of entries becomes one frame, which is synced, and its segments are handed back.
+/// Encodes a batch of entries as one frame, marks it synced, and releases old segments.
 pub(crate) fn seal(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("wal");
     for entries in [1, 64] {
@@ -184,5 +185,5 @@ const INTERVAL_PAGES_MAX: u32 = 8192;
 const SLICE_UNITS: u32 = 1_000_000;
 const CHECKPOINT_ENTRIES: u64 = 64 * 1024;
 
-/// What an entry of a put holds besides key and value, roughly.
+/// The approximate size of a put entry, excluding the key and value.
 const ENTRY_FIXED_SIZE_BYTES: usize = 48;

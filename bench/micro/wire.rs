@@ -1,4 +1,5 @@
-//! Bytes to meaning and back: both protocols, fed with pre-encoded puts.
+//! Microbenchmarks of request decoding and response encoding for gRPC and the binary protocol,
+//! using pre-encoded puts.
 
 use api::PutRequest;
 use api::wire::{
@@ -14,7 +15,7 @@ use net::http2::{
 
 use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 
-/// Answers every call at once with a few bytes.
+/// An application that responds to every request at once with a few bytes.
 #[derive(Default)]
 struct Unary {
     calls: u64,
@@ -54,7 +55,8 @@ impl Application for Unary {
     fn release_input(&mut self, _: usize) {}
 }
 
-/// One connection takes a batch of puts as tonic frames them: headers, message, empty end.
+/// Feeds a batch of puts to one connection, framed as tonic does: headers, message, empty last
+/// frame.
 pub(crate) fn http2(criterion: &mut Criterion) {
     let mut app = Unary::default();
     let mut connection = Connection::new(Limits::default());
@@ -122,7 +124,7 @@ fn push_frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[
     bytes.extend_from_slice(payload);
 }
 
-/// Answers every put at once.
+/// An application that responds to every put at once.
 struct Puts {
     calls: u64,
 }
@@ -141,7 +143,7 @@ impl WireApplication for Puts {
     fn on_watch_credit(&mut self, _: &mut Outbox, _: u64, _: i64) {}
 }
 
-/// One session takes a batch of pipelined puts.
+/// Feeds a batch of pipelined puts to one session.
 pub(crate) fn binary(criterion: &mut Criterion) {
     let mut client = ClientSession::new(&ClientHello::default());
     let mut server = WireSession::new(ServerIdentity::default(), ServerLimits::default());

@@ -1,4 +1,5 @@
-//! A member with all keys in it: memory, counting, restarts; then what `steady` measures.
+//! Fills a member with keys, and measures its memory use, the time to count all keys, and its
+//! restart time. For the random-order fill, it then runs the latency measurements in `steady`.
 
 use std::time::{Duration, Instant};
 
@@ -61,7 +62,7 @@ fn filled(
     Ok(member)
 }
 
-/// Writes `count` keys as fast as the member takes them.
+/// Writes `count` keys as fast as the member accepts them.
 fn write(member: &Member, workload: Workload, count: u64) -> Result<(), BenchError> {
     let (protocol, address, connections) = match member.binary_address() {
         Some(address) => (Protocol::Binary, address, 4),
@@ -83,8 +84,8 @@ fn write(member: &Member, workload: Workload, count: u64) -> Result<(), BenchErr
     }
 }
 
-/// Everything is read before each look: a page that nobody touched is not mapped, and would not be
-/// counted although it takes memory as soon as it is used.
+/// Measures resident memory before and after a compaction. All keys are read first, because a page
+/// counts as resident only once it has been touched.
 fn measure_memory(member: &Member, workload: &Workload) -> Result<(), BenchError> {
     let mut caller = Caller::connect(&member.client_address())?;
     caller.read_everything()?;
@@ -100,7 +101,7 @@ fn measure_memory(member: &Member, workload: &Workload) -> Result<(), BenchError
     print_memory("with everything read again", member, workload)
 }
 
-/// Waits until the member gives no memory back any more: it comes to rest by some checkpoints.
+/// Waits until resident memory stops falling, which takes a few idle checkpoints.
 fn wait_for_rest(member: &Member) -> Result<(), BenchError> {
     let deadline = Instant::now() + REST_MAX;
     let (mut lowest, mut since) = (u64::MAX, Instant::now());
@@ -135,7 +136,7 @@ fn measure_count(member: &Member, workload: &Workload) -> Result<(), BenchError>
         let begin = Instant::now();
         let count = caller.count()?;
         times_ms.push(begin.elapsed().as_secs_f64() * 1e3);
-        // The workload and the mark.
+        // The workload's keys plus the key `mark`.
         if count != workload.keys() as i64 + 1 {
             return Err(BenchError::Call(format!("counted {count} keys")));
         }
@@ -174,10 +175,10 @@ fn measure_restarts(member: &mut Member, workload: &Workload) -> Result<(), Benc
 const COUNTS: usize = 21;
 const RESTARTS: usize = 3;
 
-/// So that a restart has something to replay.
+/// The number of puts before each stop, so that the restart has entries to replay.
 const WRITES_BEFORE_END: u64 = 20_000;
 
-/// Memory that did not become less for so long will not.
+/// Memory counts as settled once it has not fallen for this long.
 const REST: Duration = Duration::from_secs(4);
 const REST_MAX: Duration = Duration::from_secs(30);
 const REST_POLL: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! A member without keys, on all cores as it is started by default.
+//! Measures an empty member on all cores: first start time, idle CPU and memory use, and recovery
+//! from a kill during start-up.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ fn measure_idle(options: &MemberOptions) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Kills a member at a random moment of its first second and starts it again on what is there.
+/// Repeatedly kills a member at a random time in its first second, and restarts it on the same
+/// data.
 fn measure_kills(kills: u32, options: &MemberOptions) -> Result<(), BenchError> {
     let mut random = SplitMix64 { state: 1 };
     let (mut failed, mut slowest) = (0, Duration::ZERO);
@@ -71,7 +73,7 @@ fn measure_kills(kills: u32, options: &MemberOptions) -> Result<(), BenchError> 
 
 const STARTS: usize = 5;
 
-/// What a start leaves to be done is done by then.
+/// How long to wait for background start-up work to finish.
 const SETTLE: Duration = Duration::from_secs(2);
 
 const IDLE: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
-//! `scale`: what a member costs with a million keys in it, and how long the long things take:
-//! memory, restarts, counting, compaction and long entries beside steady puts, and an idle member.
+//! `scale`: measures a member that holds a million keys (memory, restart time, counting, and put
+//! latency during long operations) and an idle member.
 //!
-//! Everything is measured with the member on one core and the load on another, except the idle
-//! member, which is started as an operator would. With `--etcd` the same is done to etcd, in turn.
+//! The loaded member runs on one core and the load on the others. The idle member may use all
+//! cores, as it does by default. With `--etcd`, the same measurements are then made on etcd.
 
 mod filled;
 mod fresh;
@@ -19,52 +19,53 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(about = "Measures a member with a million keys, and an idle one.")]
 pub(crate) struct Arguments {
-    /// Keys to load.
+    /// Number of keys to load.
     #[arg(long, default_value_t = 1_000_000)]
     pub(crate) keys: u64,
-    /// Size of a key.
+    /// Key size in bytes.
     #[arg(long, default_value_t = 16)]
     pub(crate) key_bytes: usize,
-    /// Size of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     pub(crate) value_bytes: usize,
-    /// Revisions to write and then to compact away beside steady puts.
+    /// Number of revisions to write before each measured compaction.
     #[arg(long, default_value_t = 300_000)]
     pub(crate) revisions: u64,
-    /// Steady puts a second.
+    /// Puts per second of the background load whose latency is measured.
     #[arg(long, default_value_t = 2000)]
     pub(crate) rate: u32,
-    /// Keys that each of the transaction's 128 ranges reads at most.
+    /// Maximum number of keys read by each of the large transaction's 128 ranges.
     #[arg(long, default_value_t = 1000)]
     pub(crate) range_keys: i64,
-    /// How often a member is killed in its first second.
+    /// Number of times to kill a member during its first second.
     #[arg(long, default_value_t = 20)]
     pub(crate) kills: u32,
-    /// What to measure.
+    /// Measurements to run, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',',
           default_values_t = [Part::Fresh, Part::Shuffled, Part::Ordered])]
     parts: Vec<Part>,
-    /// The corestone to start, if not the one beside this program.
+    /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Measures this etcd as well.
+    /// Also measure this etcd binary.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Leaves corestone out.
+    /// Measure only etcd.
     #[arg(long, requires = "etcd")]
     etcd_only: bool,
-    /// Where data directories are made.
+    /// Directory in which to create data directories.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// A member without keys: first start, idle cost, kills in the first second.
+    /// Empty member: first start, idle cost, and kills during start-up.
     Fresh,
-    /// Loaded in random order: memory, count, restarts, compaction, long entries.
+    /// Keys loaded in random order: memory, count, restarts, and put latency during long
+    /// operations.
     Shuffled,
-    /// Loaded in key order: memory, count.
+    /// Keys loaded in key order: memory and count.
     Ordered,
 }
 

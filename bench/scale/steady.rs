@@ -1,5 +1,5 @@
-//! Steady puts at a fixed rate, and what a compaction, a transaction of big ranges and a deletion
-//! of everything do to their latency.
+//! Sends puts at a fixed rate, and measures their latency during a compaction, a transaction of
+//! large ranges, and a deletion of all keys.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ pub(crate) fn measure(
     workload: &Workload,
     write_revisions: &dyn Fn() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
-    // The member has its core already.
+    // Pin only the load; the member is already pinned.
     pin_to(Cores::allowed()?.of_load(1))?;
     let running = start(arguments, member)?;
     let steady = Steady { member, running };
@@ -65,7 +65,7 @@ fn start(arguments: &Arguments, member: &Member) -> Result<Running, BenchError> 
     plan.start()
 }
 
-/// `count` ranges that begin at evenly spread keys and are open to the right.
+/// Returns `count` open-ended ranges whose start keys are evenly spaced.
 fn ranges(workload: &Workload, count: u64) -> Vec<[Bytes; 2]> {
     let mut key = Vec::new();
     let mut range = |slot: u64| {
@@ -85,8 +85,8 @@ impl Steady<'_> {
         std::thread::sleep(WARM_UP);
     }
 
-    /// A disk of a virtual machine stalls in bursts, of which a short time has several or none: windows of the
-    /// same length are compared, a few of each, in turn.
+    /// Alternates windows with and without a compaction, and compares their medians. A virtual
+    /// machine's disk stalls in bursts, so a single pair of windows would not be reliable.
     fn measure_compactions(
         &self,
         revisions: u64,
@@ -114,8 +114,8 @@ impl Steady<'_> {
         Ok(())
     }
 
-    /// Does `work` on a thread that yields to the puts, so that what they see is the member and
-    /// not this program; prints and returns their p99 meanwhile.
+    /// Runs `work`, then prints and returns the p99 put latency during it. The work runs on a
+    /// low-priority thread, so that it does not delay the put client.
     fn beside(
         &self,
         title: &str,
@@ -161,15 +161,15 @@ impl Steady<'_> {
 
 const STEP_HISTOGRAM: &str = "corestone_step_duration_seconds";
 const STEADY_KEYS: u64 = 10_000;
-/// What waited for the end of the work is answered behind it, and counts.
+/// Extra time after the work, so that the puts it delayed are still counted.
 const ANSWERS: Duration = Duration::from_millis(250);
 const WARM_UP: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(8);
 const COMPACTIONS: usize = 5;
-/// After writing: checkpoints take some seconds.
+/// The pause after writing, during which checkpoints finish.
 const REST: Duration = Duration::from_secs(5);
 
-/// A window this long holds enough puts for a p99 even when the work is over at once.
+/// The shortest window, which holds enough puts for a p99.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 
 const NICENESS: i32 = 19;

@@ -1,5 +1,7 @@
-//! Which core does what: a process inherits the mask of the thread that starts it, so that a
-//! member is on its core before it starts a thread of its own.
+//! Divides the available CPU cores between the member under test and the load generator.
+//!
+//! A child process inherits the affinity mask of the thread that spawns it, so a member is pinned
+//! before it creates any thread.
 
 use std::sync::OnceLock;
 
@@ -7,17 +9,18 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::error::{BenchError, io_error};
 
-/// The cores that this process may use, and how they are shared out.
+/// The cores that this process may use.
 #[derive(Clone, Debug)]
 pub struct Cores {
     allowed: Vec<usize>,
 }
 
 impl Cores {
-    /// What the first thread that asked was allowed: threads narrow their own mask later.
+    /// Returns the affinity mask as it was at the first call, because threads narrow their masks
+    /// later.
     ///
     /// # Errors
-    /// When the system does not tell.
+    /// If the mask cannot be read.
     pub fn allowed() -> Result<Cores, BenchError> {
         static ALLOWED: OnceLock<Vec<usize>> = OnceLock::new();
         if let Some(allowed) = ALLOWED.get() {
@@ -29,29 +32,29 @@ impl Cores {
         Ok(Cores { allowed: ALLOWED.get_or_init(|| allowed).clone() })
     }
 
-    /// The first `count` cores: the member's. All of them if `count` is 0.
+    /// The member's cores: the first `count`, or all if `count` is 0.
     pub fn of_member(&self, count: usize) -> &[usize] {
         let count = if count == 0 { self.allowed.len() } else { count.min(self.allowed.len()) };
         &self.allowed[..count]
     }
 
-    /// The rest, which the load runs on; the last core if there is no rest.
+    /// The load's cores: those that the member does not use, or the last core if it uses all.
     pub fn of_load(&self, member_count: usize) -> &[usize] {
         let member_count = self.of_member(member_count).len();
         let begin = member_count.min(self.allowed.len() - 1);
         &self.allowed[begin..]
     }
 
-    /// How many there are.
+    /// The number of cores.
     pub fn count(&self) -> usize {
         self.allowed.len()
     }
 }
 
-/// Moves the calling thread, and what it starts from now on, to these cores.
+/// Pins the calling thread, and the threads and processes that it starts later, to `cores`.
 ///
 /// # Errors
-/// When the system refuses.
+/// If the mask cannot be set.
 pub fn pin_to(cores: &[usize]) -> Result<(), BenchError> {
     let mut set = CpuSet::new();
     for core in cores {

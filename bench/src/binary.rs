@@ -1,4 +1,4 @@
-//! The load through the binary protocol: one task a connection, each over a raw pipeline.
+//! Generates load over the binary protocol, with one task and one [`Pipeline`] per connection.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -44,11 +44,11 @@ pub(crate) async fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Benc
     Ok(())
 }
 
-/// A call that may be outstanding.
+/// The state of one request in flight.
 struct Slot {
     worker: usize,
     due: Instant,
-    /// Revision of the worker's key when last seen, for transactions.
+    /// The last observed revision of the worker's key, which its transactions compare with.
     revision: i64,
 }
 
@@ -63,7 +63,7 @@ struct Caller {
     recorder: Rc<Recorder>,
     slots: Vec<Slot>,
     free: Vec<u64>,
-    /// When calls fell due that found no free slot yet.
+    /// The scheduled times of requests that are waiting for a free slot.
     backlog: VecDeque<Instant>,
     key: Vec<u8>,
 }
@@ -95,14 +95,16 @@ impl Caller {
                 },
                 _ => {
                     pipeline.drive(&mut on_completion).await?;
-                    // A connection whose answers are always there already must let the others in.
+                    // Yield, or a connection whose responses are always ready would starve the
+                    // others.
                     tokio::task::yield_now().await;
                 }
             }
         }
     }
 
-    /// Submits what is due, which in a closed loop is whatever is free; whether more may come.
+    /// Submits the requests that are due; in a closed loop, one per free slot. Returns whether the
+    /// load continues.
     fn submit_due(&mut self, pipeline: &mut Pipeline, is_closed: bool) -> bool {
         while let Some(slot) = self.free.last().copied() {
             let due = match self.backlog.front() {
@@ -162,7 +164,7 @@ fn on_answer(
     if completion.is_ok() {
         recorder.succeeded(slot.due);
     }
-    // Only errors, and what a later call depends on, are worth decoding.
+    // Decode only errors and transactions, whose result the next request needs.
     if completion.is_ok() && operation != Operation::Txn {
         return;
     }
@@ -181,5 +183,5 @@ fn on_answer(
     }
 }
 
-/// Calls outstanding on a connection of an open loop before more of them wait in line.
+/// The maximum requests in flight per connection in an open loop. Further requests are queued.
 const OPEN_IN_FLIGHT_MAX: usize = 1024;

@@ -1,4 +1,5 @@
-//! Single calls, each waited for, through etcd's API, which every server here speaks.
+//! A blocking gRPC client for single requests. It uses only the etcd API, so it works with both
+//! corestone and etcd.
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +23,10 @@ pub(crate) fn range_of(key: Bytes, range_end: Bytes) -> RangeRequest {
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
-/// Begin and end of the range over everything.
+/// The key and range end that select all keys.
 pub const EVERYTHING: [&[u8]; 2] = [b"\0", b"\0"];
 
-/// A client that blocks.
+/// A blocking client. Its methods return an error if the RPC fails.
 pub struct Caller {
     runtime: Runtime,
     client: KvClient<Channel>,
@@ -35,7 +36,7 @@ impl Caller {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// When nobody listens there.
+    /// If the connection fails.
     pub fn connect(address: &str) -> Result<Caller, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -46,10 +47,10 @@ impl Caller {
         Ok(Caller { runtime, client })
     }
 
-    /// Connects again and again until a linearizable read is answered; how long that took.
+    /// Reconnects until a linearizable read succeeds, and returns the time that took.
     ///
     /// # Errors
-    /// When `patience` ends first.
+    /// The last error, if `timeout` expires first.
     pub fn first_read(address: &str, patience: Duration) -> Result<Duration, BenchError> {
         let begin = Instant::now();
         loop {
@@ -62,7 +63,8 @@ impl Caller {
         }
     }
 
-    /// Reads a key of what this member has, asking nobody else; how many there are (0 or 1).
+    /// Reads a key serializably, from the member's local state. Returns 1 if it exists, otherwise
+    /// 0.
     #[allow(clippy::missing_errors_doc)]
     pub fn get_here(&mut self, key: &[u8]) -> Result<i64, BenchError> {
         let range = range_of(Bytes::copy_from_slice(key), Bytes::new());
@@ -70,16 +72,16 @@ impl Caller {
         Ok(self.runtime.block_on(self.client.range(range))?.into_inner().count)
     }
 
-    /// Reads a key; how many there are (0 or 1).
+    /// Reads a key linearizably. Returns 1 if it exists, otherwise 0.
     ///
     /// # Errors
-    /// What the member answered, as of all calls here.
+    /// If the RPC fails.
     pub fn get(&mut self, key: &[u8]) -> Result<i64, BenchError> {
         let range = range_of(Bytes::copy_from_slice(key), Bytes::new());
         Ok(self.runtime.block_on(self.client.range(range))?.into_inner().count)
     }
 
-    /// Writes a key; the new revision.
+    /// Writes a key and returns the new revision.
     #[allow(clippy::missing_errors_doc)]
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<i64, BenchError> {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -96,7 +98,7 @@ impl Caller {
         Ok(self.runtime.block_on(self.client.range(range))?.into_inner().count)
     }
 
-    /// Reads every key and value, some at a time; how many there were.
+    /// Reads all keys and values, page by page, and returns the number of keys.
     #[allow(clippy::missing_errors_doc)]
     pub fn read_everything(&mut self) -> Result<usize, BenchError> {
         let [mut key, range_end] = EVERYTHING.map(Bytes::from_static);
@@ -110,7 +112,7 @@ impl Caller {
         }
     }
 
-    /// Compacts at `revision` and waits until what was dropped is gone.
+    /// Compacts at `revision` and waits for the physical compaction.
     #[allow(clippy::missing_errors_doc)]
     pub fn compact(&mut self, revision: i64) -> Result<(), BenchError> {
         let compaction = CompactionRequest { revision, physical: true };
@@ -118,7 +120,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Deletes everything; how many keys that were.
+    /// Deletes all keys and returns their number.
     #[allow(clippy::missing_errors_doc)]
     pub fn delete_everything(&mut self) -> Result<i64, BenchError> {
         let [key, range_end] = EVERYTHING.map(Bytes::from_static);
@@ -126,8 +128,9 @@ impl Caller {
         Ok(self.runtime.block_on(self.client.delete_range(delete))?.into_inner().deleted)
     }
 
-    /// One transaction that reads all `ranges`, each up to `limit` keys, and writes `put` if there
-    /// is one, which makes it an entry of the log; how many keys came back.
+    /// Reads up to `limit` keys of each range in one transaction, and returns the number of keys
+    /// read. If `put` is given, the transaction also writes that key, and so goes through the Raft
+    /// log.
     #[allow(clippy::missing_errors_doc)]
     pub fn read_ranges(
         &mut self,
@@ -156,8 +159,8 @@ impl Caller {
     }
 }
 
-/// Keys that a scan reads at a time.
+/// The page size of a full scan, in keys.
 const SCAN_KEYS: i64 = 5000;
 
-/// Largest answer that is taken.
+/// The largest response that the client accepts.
 const ANSWER_SIZE_BYTES_MAX: usize = 1 << 30;

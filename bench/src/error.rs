@@ -1,17 +1,17 @@
-//! What can go wrong while measuring: it always ends the run with one line.
+//! The error type of the benchmark programs. Any error ends the run with a one-line message.
 
 use std::{fmt, io};
 
-/// Why a run ended without its figures.
+/// Why a benchmark run failed.
 #[derive(Debug)]
 pub enum BenchError {
-    /// The operating system refused something; what was tried.
+    /// An operating system call failed. The string names the operation.
     Io(&'static str, io::Error),
-    /// The member did not start or ended; what its log said last.
+    /// A member did not start, exited, or did not reach the expected state.
     Member(String),
-    /// A call failed.
+    /// A request failed.
     Call(String),
-    /// The arguments make no sense together.
+    /// The arguments are invalid.
     Usage(String),
 }
 
@@ -46,7 +46,7 @@ impl From<corestone_client::Error> for BenchError {
     }
 }
 
-/// Names what was tried when the operating system refuses it.
+/// Returns a `map_err` adapter that labels an I/O error with the operation `what`.
 pub fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> BenchError {
     move |error| BenchError::Io(what, error.into())
 }

@@ -1,9 +1,9 @@
-//! The floor under a durable put: one 4 KiB write that is on disk, and one round trip of 64 bytes
-//! over loopback. Nothing that answers after a sync can be faster than both together.
+//! Measures the latency floor of a durable put: one durable 4 KiB write plus one 64-byte loopback
+//! round trip. No server that syncs before it responds can be faster than their sum.
 //!
-//! Each by itself, over and over, is faster than it is in a server, where one waits for the other: a disk
-//! that rested for 50 us takes longer. So an echo that writes before it answers is measured too: a server
-//! that does nothing else.
+//! That sum is optimistic, because a disk that has been idle for 50 us is slower than one written
+//! in a tight loop. So this module also measures an echo server that does a durable write before
+//! each response.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};
@@ -20,25 +20,25 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 use crate::affinity::pin_to;
 use crate::error::{BenchError, io_error};
 
-/// Medians.
+/// The median latencies of one measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Floor {
-    /// A direct 4 KiB write and its sync, by the quickest of three ways.
+    /// A durable direct 4 KiB write, by the fastest of three methods.
     pub write: Duration,
-    /// 64 bytes there and back, between the member's core and the load's.
+    /// A 64-byte round trip between the load's core and the member's.
     pub round_trip: Duration,
-    /// A round trip whose answer waits for a write and its sync.
+    /// A round trip to an echo server that does a durable write before it responds.
     pub writing_echo: Duration,
 }
 
 impl Floor {
-    /// Both together, each measured by itself.
+    /// The floor: the write plus the round trip, each measured separately.
     pub fn sum(&self) -> Duration {
         self.write + self.round_trip
     }
 }
 
-/// What the floor is measured with: a file whose blocks were all written, and where the two ends run.
+/// Measures the floor, using a fully written file and the same cores as the benchmark.
 #[derive(Debug)]
 pub struct Gauge<'a> {
     file: File,
@@ -47,10 +47,10 @@ pub struct Gauge<'a> {
 }
 
 impl<'a> Gauge<'a> {
-    /// Makes its file, which has no name, in `directory`.
+    /// Creates an unnamed test file in `directory`.
     ///
     /// # Errors
-    /// When the file system knows no direct writes, or has no room.
+    /// If the file system is full or does not support direct I/O.
     pub fn new(
         directory: &Path,
         member_cores: &'a [usize],
@@ -60,11 +60,11 @@ impl<'a> Gauge<'a> {
         Ok(Gauge { file, member_cores, load_cores })
     }
 
-    /// Medians of so many `samples` each. Writes and the echo run on the member's cores; the caller is
-    /// left on the load's.
+    /// Takes `samples` samples of each latency and returns the medians. Writes and the echo server
+    /// run on the member's cores. The calling thread ends up pinned to the load's cores.
     ///
     /// # Errors
-    /// When a write fails, or there is no socket.
+    /// If a write or a socket operation fails.
     pub fn measure(&self, samples: u64) -> Result<Floor, BenchError> {
         assert!(0 < samples && samples <= FILE_BLOCKS);
         pin_to(self.member_cores)?;
@@ -75,8 +75,8 @@ impl<'a> Gauge<'a> {
         Ok(Floor { write, round_trip, writing_echo })
     }
 
-    /// Round trips between the load's cores and an echo on the member's, which writes to `file` before it
-    /// answers, if there is one.
+    /// Measures round trips to an echo server on the member's cores. If `file` is given, the server
+    /// writes to it before each response.
     fn measure_echo(&self, file: Option<&File>, samples: u64) -> Result<Duration, BenchError> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(io_error("listening"))?;
         let socket = listener.local_addr().and_then(TcpStream::connect);
@@ -97,7 +97,8 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times[times.len() / 2]
 }
 
-/// Writes every block once, so that a later write changes no metadata; from then on writes are direct.
+/// Creates a file and writes every block, so that later writes change no metadata. Then enables
+/// direct I/O.
 fn prepare_file(directory: &Path) -> std::io::Result<File> {
     let mut file = tempfile::tempfile_in(directory)?;
     let zeros = vec![0; 1 << 20];
@@ -105,7 +106,7 @@ fn prepare_file(directory: &Path) -> std::io::Result<File> {
         file.write_all(&zeros)?;
     }
     file.sync_all()?;
-    // A direct write over a block that is cached would have to take it out of the cache first.
+    // A direct write to a cached block would first have to invalidate it.
     fadvise(&file, 0, None, Advice::DontNeed)?;
     fcntl_setfl(&file, OFlags::DIRECT)?;
     Ok(file)
@@ -115,7 +116,7 @@ fn measure_write(file: &File, samples: u64) -> std::io::Result<Duration> {
     let buffer = AlignedBlock::new();
     let plain = median(measure_plain(file, buffer.bytes(), samples)?);
     let single = median(measure_single(file, buffer.bytes(), samples)?);
-    // Where io_uring is refused, the plain ways are the floor.
+    // If io_uring is unavailable, use only the other two methods.
     let linked = measure_linked(file, buffer.bytes(), samples).map_or(plain, median);
     Ok(plain.min(single).min(linked))
 }
@@ -131,7 +132,7 @@ fn measure_plain(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec
     Ok(times)
 }
 
-/// Writes that are durable by themselves: one command where the disk needs no flush.
+/// Measures `RWF_DSYNC` writes, which take one device command if the disk needs no flush.
 fn measure_single(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
     let mut times = Vec::with_capacity(samples as usize);
     for sample in 0..samples {
@@ -212,7 +213,7 @@ fn measure_round_trip(mut socket: TcpStream, samples: u64) -> std::io::Result<Du
     Ok(median(times))
 }
 
-/// A block of memory as direct writes want it.
+/// A block-aligned buffer, as direct I/O requires.
 struct AlignedBlock {
     memory: Vec<u8>,
     begin: usize,

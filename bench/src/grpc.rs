@@ -1,5 +1,5 @@
-//! The load through etcd's API: tonic channels on one thread, one task a worker in a closed loop,
-//! one task a call in an open one.
+//! Generates load over etcd's gRPC API, with tonic channels on one thread. A closed loop runs one
+//! task per worker, and an open loop one task per request.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -87,7 +87,7 @@ struct Worker {
     client: KvClient<Channel>,
     recorder: Rc<Recorder>,
     number: usize,
-    /// Revision of the worker's key when last seen, for transactions.
+    /// The last observed revision of the worker's key, which its transactions compare with.
     revision: i64,
     key: Vec<u8>,
 }
@@ -148,5 +148,5 @@ impl Worker {
     }
 }
 
-/// Calls of an open loop without an answer before another one counts as failed.
+/// The maximum requests in flight in an open loop. Further requests count as failed.
 const OPEN_IN_FLIGHT_MAX: usize = 100_000;

@@ -1,9 +1,11 @@
-//! What the load generator, the scale run and the comparison share: starting a member on a core of
-//! its own, loading it through either protocol, reading what it costs, and the floor under it all.
+//! Shared code of the benchmark programs: starting pinned members, generating load over either
+//! protocol, and measuring latency, CPU time and memory.
 //!
-//! Invariants: the member and the load never share a core if there are two; what is counted was
-//! answered inside the measured window; a latency begins when the call was due, not when the
-//! client came round to it.
+//! Invariants:
+//! - The member and the load share a core only if the member was given all cores.
+//! - A request is counted only if its response arrives within the measured window.
+//! - Latency is measured from the time a request was scheduled, not from the time it was sent,
+//!   which avoids coordinated omission.
 
 pub mod affinity;
 mod binary;
@@ -18,7 +20,7 @@ mod recorder;
 pub mod report;
 pub mod workload;
 
-/// The etcd services as tonic sees them, made from `net/proto` by `build.rs`.
+/// The tonic client types that `build.rs` generates from `net/proto`.
 #[allow(missing_docs, clippy::all, rust_2018_idioms)]
 pub mod proto {
     pub mod authpb {

@@ -1,5 +1,6 @@
-//! A load: what is called, how often, by how many, and what came of it. It runs on a thread of its
-//! own until it is stopped or has made its calls; windows are cut out of it while it runs.
+//! The load generator. A [`Plan`] describes the requests and their pacing. It runs on its own
+//! thread until it is stopped or has sent all requests, and the caller measures time windows while
+//! it runs.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,85 +14,85 @@ use crate::recorder::{Recorder, Shared};
 use crate::workload::Workload;
 use crate::{binary, grpc};
 
-/// How the member is spoken to.
+/// The client protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protocol {
-    /// etcd's, by a tonic client.
+    /// etcd's gRPC API, through tonic.
     Grpc,
-    /// corestone's own, pipelined.
+    /// corestone's pipelined binary protocol.
     Binary,
 }
 
-/// What is called.
+/// The type of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Operation {
-    /// Writes one key.
+    /// Write one key.
     Put,
-    /// Reads one key, linearizably.
+    /// Read one key, linearizably.
     Get,
-    /// Writes a key if its revision is the one last seen, else reads it.
+    /// Compare-and-swap: write a key if its revision is unchanged, otherwise read it.
     Txn,
 }
 
-/// When calls begin.
+/// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pacing {
-    /// So many are always outstanding: a new one begins as soon as one was answered.
+    /// Closed loop: each response triggers the next request.
     Closed {
-        /// Calls outstanding, over all connections.
+        /// The number of requests in flight, over all connections.
         outstanding: usize,
     },
-    /// At a fixed rate, whether the earlier ones were answered or not.
+    /// Open loop: requests are sent at a fixed rate, regardless of responses.
     Open {
-        /// Calls that fall due in a second.
+        /// Requests per second.
         per_s: u32,
     },
 }
 
-/// See the file's head.
+/// The description of a load.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How the member is spoken to.
+    /// The client protocol.
     pub protocol: Protocol,
-    /// `host:port` of that protocol; of several members, connections take them in turn.
+    /// The `host:port` of each member to load. Connections are assigned round-robin.
     pub addresses: Vec<String>,
-    /// What is called.
+    /// The type of request.
     pub operation: Operation,
     /// Keys and values.
     pub workload: Workload,
-    /// Connections the calls are spread over.
+    /// The number of connections.
     pub connections: usize,
-    /// When calls begin.
+    /// When requests are sent.
     pub pacing: Pacing,
-    /// Calls to make; without a number until stopped.
+    /// The number of requests to send. `None` runs until stopped.
     pub calls: Option<u64>,
 }
 
-/// What a window of a load showed.
+/// The results of one measured window.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The window's length.
     pub elapsed: Duration,
-    /// Its calls.
+    /// The requests that completed in the window.
     pub tally: Tally,
-    /// Processor time all members took in it, if their processes are known.
+    /// The total CPU time of the members in the window, if their process IDs are known.
     pub member_cpu: Option<Duration>,
 }
 
 impl Outcome {
-    /// Calls answered a second.
+    /// Successful requests per second.
     pub fn per_s(&self) -> f64 {
         self.tally.calls() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// The member's processor time a call, in microseconds.
+    /// The members' CPU time per request, in microseconds.
     pub fn cpu_us(&self) -> Option<f64> {
         let calls = self.tally.calls().max(1) as f64;
         self.member_cpu.map(|cpu| cpu.as_secs_f64() * 1e6 / calls)
     }
 }
 
-/// A load on its thread.
+/// A handle to a running load.
 #[derive(Debug)]
 pub struct Running {
     shared: Arc<Shared>,
@@ -99,21 +100,21 @@ pub struct Running {
 }
 
 impl Running {
-    /// Forgets what was counted so far.
+    /// Discards the results so far and starts a new window.
     pub fn begin_window(&self) -> Instant {
         drop(self.shared.take());
         Instant::now()
     }
 
-    /// What was counted since the window began.
+    /// Returns the results since the window began.
     pub fn end_window(&self) -> Tally {
         self.shared.take()
     }
 
-    /// Runs for `warmup`, then for `measured`, which is counted.
+    /// Waits for `warmup`, then measures a window of length `measured`.
     ///
     /// # Errors
-    /// When the load ended early, or the member's process is gone.
+    /// If the load ended early or a member's process has exited.
     pub fn measure(
         &self,
         [warmup, measured]: [Duration; 2],
@@ -133,26 +134,26 @@ impl Running {
         Ok(Outcome { elapsed, tally, member_cpu })
     }
 
-    /// Does `work` while the load stands still, from its next answer on. The latency of that call is
-    /// taken before; that of others which are outstanding includes the pause.
+    /// Runs `work` while the load is paused; the load blocks at its next response. That request's
+    /// latency excludes the pause, but the latency of other requests in flight includes it.
     pub fn pause_for<T>(&self, work: impl FnOnce() -> T) -> T {
         let _held = self.shared.tally();
         work()
     }
 
-    /// Ends the load: what is outstanding is still waited for.
+    /// Stops the load and waits for the requests in flight.
     ///
     /// # Errors
-    /// What ended it early.
+    /// The error that ended the load early, if any.
     pub fn stop(self) -> Result<Tally, BenchError> {
         self.shared.stop();
         self.join()
     }
 
-    /// Waits until the plan's calls are made.
+    /// Waits until all planned requests have completed.
     ///
     /// # Errors
-    /// What ended it early.
+    /// The error that ended the load early, if any.
     pub fn join(self) -> Result<Tally, BenchError> {
         self.thread.join().expect("a load reports errors, it does not panic")?;
         Ok(self.shared.take())
@@ -160,10 +161,10 @@ impl Running {
 }
 
 impl Plan {
-    /// Starts the load on a thread; it inherits the calling thread's cores.
+    /// Starts the load on a new thread, which inherits the caller's CPU affinity.
     ///
     /// # Errors
-    /// When the plan makes no sense or there is no thread to be had.
+    /// If the plan is invalid or the thread cannot be spawned.
     pub fn start(self) -> Result<Running, BenchError> {
         let calls = match self.pacing {
             Pacing::Closed { outstanding } => outstanding,
@@ -181,19 +182,20 @@ impl Plan {
         Ok(Running { shared, thread })
     }
 
-    /// Starts the load and runs it for `warmup`, then for `measured`, which is counted.
+    /// Starts the load, measures one window after a warm-up, and stops it. `windows` holds both
+    /// durations.
     ///
     /// # Errors
-    /// What ended it early.
+    /// The error that ended the load early, if any.
     pub fn run(self, windows: [Duration; 2], processes: &[u32]) -> Result<Outcome, BenchError> {
         let running = self.start()?;
         let outcome = running.measure(windows, processes);
-        // What ended the load says more than that it ended.
+        // If the load failed, report its error rather than the fact that it ended early.
         running.stop()?;
         outcome
     }
 
-    /// Where a connection goes.
+    /// The address for the connection with this index.
     pub(crate) fn address_of(&self, connection: usize) -> &str {
         &self.addresses[connection % self.addresses.len()]
     }

@@ -1,6 +1,6 @@
-//! A member as a process of its own, on cores of its own, and what the system says about it.
+//! Runs corestone or etcd as a pinned child process, and reads its CPU, memory and disk usage.
 //!
-//! Invariant: the process dies with its `Member`, and its data directory with the run.
+//! Invariant: dropping a [`Member`] kills its process and removes its data directory.
 
 use std::fs::{File, read_to_string};
 use std::net::TcpListener;
@@ -17,17 +17,17 @@ use crate::calls::Caller;
 use crate::error::{BenchError, io_error};
 use crate::metrics::fetch_number;
 
-/// Which program serves.
+/// The server to benchmark.
 #[derive(Clone, Debug)]
 pub enum Program {
     /// corestone, at this path.
     Corestone(PathBuf),
-    /// The real etcd, at this path.
+    /// etcd, at this path.
     Etcd(PathBuf),
 }
 
 impl Program {
-    /// The name it is printed under.
+    /// The name used in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Program::Corestone(_) => "corestone",
@@ -35,10 +35,10 @@ impl Program {
         }
     }
 
-    /// The `corestone` that was built beside this program.
+    /// The `corestone` in the same directory as the running program.
     ///
     /// # Errors
-    /// When there is none.
+    /// If it does not exist.
     pub fn beside() -> Result<Program, BenchError> {
         let here = std::env::current_exe().map_err(io_error("finding this program"))?;
         let path = here.with_file_name("corestone");
@@ -53,38 +53,38 @@ impl Program {
 /// How a member is started.
 #[derive(Clone, Debug)]
 pub struct MemberOptions {
-    /// What is run.
+    /// The server to run.
     pub program: Program,
-    /// Cores it gets; 0 is all, with the load on the last of them.
+    /// The number of cores for the member. 0 means all, in which case the load shares the last one.
     pub cores: usize,
-    /// Where the data directory is made.
+    /// The directory in which the data directory is created.
     pub directory: PathBuf,
-    /// Further flags.
+    /// Extra command-line flags.
     pub flags: Vec<String>,
 }
 
-/// See the file's head.
+/// A member's process and data directory.
 #[derive(Debug)]
 pub struct Member {
     options: MemberOptions,
     data: TempDir,
     seat: Seat,
     child: Child,
-    /// From starting the process to the first linearizable read answered.
+    /// The time from spawning the process to the first successful linearizable read.
     pub ready_after: Duration,
 }
 
-/// Who a member is in its cluster.
+/// A member's name, ports and initial cluster.
 #[derive(Clone, Debug)]
 struct Seat {
     name: String,
-    /// Of clients, peers and the binary protocol.
+    /// The client, peer and binary-protocol ports.
     ports: [u16; 3],
     initial_cluster: String,
 }
 
 impl Seat {
-    /// Seats of a cluster that is founded.
+    /// Allocates identities for the members of a new cluster.
     fn of_cluster(size: usize) -> Result<Vec<Seat>, BenchError> {
         let ports = free_ports(size)?;
         let name = |number: usize| format!("m{number}");
@@ -111,17 +111,17 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Both kinds.
+    /// The total resident memory.
     pub fn resident_bytes(&self) -> u64 {
         self.anonymous_bytes + self.file_bytes
     }
 }
 
 impl Member {
-    /// Starts a member with an empty data directory and waits until it answers.
+    /// Starts a member with an empty data directory and waits until it is ready.
     ///
     /// # Errors
-    /// When it does not in [`PATIENCE`].
+    /// If it is not ready within [`TIMEOUT`].
     pub fn start(options: &MemberOptions) -> Result<Member, BenchError> {
         let begin = Instant::now();
         let mut member = Member::launch(options)?;
@@ -130,19 +130,19 @@ impl Member {
         Ok(member)
     }
 
-    /// Starts the process with an empty data directory and does not wait for it.
+    /// Starts a member with an empty data directory, without waiting for it.
     ///
     /// # Errors
-    /// When there is no directory or no process to be had.
+    /// If the directory or the process cannot be created.
     pub fn launch(options: &MemberOptions) -> Result<Member, BenchError> {
         let seat = Seat::of_cluster(1)?.remove(0);
         Member::launch_at(options, seat)
     }
 
-    /// Starts all members of a cluster, on the same cores, and waits until each answers.
+    /// Starts all members of a cluster on the same cores, and waits until each is ready.
     ///
     /// # Errors
-    /// As [`Member::start`].
+    /// If a member is not ready within [`TIMEOUT`].
     pub fn start_cluster(options: &MemberOptions, size: usize) -> Result<Vec<Member>, BenchError> {
         let begin = Instant::now();
         let seats = Seat::of_cluster(size)?.into_iter();
@@ -163,20 +163,20 @@ impl Member {
         Ok(Member { options: options.clone(), data, seat, child, ready_after: Duration::ZERO })
     }
 
-    /// Whether it says that it leads its cluster.
+    /// Whether the member reports itself as leader.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If its metrics cannot be read.
     pub fn is_leader(&self) -> Result<bool, BenchError> {
         let value = fetch_number(&self.client_address(), "etcd_server_is_leader")?;
         Ok(value == Some(1.0))
     }
 
-    /// Starts the process again on the same data, after [`Member::stop`] or [`Member::kill`], and
-    /// waits until it answers; how long that took.
+    /// Restarts the member after [`Member::stop`] or [`Member::kill`], and returns the time until
+    /// it was ready.
     ///
     /// # Errors
-    /// As [`Member::start`].
+    /// If it is not ready within [`TIMEOUT`].
     pub fn restart(&mut self) -> Result<Duration, BenchError> {
         let begin = Instant::now();
         self.relaunch()?;
@@ -185,24 +185,24 @@ impl Member {
         Ok(self.ready_after)
     }
 
-    /// As [`Member::restart`], without waiting.
+    /// Restarts the member without waiting for it.
     ///
     /// # Errors
-    /// When there is no process to be had.
+    /// If the process cannot be spawned.
     pub fn relaunch(&mut self) -> Result<(), BenchError> {
         self.child = spawn(&self.options, self.data.path(), &self.seat)?;
         Ok(())
     }
 
-    /// Ends the process as an operator does, and waits for it.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// When it cannot be told or does not end well.
+    /// If the signal cannot be sent or the process exits with an error.
     pub fn stop(&mut self) -> Result<(), BenchError> {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::TERM).map_err(io_error("stopping the member"))?;
         let status = self.child.wait().map_err(io_error("waiting for the member"))?;
-        // Both programs may end by the signal itself once they have stopped cleanly.
+        // Either server may re-raise the signal after a clean shutdown.
         let by_signal = status.signal() == Some(Signal::TERM.as_raw());
         match status.success() || by_signal {
             true => Ok(()),
@@ -210,20 +210,20 @@ impl Member {
         }
     }
 
-    /// Ends the process as a crash does, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// If the signal cannot be sent.
     pub fn kill(&mut self) -> Result<(), BenchError> {
         self.child.kill().map_err(io_error("killing the member"))?;
         self.child.wait().map_err(io_error("waiting for the member"))?;
         Ok(())
     }
 
-    /// Moves the data of a member that does not run to another place, onto a disk of its own.
+    /// Moves a stopped member's data under `directory`, for example onto a separate disk.
     ///
     /// # Errors
-    /// When it cannot be copied.
+    /// If the data cannot be copied.
     pub fn move_data(&mut self, directory: &Path) -> Result<(), BenchError> {
         let to = TempDir::with_prefix_in("bench-", directory)
             .map_err(io_error("making a data directory"))?;
@@ -234,12 +234,12 @@ impl Member {
         Ok(())
     }
 
-    /// Where etcd's API is.
+    /// The `host:port` of the etcd API.
     pub fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.seat.ports[0])
     }
 
-    /// Where the binary protocol is, if this program speaks it.
+    /// The `host:port` of the binary protocol, or `None` for etcd.
     pub fn binary_address(&self) -> Option<String> {
         match self.options.program {
             Program::Corestone(_) => Some(format!("127.0.0.1:{}", self.seat.ports[2])),
@@ -247,15 +247,15 @@ impl Member {
         }
     }
 
-    /// Its process.
+    /// The process ID.
     pub fn process(&self) -> u32 {
         self.child.id()
     }
 
-    /// What is resident now.
+    /// The current resident memory.
     ///
     /// # Errors
-    /// When the process is gone.
+    /// If the process has exited.
     pub fn memory(&self) -> Result<Memory, BenchError> {
         let path = format!("/proc/{}/status", self.process());
         let status = read_to_string(path).map_err(io_error("reading the member's memory"))?;
@@ -275,17 +275,17 @@ impl Member {
         allocated_size_bytes(self.data.path()).map_err(io_error("reading the data directory"))
     }
 
-    /// The end of its log, on one line.
+    /// The last lines of the member's log, joined into one line.
     pub fn log_tail(&self) -> String {
         let log = read_to_string(self.data.path().with_extension("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().rev().take(LOG_LINES_SHOWN).collect();
         lines.into_iter().rev().collect::<Vec<_>>().join(" | ")
     }
 
-    /// Waits until a linearizable read is answered.
+    /// Waits until a linearizable read succeeds.
     ///
     /// # Errors
-    /// When the process ends, or does not answer in [`PATIENCE`].
+    /// If the process exits or is not ready within [`TIMEOUT`].
     pub fn wait_until_ready(&mut self) -> Result<(), BenchError> {
         let begin = Instant::now();
         loop {
@@ -303,14 +303,14 @@ impl Member {
     }
 }
 
-/// Waits until the number `name` of the member at `host:port` is at least this.
+/// Waits until the metric `name` of the member at `address` reaches `at_least`.
 ///
 /// # Errors
-/// When it is not in [`PATIENCE`].
+/// If it does not within [`TIMEOUT`].
 pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchError> {
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
-        // While a member starts it does not answer, or only slowly.
+        // Ignore errors, because the member may still be starting.
         if fetch_number(address, name).is_ok_and(|value| Some(at_least) <= value) {
             return Ok(());
         }
@@ -319,15 +319,15 @@ pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchErr
     Err(BenchError::Member(format!("{name} stays below {at_least}")))
 }
 
-/// The number of the member that leads; leadership may be on its way from one to another.
+/// Waits until a member is the leader, and returns its index.
 ///
 /// # Errors
-/// When none of them does in [`PATIENCE`].
+/// If there is no leader within [`TIMEOUT`].
 pub fn leader_of(members: &[Member]) -> Result<usize, BenchError> {
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
         for (number, member) in members.iter().enumerate() {
-            // One that does not answer does not lead.
+            // Treat an unreachable member as a follower.
             if member.is_leader().unwrap_or(false) {
                 return Ok(number);
             }
@@ -339,7 +339,7 @@ pub fn leader_of(members: &[Member]) -> Result<usize, BenchError> {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended already; nothing is left to do then.
+        // Ignore errors, because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = std::fs::remove_file(self.data.path().with_extension("log"));
@@ -378,14 +378,14 @@ fn spawn(options: &MemberOptions, data: &Path, seat: &Seat) -> Result<Child, Ben
     child
 }
 
-/// Processor time a process has taken, all its threads, living or not.
+/// The user and system CPU time of a process, including threads that have exited.
 ///
 /// # Errors
-/// When the process is gone.
+/// If the process no longer exists.
 pub fn cpu_time_of(process: u32) -> Result<Duration, BenchError> {
     let text = read_to_string(format!("/proc/{process}/stat"))
         .map_err(io_error("reading the member's processor time"))?;
-    // The name in brackets may hold blanks; what follows it does not.
+    // The command name in parentheses may contain spaces, so parse the fields after it.
     let fields = text.rsplit(')').next().unwrap_or("").split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()))
@@ -419,10 +419,10 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Three ports for each of `count` members that nobody listens on at the moment.
+/// Picks three free ports for each of `count` members.
 fn free_ports(count: usize) -> Result<Vec<[u16; 3]>, BenchError> {
     let listen = || TcpListener::bind("127.0.0.1:0").map_err(io_error("finding a free port"));
-    // All are held until all are known, so that no two are the same.
+    // Keep all listeners open until the end, so that the ports are distinct.
     let listeners: Result<Vec<_>, _> = (0..count * 3).map(|_| listen()).collect();
     let ports: Result<Vec<u16>, BenchError> = listeners?
         .iter()
@@ -431,12 +431,12 @@ fn free_ports(count: usize) -> Result<Vec<[u16; 3]>, BenchError> {
     Ok(ports?.chunks_exact(3).map(|ports| [ports[0], ports[1], ports[2]]).collect())
 }
 
-/// How long a member may take to answer, loading a million keys included.
+/// How long a member may take to become ready, even with a million keys.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const LOG_LINES_SHOWN: usize = 5;
 
-/// Enough for every run here, in both programs.
+/// A quota large enough for every benchmark, on both servers.
 const QUOTA_BYTES: &str = "8589934592";

@@ -1,23 +1,23 @@
-//! A member's /metrics: the histograms in it, and what was added to one between two looks.
+//! Reads a member's Prometheus metrics, and computes histogram quantiles between two scrapes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::error::{BenchError, io_error};
 
-/// The number `name`, one without labels, of the member at `host:port`; `None` if it has none.
+/// The value of the unlabelled metric `name`, or `None` if the member does not export it.
 ///
 /// # Errors
-/// When nobody listens there.
+/// If the member is unreachable.
 pub fn fetch_number(address: &str, name: &str) -> Result<Option<f64>, BenchError> {
     let text = fetch(address)?;
     Ok(text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()))
 }
 
-/// The whole text of the member at `host:port`.
+/// The full `/metrics` response of the member at `address`.
 ///
 /// # Errors
-/// When nobody answers there.
+/// If the member is unreachable.
 pub fn fetch(address: &str) -> Result<String, BenchError> {
     let fetch = || {
         let mut socket = TcpStream::connect(address)?;
@@ -29,17 +29,17 @@ pub fn fetch(address: &str) -> Result<String, BenchError> {
     fetch().map_err(io_error("reading /metrics"))
 }
 
-/// A histogram in Prometheus' text form: bounds and how many values lay below each.
+/// A Prometheus histogram: each bucket's upper bound and cumulative count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Buckets {
     below: Vec<(f64, u64)>,
 }
 
 impl Buckets {
-    /// Reads the histogram `name` from `host:port`.
+    /// Reads the histogram `name` from the member at `address`.
     ///
     /// # Errors
-    /// When nobody listens there.
+    /// If the member is unreachable.
     pub fn fetch(address: &str, name: &str) -> Result<Buckets, BenchError> {
         Ok(Buckets::parse(&fetch(address)?, name))
     }
@@ -60,7 +60,7 @@ impl Buckets {
         Buckets { below }
     }
 
-    /// What was added since `before`.
+    /// The histogram of the observations made since `before`.
     #[must_use]
     pub fn since(&self, before: &Buckets) -> Buckets {
         let then = |slot: usize| before.below.get(slot).map_or(0, |(_, count)| *count);
@@ -69,12 +69,13 @@ impl Buckets {
         Buckets { below: below.collect() }
     }
 
-    /// How many values there are.
+    /// The number of observations.
     pub fn count(&self) -> u64 {
         self.below.last().map_or(0, |(_, count)| *count)
     }
 
-    /// The bound that `part` of the values lie below, in milliseconds; infinite if beyond the last.
+    /// The upper bound, in milliseconds, of the bucket that holds the quantile `quantile`. It is
+    /// infinite for the last bucket.
     pub fn bound_ms(&self, part: f64) -> f64 {
         let wanted = (self.count() as f64 * part).ceil() as u64;
         let bound = self.below.iter().find(|(_, count)| wanted <= *count);

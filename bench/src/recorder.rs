@@ -1,5 +1,5 @@
-//! Where a load's thread notes what was answered and finds what to call next, and where others cut
-//! windows out of it.
+//! The state of a running load: it supplies the next key, records latencies and failures for
+//! another thread to collect, and provides the timer that paces an open loop.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,25 +11,25 @@ use hdrhistogram::Histogram;
 
 use crate::workload::Workload;
 
-/// What was counted in a window.
+/// The latencies and failures recorded in one window.
 #[derive(Clone, Debug)]
 pub struct Tally {
     latencies_ns: Histogram<u64>,
-    /// Calls that failed.
+    /// The number of failed requests.
     pub failures: u64,
-    /// What the first of them said.
+    /// The error of the first failed request.
     pub failure: Option<String>,
-    /// Transactions whose guard did not hold.
+    /// The number of transactions whose comparison failed.
     pub guards_failed: u64,
 }
 
 impl Tally {
-    /// Calls that succeeded.
+    /// The number of successful requests.
     pub fn calls(&self) -> u64 {
         self.latencies_ns.len()
     }
 
-    /// The latency that `part` (0.99) of the calls stayed within.
+    /// The latency at `quantile`, such as 0.99.
     pub fn latency(&self, part: f64) -> Duration {
         Duration::from_nanos(self.latencies_ns.value_at_quantile(part))
     }
@@ -48,10 +48,10 @@ impl Default for Tally {
     }
 }
 
-/// A longer latency counts as this one.
+/// Longer latencies are recorded as this value.
 const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
 
-/// What the load's thread and its owner both see.
+/// The state shared between the load's thread and its owner.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     stops: AtomicBool,
@@ -67,13 +67,13 @@ impl Shared {
         std::mem::take(&mut self.tally())
     }
 
-    /// While this is held, the load's thread stands still at its next answer.
+    /// Locks the tally. While it is locked, the load's thread blocks at its next response.
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The load thread's side.
+/// The load thread's handle for taking keys and recording results.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     shared: Arc<Shared>,
@@ -86,12 +86,12 @@ impl Recorder {
         Recorder { shared, workload: RefCell::new(workload), remaining: Cell::new(calls) }
     }
 
-    /// Whether more calls may begin.
+    /// Whether more requests may be sent.
     pub(crate) fn may_go_on(&self) -> bool {
         !self.shared.stops.load(Ordering::Relaxed) && self.remaining.get() != Some(0)
     }
 
-    /// Whether one more call may begin; it is then counted as begun.
+    /// Claims one request from the plan. Returns false if the load is stopped or finished.
     pub(crate) fn maybe_begin(&self) -> bool {
         if !self.may_go_on() {
             return false;
@@ -108,7 +108,8 @@ impl Recorder {
         self.workload.borrow_mut().next_key(key);
     }
 
-    /// The key that transactions of one worker go to: workers do not disturb each other.
+    /// Writes the key for a worker's transactions into `key`. Each worker has its own, to avoid
+    /// conflicts.
     pub(crate) fn worker_key(&self, worker: usize, key: &mut Vec<u8>) {
         let workload = self.workload.borrow();
         workload.write_key(worker as u64 % workload.keys(), key);
@@ -132,8 +133,8 @@ impl Recorder {
     }
 }
 
-/// Falls due at a fixed rate, to the microsecond: a timer of the kernel, since the runtime's own
-/// goes by milliseconds.
+/// A fixed-rate timer with microsecond resolution. It uses a timerfd, because tokio's timer has
+/// millisecond resolution.
 pub(crate) struct Ticker {
     timer: tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>,
     due_next: Instant,
@@ -157,18 +158,18 @@ impl Ticker {
         let setting = Itimerspec { it_interval: every, it_value: every };
         let due_next = Instant::now() + period;
         timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
-        // SAFETY: an `OwnedFd` names the same open descriptor for as long as it lives, and nobody
-        // else closes it.
+        // SAFETY: an `OwnedFd` refers to the same open descriptor for as long as it lives, and no
+        // other code closes it.
         let timer = unsafe { tokio::io::unix::AsyncFd::register(timer) }?;
         Ok(Ticker { timer, due_next, period })
     }
 
-    /// Waits until calls are due and adds the instants they were due at. Dropping the future
-    /// loses nothing.
+    /// Waits for the next tick, and appends the scheduled time of each request that is now due.
+    /// Cancel-safe.
     pub(crate) async fn tick(&mut self, due: &mut impl Extend<Instant>) -> std::io::Result<()> {
         loop {
             let mut ready = self.timer.readable().await?;
-            // Which calls are due is read off the clock; the count only has to be taken.
+            // The read only clears the timer; the clock decides which requests are due.
             let mut count = [0; 8];
             match rustix::io::read(self.timer.get_ref(), &mut count) {
                 Ok(_size) => {

@@ -1,36 +1,36 @@
-//! How figures are printed, and the machine they were measured on.
+//! Formats benchmark results and a description of the machine.
 
 use std::fs::read_to_string;
 use std::time::Duration;
 
 use crate::load::Outcome;
 
-/// Microseconds with one digit.
+/// Formats a duration in microseconds, with one decimal.
 pub fn us(duration: Duration) -> String {
     format!("{:.1} us", duration.as_secs_f64() * 1e6)
 }
 
-/// Milliseconds with two digits.
+/// Formats a duration in milliseconds, with two decimals.
 pub fn ms(duration: Duration) -> String {
     format!("{:.2} ms", duration.as_secs_f64() * 1e3)
 }
 
-/// Mebibytes.
+/// Formats a size in MiB.
 pub fn mib(size_bytes: u64) -> String {
     format!("{:.1} MiB", size_bytes as f64 / (1024.0 * 1024.0))
 }
 
-/// The middle of an uneven number of figures, the upper middle of an even one.
+/// The median; for an even count, the upper of the two middle values.
 ///
 /// # Panics
-/// If there is none.
+/// If `values` is empty.
 pub fn median(mut figures: Vec<f64>) -> f64 {
     assert!(!figures.is_empty());
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]
 }
 
-/// A load's figures on one line.
+/// Formats the results of a load as one line.
 pub fn line(outcome: &Outcome) -> String {
     let tally = &outcome.tally;
     let mut line = format!(
@@ -52,7 +52,7 @@ pub fn line(outcome: &Outcome) -> String {
     line
 }
 
-/// Processors, memory and kernel.
+/// Describes the machine's CPUs, memory and kernel version.
 pub fn machine() -> String {
     let read = |path: &str| read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
@@ -62,7 +62,7 @@ pub fn machine() -> String {
     let meminfo = read("/proc/meminfo");
     let memory_kib = meminfo.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
     let release = read("/proc/sys/kernel/osrelease");
-    // The part after the version names the machine's maker, which is of no interest.
+    // Drop the vendor suffix after the version.
     let kernel = release.trim().split('-').next().unwrap_or("").to_owned();
     format!(
         "{cores} cores ({model}), {:.0} GiB of memory, Linux {kernel}",

@@ -1,19 +1,20 @@
-//! Keys, values and the order they are used in: the same for every server and every run.
+//! Generates the benchmarks' keys and values. The sequence is deterministic, so every server and
+//! every run gets the same data.
 
 use bytes::Bytes;
 
-/// In which order keys are taken.
+/// The order in which keys are used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum KeyOrder {
-    /// Ascending, each once a round.
+    /// Each key once per pass, in ascending order.
     Ascending,
-    /// Each once a round, in an order without pattern.
+    /// Each key once per pass, in pseudo-random order.
     Shuffled,
-    /// Drawn anew each time.
+    /// A uniformly random key each time.
     Drawn,
 }
 
-/// A row of keys and what is written to them.
+/// A set of keys, and a generator of values for them.
 #[derive(Clone, Debug)]
 pub struct Workload {
     prefix: String,
@@ -27,11 +28,10 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// `keys` keys that begin with `prefix`, of `key_size_bytes` each, with values of
-    /// `value_size_bytes`.
+    /// Creates `keys` keys that start with `prefix`, with the given key and value sizes.
     ///
     /// # Panics
-    /// If so many keys do not fit so few bytes.
+    /// If the key size is too small to hold that many distinct keys.
     pub fn new(
         prefix: &str,
         keys: u64,
@@ -56,23 +56,23 @@ impl Workload {
         }
     }
 
-    /// The same keys and values in another order, from the start.
+    /// Returns a copy that starts from the beginning and uses `order`.
     #[must_use]
     pub fn ordered(&self, order: KeyOrder) -> Workload {
         Workload { order, taken: 0, ..self.clone() }
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     pub fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Bytes of all keys and values.
+    /// The total size of all keys and values.
     pub fn live_size_bytes(&self) -> u64 {
         self.keys * (self.key_size_bytes + self.value_size_bytes) as u64
     }
 
-    /// Writes the next key into `key` and returns its value, which is the next noise.
+    /// Writes the next key into `key` and returns a pseudo-random value for it.
     pub fn next_put(&mut self, key: &mut Vec<u8>) -> Bytes {
         let slot = self.next_slot();
         self.write_key(slot, key);
@@ -110,8 +110,8 @@ impl Workload {
     }
 }
 
-/// A permutation of `0..count` without a table: a bijection of the next power of two, walked until
-/// it falls below `count`.
+/// Maps `index` through a pseudo-random permutation of `0..count`, without a table. It applies a
+/// bijection on the next power of two until the result is below `count` (cycle walking).
 fn shuffled(turn: u64, count: u64) -> u64 {
     assert!(turn < count);
     let bits = 64 - (count.max(2) - 1).leading_zeros();
@@ -119,7 +119,7 @@ fn shuffled(turn: u64, count: u64) -> u64 {
     let mut at = turn;
     loop {
         for round in 0..3 {
-            // Odd multiplication, addition and a shift down are bijections of `bits` bits.
+            // Odd multiplication, addition and xor-shift are each bijective on `bits` bits.
             at = at.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(round) & mask;
             at ^= at >> (bits / 2 + 1);
         }
@@ -147,7 +147,7 @@ impl SplitMix64 {
     }
 }
 
-/// Values are windows of this much noise, so that making one costs nothing.
+/// Values are slices of a random buffer of this size, so generating one needs no copy.
 const VALUE_NOISE_SIZE_BYTES: usize = 64 * 1024;
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! A client's side of one connection: puts into bytes, answers out of them.
+//! An in-memory client for one connection. It encodes puts for gRPC or the binary protocol, and
+//! counts the responses.
 
 use api::PutRequest;
 use api::wire::{ClientHello, ClientSession, Message, Request};
 use net::http2::hpack::encode;
 
-/// One connection's client.
+/// The client side of one connection.
 pub struct Client {
     protocol: Protocol,
     output: Vec<u8>,
-    /// Calls without an answer yet.
+    /// The number of requests in flight.
     pub outstanding: usize,
 }
 
@@ -17,7 +18,7 @@ enum Protocol {
     Grpc(Http2),
 }
 
-/// The little of HTTP/2 that puts need, framed as tonic frames them.
+/// The minimum of HTTP/2 that puts need, framed as tonic does.
 #[derive(Default)]
 struct Http2 {
     calls: u32,
@@ -25,7 +26,7 @@ struct Http2 {
 }
 
 impl Client {
-    /// A client that greets.
+    /// Creates a client with its handshake queued.
     pub fn new(is_grpc: bool) -> Client {
         let mut output = Vec::new();
         let protocol = if is_grpc {
@@ -39,7 +40,7 @@ impl Client {
         Client { protocol, output, outstanding: 0 }
     }
 
-    /// What is to be sent.
+    /// Takes the bytes that are ready to send.
     pub fn take_output(&mut self) -> Vec<u8> {
         if let Protocol::Binary(session) = &mut self.protocol {
             return session.take_output(Vec::new());
@@ -47,7 +48,7 @@ impl Client {
         std::mem::take(&mut self.output)
     }
 
-    /// Asks for one put.
+    /// Queues one put.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.outstanding += 1;
         match &mut self.protocol {
@@ -59,7 +60,7 @@ impl Client {
         }
     }
 
-    /// Takes what came; how many puts it answers.
+    /// Consumes received bytes and returns the number of puts that they complete.
     pub fn take_answers(&mut self, bytes: &[u8]) -> u64 {
         let mut answers = 0;
         match &mut self.protocol {
@@ -150,9 +151,9 @@ const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// The connection's window, opened as far as it goes: no answer waits for room.
+/// A window increment so large that flow control never delays a response.
 const WINDOW_STEP: [u8; 4] = [0x7f, 0, 0, 0];
 
-/// Field numbers and wire types of a put's key and value.
+/// The protobuf tags of a put's key and value.
 const KEY_FIELD: u8 = 0x0a;
 const VALUE_FIELD: u8 = 0x12;

@@ -1,10 +1,13 @@
-//! Puts through one shard that is stepped by hand, on heap pages and without an operating system:
-//! what the pure program takes for a put, whatever the disk, the network and other processes do.
+//! `step`: measures the CPU cost of a put in the pure state machine. It calls `Shard::step`
+//! directly, on heap pages and without I/O, so the disk and the network do not affect the result.
 //!
-//! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds a put; for instructions, which
-//! a busy machine does not change, `measured_step` is what callgrind is to collect:
-//! `valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc`.
-//! Only the steps of the shard are counted, not the client's part and not the filling.
+//! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds per put. It times
+//! only the shard's steps, not the client or the initial fill. To count instructions, which a busy
+//! machine does not affect, run:
+//!
+//! ```text
+//! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc
+//! ```
 
 mod client;
 mod world;
@@ -14,7 +17,7 @@ use client::Client;
 use shard::input::{ConnectionId, Input, ListenerKind};
 use world::World;
 
-/// Calls that are outstanding at a time, over all connections, unless told otherwise.
+/// The default number of requests in flight, over all connections.
 const CALLS: usize = 256;
 const KEY_SIZE_BYTES: usize = 16;
 const VALUE_SIZE_BYTES: usize = 256;
@@ -42,13 +45,13 @@ fn main() {
     println!("{puts} puts: {nanoseconds:.0} ns a put, {steps} steps, {wal_writes} WAL writes");
 }
 
-/// Clients with a shard.
+/// A shard and its clients.
 struct Load {
     world: World,
     clients: Vec<Client>,
     workload: Workload,
     key: Vec<u8>,
-    /// Calls that are outstanding at a time, of each connection.
+    /// The number of requests in flight per connection.
     calls_each: usize,
 }
 
@@ -67,7 +70,7 @@ impl Load {
         Load { world, clients, workload, key: Vec::new(), calls_each: 1 }
     }
 
-    /// Makes `puts` puts, all calls outstanding until the last.
+    /// Runs `puts` puts to completion, keeping every connection's pipeline full.
     fn run(&mut self, puts: u64) {
         let (mut made, mut answered) = (0, 0);
         while answered < puts {

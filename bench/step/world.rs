@@ -1,4 +1,5 @@
-//! One shard with a disk that is done by the next step and a network without delay.
+//! Drives one shard without an operating system. Disk writes complete by the next step, and the
+//! network has no delay.
 
 use std::time::{Duration, Instant};
 
@@ -17,28 +18,28 @@ use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard};
 
-/// The shard and what it waits for.
+/// The shard, with its pending inputs and the measurements.
 pub struct World {
     shard: Shard<Pages>,
     now_us: u64,
     fx: Effects,
-    /// What the next step takes.
+    /// The inputs of the next step.
     pub inputs: Vec<Input>,
-    /// What the last step sent.
+    /// The bytes that the shard has sent, by connection.
     pub sent: Vec<(ConnectionId, Vec<u8>)>,
-    /// Whether steps are counted.
+    /// Whether steps are currently measured.
     pub is_measured: bool,
-    /// Steps counted.
+    /// The number of measured steps.
     pub steps: u64,
-    /// Writes of the WAL in them.
+    /// The number of WAL writes in the measured steps.
     pub wal_writes: u64,
-    /// Time in them.
+    /// The time spent in the measured steps.
     pub spent: Duration,
     serves: bool,
 }
 
 impl World {
-    /// A new member, alone in its cluster, that serves.
+    /// Creates a one-member cluster and steps it until it is ready.
     pub fn serving() -> World {
         let shard = Shard::open(config(), &NoSegments, Pages::default(), &[None, None], 0);
         let mut world = World {
@@ -60,7 +61,7 @@ impl World {
         world
     }
 
-    /// One step, and what it asked of the disk.
+    /// Runs one step and carries out its effects.
     pub fn step(&mut self) {
         self.now_us += STEP_US;
         if self.is_measured {
@@ -190,7 +191,7 @@ impl PageMap for Pages {
     }
 }
 
-/// The WAL of a first start.
+/// An empty WAL, as on a first start.
 struct NoSegments;
 
 impl SegmentSource for NoSegments {
@@ -203,6 +204,6 @@ impl SegmentSource for NoSegments {
     }
 }
 
-/// Time between two steps under load, and while the member comes up.
+/// The simulated time between two steps, under load and during start-up.
 const STEP_US: u64 = 20;
 const BEGINNING_STEP_US: u64 = 50_000;

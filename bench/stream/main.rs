@@ -1,10 +1,10 @@
-//! `stream`: what a state transfer costs those who are not part of it. Three members; one is away
-//! while the others are filled, comes back, and is sent all of it; puts go on through the leader at
-//! a fixed rate before and meanwhile, and serializable reads at the receiver. Prints a table in
-//! Markdown.
+//! `stream`: measures how a snapshot transfer affects clients, and prints a Markdown table.
 //!
-//! Source of the aim: the leader's p99 put latency while a gigabyte streams stays within twice what
-//! it was before.
+//! One member of three is stopped while the others are filled, so that it needs a snapshot when it
+//! restarts. Puts go through the leader at a fixed rate before and during the transfer, and
+//! serializable reads go to the receiver.
+//!
+//! The target is that the leader's p99 put latency at most doubles while 1 GiB is transferred.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -27,62 +27,62 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(about = "Puts beside a state transfer, and prints a table in Markdown.")]
 struct Arguments {
-    /// The corestone to load, if not the one beside this program.
+    /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Mebibytes of values that are sent.
+    /// Total size of the values in the snapshot, in MiB.
     #[arg(long, default_value_t = 1024)]
     mebibytes: u64,
-    /// Puts a second through the leader.
+    /// Puts per second through the leader.
     #[arg(long, default_value_t = 500)]
     rate: u32,
-    /// Seconds of puts before the transfer that are counted.
+    /// Duration of the baseline measurement before the transfer, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Cores of the members together; 0 is all of them, with the load on the last.
+    /// Number of cores that the members share; 0 means all, with the load on the last one.
     #[arg(long, default_value_t = 0)]
     cores: usize,
-    /// How often the member goes away and comes back.
+    /// Number of rounds, each with a new cluster.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Where data directories are made.
+    /// Directory in which to create data directories.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
-    /// Where the receiver's data lies while it receives: a disk of its own, as members have.
+    /// Directory for the receiver's data. Put it on a separate disk, as in a real cluster.
     #[arg(long)]
     receiver_directory: Option<PathBuf>,
-    /// Where the table is written, besides standard output.
+    /// Also write the table to this file.
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Further flags for every member, after `--`.
+    /// Extra flags for every member, after `--`.
     #[arg(last = true)]
     flags: Vec<String>,
 }
 
-/// What one round showed.
+/// The results of one round.
 struct Round {
     before: Window,
-    /// While pages are on their way.
+    /// While the snapshot is being sent.
     streaming: Window,
-    /// While the receiver puts them in their places.
+    /// While the receiver installs the snapshot.
     installing: Window,
     sent_bytes: f64,
     reads: Reads,
-    /// Whether the member that is measured leads at the end as well.
+    /// Whether the measured member was still the leader at the end.
     is_same_leader: bool,
 }
 
-/// A stretch of time at the leader.
+/// The measurements of one time window at the leader.
 struct Window {
     puts: Tally,
     elapsed: Duration,
-    /// 99 % of the writes to its log took less, sync included.
+    /// An upper bound for the p99 of WAL writes, including the sync.
     wal_ms: f64,
-    /// 99.9 % of its steps took less.
+    /// An upper bound for the p99.9 of step durations.
     steps_ms: f64,
 }
 
-/// Cuts windows out of a load.
+/// Divides a running load into consecutive windows.
 struct Watch<'a> {
     load: &'a Running,
     leader: String,
@@ -99,7 +99,7 @@ impl<'a> Watch<'a> {
         Ok(Watch { load, leader, begin: load.begin_window(), wal, steps })
     }
 
-    /// What was since the last window; the next one begins.
+    /// Ends the current window, starts the next one, and returns the results.
     fn cut(&mut self) -> Result<Window, BenchError> {
         let (puts, elapsed) = (self.load.end_window(), self.begin.elapsed());
         let wal = Buckets::fetch(&self.leader, WAL_SYNCS)?;
@@ -118,7 +118,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Serializable reads at the receiver while it receives.
+/// The latencies of serializable reads at the receiver during the transfer.
 #[derive(Default)]
 struct Reads {
     latencies: Vec<Duration>,
@@ -151,7 +151,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
         arguments.rate
     );
     for _ in 0..arguments.rounds {
-        // A cluster of its own: what was sent once is not sent again.
+        // Use a new cluster, because a member is not sent pages that it already has.
         let mut members = Member::start_cluster(&options, MEMBERS)?;
         pin_to(Cores::allowed()?.of_load(arguments.cores))?;
         let round = measure(arguments, &mut members)?;
@@ -170,7 +170,7 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
     let leader = leader_of(members)?;
     let receiver = (leader + 1) % MEMBERS;
     let receiver_address = members[receiver].client_address();
-    // It goes away with something to serve, and durable.
+    // Give the receiver some checkpointed data to serve before stopping it.
     fill(&members[leader], "old/", 1_000)?;
     wait_for(&receiver_address, CHECKPOINTS, 2.0)?;
     members[receiver].kill()?;
@@ -179,7 +179,7 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
     }
     fill(&members[leader], "sent/", (arguments.mebibytes << 20) / VALUE_SIZE_BYTES as u64)?;
 
-    // So much at once may have been too much for its disk: then another one leads now.
+    // The fill may have overloaded the leader's disk and moved leadership.
     let leader = leader_of(members)?;
     let leader_address = members[leader].client_address();
     let load = start_load(arguments, &members[leader])?;
@@ -201,11 +201,11 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
     Ok(Round { before, streaming, installing, sent_bytes, reads, is_same_leader })
 }
 
-/// Waits until everything is there, whether it is still being put in its place or is there already.
+/// Waits until the member has received the complete snapshot, whether or not it is installed yet.
 fn wait_until_received(address: &str) -> Result<(), BenchError> {
     let begin = Instant::now();
     while begin.elapsed() < PATIENCE {
-        // While a member starts it does not answer, or only slowly.
+        // Ignore errors, because the member may still be starting.
         let text = fetch(address).unwrap_or_default();
         if 1.0 <= sum_of(&text, INSTALLING) + sum_of(&text, RECEIVED) {
             return Ok(());
@@ -215,7 +215,7 @@ fn wait_until_received(address: &str) -> Result<(), BenchError> {
     Err(BenchError::Member("it does not receive everything".to_owned()))
 }
 
-/// Writes through the leader.
+/// Writes `keys` keys through the leader.
 fn fill(leader: &Member, prefix: &str, keys: u64) -> Result<(), BenchError> {
     let plan = Plan {
         protocol: Protocol::Binary,
@@ -246,7 +246,7 @@ fn start_load(arguments: &Arguments, leader: &Member) -> Result<Running, BenchEr
     plan.start()
 }
 
-/// Reads one key after the other, on a thread.
+/// A thread that reads one key repeatedly and records the latencies.
 struct Reader {
     stops: Arc<AtomicBool>,
     thread: JoinHandle<Reads>,
@@ -261,7 +261,7 @@ impl Reader {
             .spawn(move || {
                 let mut reads = Reads::default();
                 while !theirs.load(Ordering::Relaxed) {
-                    // Until it serves there is nothing to be measured.
+                    // Retry until the member accepts connections.
                     let Ok(mut caller) = Caller::connect(&address) else {
                         std::thread::sleep(READ_INTERVAL);
                         continue;
@@ -288,7 +288,7 @@ impl Reader {
 }
 
 impl Reads {
-    /// How many, the latency of 99 % of them, and the longest.
+    /// Formats the count, the p99 and the maximum.
     fn line(mut self: Reads) -> String {
         self.latencies.sort_unstable();
         let Some(longest) = self.latencies.last() else { return "none".to_owned() };
@@ -297,7 +297,7 @@ impl Reads {
     }
 }
 
-/// All lines of a metric, whatever their labels.
+/// The sum of a metric over all its labels.
 fn sum_of(text: &str, name: &str) -> f64 {
     let values = text.lines().filter(|line| line.starts_with(name));
     values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
@@ -333,9 +333,9 @@ fn write_row(table: &mut String, round: &Round) {
 const MEMBERS: usize = 3;
 const VALUE_SIZE_BYTES: usize = 4096;
 const FILL_OUTSTANDING: usize = 128;
-/// Puts that are not counted.
+/// How long the load runs before the first window.
 const WARM_UP: Duration = Duration::from_secs(3);
-/// Between two reads at the receiver.
+/// The pause between two reads at the receiver.
 const READ_INTERVAL: Duration = Duration::from_millis(2);
 
 const SENT_BYTES: &str = "etcd_network_peer_sent_bytes_total{";

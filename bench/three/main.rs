@@ -1,8 +1,8 @@
-//! `three`: puts on three members on one machine, all pinned to one core with the load on the others,
-//! through the leader alone and through all members; the same on etcd, in turn. Prints a table of
-//! medians and their ratios in Markdown.
+//! `three`: measures puts on a three-member cluster of corestone and of etcd, and prints a Markdown
+//! table of medians and their ratios.
 //!
-//! Processor time is that of the three processes together, for each put answered.
+//! All three members share one core, and the load runs on the others. Puts are sent either to the
+//! leader only or to all members. CPU time per put is the sum over the three processes.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -20,40 +20,40 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(about = "Loads three members on one core, and prints a table in Markdown.")]
 struct Arguments {
-    /// The etcd to compare with.
+    /// Path of an etcd binary to compare with.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// The corestone to load, if not the one beside this program.
+    /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// How often everything is measured.
+    /// Number of times each case is measured.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Seconds of each load that are counted.
+    /// Measured duration of each run, in seconds.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// Calls outstanding; one line of the table each.
+    /// Numbers of requests in flight, separated by commas. Each gets its own rows in the table.
     #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
     clients: Vec<usize>,
-    /// Where data directories are made.
+    /// Directory in which to create data directories.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
-    /// Where the table is written, besides standard output.
+    /// Also write the table to this file.
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Further flags for every member, after `--`.
+    /// Extra flags for every member, after `--`.
     #[arg(last = true)]
     flags: Vec<String>,
 }
 
-/// Whom the connections go to.
+/// The members that clients connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Through {
     Leader,
     All,
 }
 
-/// One load.
+/// One load configuration.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     protocol: Protocol,
@@ -61,7 +61,7 @@ struct Case {
     clients: usize,
 }
 
-/// What one round of a case showed, or the medians of all.
+/// The results of one round, or the medians over all rounds.
 #[derive(Clone, Copy, Debug)]
 struct Figures {
     per_s: f64,
@@ -111,7 +111,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
     }
 }
 
-/// Through gRPC both programs are measured, through the binary protocol corestone alone.
+/// The gRPC cases run against both servers, and the binary-protocol cases only against corestone.
 fn cases(clients: &[usize]) -> Vec<Case> {
     let mut cases = Vec::new();
     for protocol in [Protocol::Grpc, Protocol::Binary] {
@@ -123,8 +123,8 @@ fn cases(clients: &[usize]) -> Vec<Case> {
     cases
 }
 
-/// Leadership may move while members start; a round that was not the leader's to its end is measured
-/// anew.
+/// Measures one round. Leadership may move shortly after start-up, so a leader-only round is
+/// repeated if the leader changed during it.
 fn measure(
     arguments: &Arguments,
     case: Case,
@@ -157,7 +157,8 @@ fn measure_once(
     let leader = leader_of(&members)?;
     let loaded = match case.through {
         Through::Leader => vec![&members[leader]],
-        // One call goes through one of them: each round through another one, the leader first.
+        // A single client uses only the first member, so rotate the order by round, starting with
+        // the leader.
         Through::All => (0..MEMBERS).map(|at| &members[(leader + round + at) % MEMBERS]).collect(),
     };
     let address = |member: &Member| match case.protocol {
@@ -236,10 +237,10 @@ fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figu
 }
 
 const MEMBERS: usize = 3;
-/// Tries of a round.
+/// The maximum number of attempts per round.
 const TRIES_MAX: usize = 5;
 const KEYS: u64 = 100_000;
-/// At most; each has a call outstanding at least.
+/// The maximum number of connections. There are never more connections than clients.
 const GRPC_CONNECTIONS: usize = 15;
 const BINARY_CONNECTIONS: usize = 6;
 

@@ -1,14 +1,15 @@
-//! Where the programs under test are: corestone built from this tree, etcd where there is one.
+//! Locates the executables under test: builds corestone from this source tree, and finds etcd if it
+//! is installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The binary `corestone` of this tree, built once a test process in the profile that the test
-/// itself was built in. `CORESTONE_TEST_BINARY` names another one.
+/// The path of this tree's `corestone`, built once per test process with the test's own profile.
+/// `CORESTONE_TEST_BINARY` overrides it.
 ///
 /// # Panics
-/// When the build fails: its output says why.
+/// If the build fails.
 pub fn corestone_binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("CORESTONE_TEST_BINARY") {
@@ -51,7 +52,7 @@ fn executable(messages: &str) -> Option<PathBuf> {
     })
 }
 
-/// The real etcd to compare with: `CORESTONE_TEST_ETCD`, or `etcd` on the path.
+/// The etcd to compare with: `CORESTONE_TEST_ETCD`, or else `etcd` on `PATH`.
 pub fn etcd_binary() -> Option<PathBuf> {
     match std::env::var_os("CORESTONE_TEST_ETCD") {
         Some(path) => Some(PathBuf::from(path)),

@@ -1,11 +1,12 @@
-//! Several members of one cluster as processes.
+//! Runs a cluster of several members as child processes.
 //!
-//! Invariant: every member is told of all others by the peer URL it really has; what is started is
-//! waited for, with a bound.
+//! Invariants:
+//! - Each member's `--initial-cluster` lists the real peer URLs of the others.
+//! - Every wait for a member has a timeout.
 
 use super::{Member, Program, StartError};
 
-/// Members by the order in which they came; a removed one stays in its place, stopped.
+/// The members, numbered in the order they were added. A removed member keeps its number.
 pub struct Cluster {
     program: Program,
     flags: Vec<String>,
@@ -13,16 +14,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster of `size` members, each with `flags`, and waits until all of them serve.
+    /// Bootstraps a cluster of `size` members, each with `flags`, and waits until all are ready.
     ///
     /// # Panics
-    /// When they do not in time.
+    /// If a member does not become ready in time.
     pub fn start(program: &Program, size: usize, flags: &[&str]) -> Cluster {
         for _ in 0..PORT_ATTEMPTS_MAX {
             let mut cluster = Cluster::unstarted(program, size, flags);
             match cluster.found() {
                 Ok(()) => return cluster,
-                // Somebody took a port between our look at it and the member's.
+                // Another process took a port after we found it free.
                 Err(StartError::Ended(log)) if log.contains("in use") => {}
                 Err(error) => panic!("{program:?} did not found a cluster: {error:?}"),
             }
@@ -30,8 +31,8 @@ impl Cluster {
         panic!("no ports stayed free");
     }
 
-    /// Its members, with a place each and no process yet: the test changes what it wants and then
-    /// founds the cluster.
+    /// Allocates directories and ports but starts no process, so that a test can configure the
+    /// members before [`Cluster::bootstrap`].
     pub fn unstarted(program: &Program, size: usize, flags: &[&str]) -> Cluster {
         let members = (0..size).map(|index| {
             let mut member = Member::unstarted(program, flags);
@@ -42,15 +43,15 @@ impl Cluster {
         Cluster { program: program.clone(), flags, members: members.collect() }
     }
 
-    /// Before [`Cluster::found`]: all data directories lie in memory ([`Member::keep_in_memory`]).
+    /// Calls [`Member::keep_in_memory`] on every member. Use it before [`Cluster::bootstrap`].
     pub fn keep_in_memory(&mut self) {
         self.members.iter_mut().for_each(Member::keep_in_memory);
     }
 
-    /// Starts all members for the first time, and waits until they serve.
+    /// Starts all members for the first time and waits until they are ready.
     ///
     /// # Errors
-    /// When one ends, or is not ready in time.
+    /// If a member exits or is not ready in time.
     pub fn found(&mut self) -> Result<(), StartError> {
         let initial_cluster = initial_cluster(self.members.iter());
         for member in &mut self.members {
@@ -60,8 +61,8 @@ impl Cluster {
         self.members.iter_mut().try_for_each(Member::wait_until_ready)
     }
 
-    /// A process with an empty data directory that joins; `others` are the members it is told of.
-    /// The cluster must have been asked to add its peer URL. Answers its number, without waiting.
+    /// Starts `joiner` as a new member of the cluster formed by `others`, and returns its number
+    /// without waiting. The caller must already have added its peer URL with `MemberAdd`.
     pub fn join(&mut self, others: &[usize], mut joiner: Member) -> usize {
         let others = others.iter().map(|&other| &self.members[other]);
         let told = initial_cluster(others.chain(std::iter::once(&joiner)));
@@ -71,7 +72,7 @@ impl Cluster {
         self.members.len() - 1
     }
 
-    /// A member that is not part of the cluster yet: with a place, without a process.
+    /// Creates an unstarted member to pass to [`Cluster::join`].
     pub fn candidate(&self) -> Member {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let mut member = Member::unstarted(&self.program, &flags);
@@ -79,39 +80,39 @@ impl Cluster {
         member
     }
 
-    /// The members, removed ones too.
+    /// All members, including removed ones.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// One member.
+    /// The member with this number.
     ///
     /// # Panics
-    /// When there never was one with this number.
+    /// If there is no such member.
     pub fn member(&mut self, number: usize) -> &mut Member {
         &mut self.members[number]
     }
 
-    /// Where clients connect to a member.
+    /// The client URL of a member.
     ///
     /// # Panics
-    /// As [`Cluster::member`].
+    /// If there is no such member.
     pub fn client_url(&self, number: usize) -> String {
         self.members[number].client_url()
     }
 
-    /// How many there are, removed ones too.
+    /// The number of members, including removed ones.
     pub fn size(&self) -> usize {
         self.members.len()
     }
 }
 
-/// The flag's value for these members.
+/// The value of `--initial-cluster` for these members.
 fn initial_cluster<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     members.map(Member::in_initial_cluster).collect::<Vec<_>>().join(",")
 }
 
-/// Tries to find ports that stay free until they are bound.
+/// How many times a start is attempted when a chosen port turns out to be taken.
 const PORT_ATTEMPTS_MAX: usize = 5;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! What a process writes to its standard error, line by line, for those who wait for a line.
+//! Collects the output of a child process line by line, so that a test can wait for a log line.
 //!
-//! Invariant: at most [`LINES_MAX`] lines are kept, the oldest go first; the pipe is always read,
-//! so that a chatty process never stops at a full one.
+//! Invariants:
+//! - At most [`LINES_MAX`] lines are kept; the oldest are dropped first.
+//! - The pipe is always drained, so the process never blocks on writing its log.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read};
@@ -16,7 +17,7 @@ struct Lines {
     is_closed: bool,
 }
 
-/// The lines so far. Clones see the same lines.
+/// The lines captured so far. Clones share them.
 #[derive(Clone, Default)]
 pub struct LogCapture {
     shared: Arc<(Mutex<Lines>, Condvar)>,
@@ -58,8 +59,8 @@ impl LogCapture {
         self.shared.1.notify_all();
     }
 
-    /// Waits until a line holds `text`, and answers that line; `None` when the process closed its
-    /// standard error, or `patience` ran out, without one.
+    /// Waits for a line that contains `text` and returns it. Returns `None` if the pipe closes or
+    /// `timeout` expires first.
     pub fn wait_for(&self, text: &str, patience: Duration) -> Option<String> {
         let deadline = Instant::now() + patience;
         let mut lines = self.lock();
@@ -79,7 +80,7 @@ impl LogCapture {
         }
     }
 
-    /// Waits for `count` lines, and answers the first so many that came within `patience`.
+    /// Returns the first `count` lines, or fewer if the pipe closes or `timeout` expires first.
     pub fn wait_for_count(&self, count: usize, patience: Duration) -> Vec<String> {
         let is_short = |lines: &mut Lines| lines.kept.len() < count && !lines.is_closed;
         let waited = self.shared.1.wait_timeout_while(self.lock(), patience, is_short);
@@ -87,7 +88,7 @@ impl LogCapture {
         lines.kept.iter().take(count).cloned().collect()
     }
 
-    /// Whether a line so far holds `text`.
+    /// Whether any line captured so far contains `text`.
     pub fn contains(&self, text: &str) -> bool {
         self.lock().kept.iter().any(|line| line.contains(text))
     }

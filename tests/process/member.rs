@@ -1,4 +1,4 @@
-//! One member of one cluster as a process.
+//! Runs one corestone or etcd member as a child process, with its own ports and data directory.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -12,10 +12,10 @@ use tempfile::TempDir;
 
 use super::{LogCapture, corestone_binary};
 
-/// How corestone talks to the kernel; `--io-driver`.
+/// The value of corestone's `--io-driver` flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoDriver {
-    /// What the machine allows.
+    /// io_uring if the kernel allows it, otherwise the portable driver.
     Auto,
     /// epoll and ordinary writes.
     Portable,
@@ -33,29 +33,29 @@ impl IoDriver {
     }
 }
 
-/// Which program serves.
+/// The server that a member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Program {
     /// This tree's binary.
     Corestone(IoDriver),
-    /// The real etcd, at this path.
+    /// etcd, at this path.
     Etcd(PathBuf),
 }
 
 /// Why a member did not start.
 #[derive(Debug)]
 pub enum StartError {
-    /// It ended before it was ready; the end of its log.
+    /// The process exited before it was ready. Holds the end of its log.
     Ended(String),
-    /// It was not ready in [`READY_PATIENCE`]; the end of its log.
+    /// The process was not ready within [`READY_TIMEOUT`]. Holds the end of its log.
     NotReady(String),
 }
 
-/// What a test changes about the process to be started: limits, filters, flags.
+/// A hook that edits a member's command before it is spawned, for example to set resource limits.
 pub type Prepare = fn(&mut Command);
 
-/// A running (or killed, or stopped) process and its data directory. Dropping it kills the process
-/// and removes the directory.
+/// A member's process, if started, and its data directory. Dropping it kills the process and
+/// removes the directory.
 pub struct Member {
     program: Program,
     flags: Vec<String>,
@@ -64,12 +64,12 @@ pub struct Member {
     ports: Ports,
     /// The network namespace it runs in, if not the test's own.
     namespace: Option<String>,
-    /// `--initial-cluster`; without one it is a cluster by itself.
+    /// The value of `--initial-cluster`. `None` means a cluster of one.
     initial_cluster: Option<String>,
-    /// Whether that cluster exists already.
+    /// Whether the member starts with `--initial-cluster-state=existing`.
     is_joining: bool,
     prepare: Option<Prepare>,
-    /// Another build of corestone than this tree's.
+    /// A corestone binary to run instead of this tree's.
     binary: Option<PathBuf>,
     /// `None` until the first start.
     child: Option<Child>,
@@ -77,11 +77,11 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts a cluster of one with an empty data directory and waits until it serves. `flags` are
-    /// added to those every member gets.
+    /// Starts a one-member cluster with an empty data directory and waits until it is ready.
+    /// `flags` follow the harness's own flags.
     ///
     /// # Panics
-    /// When it does not serve in time; the message holds the end of its log.
+    /// If it is not ready in time. The message includes the end of its log.
     pub fn start(program: &Program, flags: &[&str]) -> Member {
         match Member::try_start(program, flags) {
             Ok(member) => member,
@@ -89,16 +89,16 @@ impl Member {
         }
     }
 
-    /// As [`Member::start`].
+    /// The fallible version of [`Member::start`].
     ///
     /// # Errors
-    /// When the process ends, or is not ready in time.
+    /// If the process exits or is not ready in time.
     pub fn try_start(program: &Program, flags: &[&str]) -> Result<Member, StartError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             match Member::start_on_free_ports(program, flags) {
-                // Somebody took the port between our look at it and the member's.
+                // Another process took a port after we found it free.
                 Err(StartError::Ended(log))
                     if log.contains("in use") && attempts < PORT_ATTEMPTS_MAX => {}
                 result => return result,
@@ -112,8 +112,8 @@ impl Member {
         Ok(member)
     }
 
-    /// A directory (without the data directory in it) and ports, but no process yet: the test
-    /// makes the data directory first, or starts by [`Member::spawn`] or [`Member::try_restart`].
+    /// Allocates ports and a temporary directory, but starts no process and does not create the
+    /// data directory. Start the member with [`Member::spawn`] or [`Member::try_restart`].
     pub fn unstarted(program: &Program, flags: &[&str]) -> Member {
         Member {
             program: program.clone(),
@@ -131,9 +131,11 @@ impl Member {
         }
     }
 
-    /// Before the first start: the data directory lies in memory, where the machine has room for it.
-    /// For what measures how long a cluster takes: a disk of a virtual machine may hold every sync
-    /// back for half a second, and all members share it.
+    /// Puts the data directory on tmpfs, if that has enough free space. Call it before the first
+    /// start.
+    ///
+    /// Tests that measure latency need this: a virtual machine's disk can stall every sync for half
+    /// a second, and all members share that disk.
     pub fn keep_in_memory(&mut self) {
         assert!(self.child.is_none());
         let free = rustix::fs::statvfs(MEMORY_FOLDER).map(|about| about.f_bavail * about.f_frsize);
@@ -144,93 +146,93 @@ impl Member {
         }
     }
 
-    /// From the next start on, the process is this build of corestone; `None` is this tree's.
+    /// Sets the corestone binary for later starts. `None` selects this tree's.
     pub fn change_binary(&mut self, binary: Option<&std::path::Path>) {
         self.binary = binary.map(PathBuf::from);
     }
 
-    /// From the next start on, the process has this name.
+    /// Sets the member's name for later starts.
     pub fn change_name(&mut self, name: &str) {
         name.clone_into(&mut self.name);
     }
 
-    /// From the next start on, the process runs in a network namespace that has this address.
+    /// Makes later starts run in the network namespace `namespace` and listen on `host`.
     pub fn change_network(&mut self, namespace: &str, host: &str) {
         self.namespace = Some(namespace.to_owned());
         host.clone_into(&mut self.ports.host);
     }
 
-    /// From the next start on, the process is told of this cluster, which exists or is founded.
+    /// Sets `--initial-cluster` for later starts, and whether that cluster already exists.
     pub fn change_cluster(&mut self, initial_cluster: &str, is_joining: bool) {
         self.initial_cluster = Some(initial_cluster.to_owned());
         self.is_joining = is_joining;
     }
 
-    /// From the next start on, the member has another keyspace, found at [`Member::keyspace_url`].
+    /// Adds a second keyspace, served at [`Member::keyspace_url`], for later starts.
     pub fn add_keyspace(&mut self, name: &str) {
         self.add_flag(&format!("--listen-keyspace-urls={name}={}", self.keyspace_url()));
     }
 
-    /// Where clients of its other keyspace connect.
+    /// The client URL of the second keyspace.
     pub fn keyspace_url(&self) -> String {
         self.ports.url(self.ports.keyspace)
     }
 
-    /// From the next start on, the process gets this flag too.
+    /// Adds a flag for later starts.
     pub fn add_flag(&mut self, flag: &str) {
         self.flags.push(flag.to_owned());
     }
 
-    /// Its name.
+    /// The member's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What it is in the flag `--initial-cluster`.
+    /// The member's `name=peer-url` entry for `--initial-cluster`.
     pub fn in_initial_cluster(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
 
-    /// From the next start on, the process runs this program.
+    /// Sets the program for later starts.
     pub fn change_program(&mut self, program: Program) {
         self.program = program;
     }
 
-    /// From the next start on, `prepare` has the last word about the command.
+    /// Sets a hook that edits the finished command before each later start.
     pub fn change_command(&mut self, prepare: Prepare) {
         self.prepare = Some(prepare);
     }
 
-    /// Waits until the process that was started last serves.
+    /// Waits until the current process logs that it is ready.
     ///
     /// # Errors
-    /// When it ends before, or is not ready in time.
+    /// If it exits first or is not ready in time.
     pub fn wait_until_ready(&mut self) -> Result<(), StartError> {
         if self.log.wait_for(READY_LINE, READY_PATIENCE).is_some() {
             return Ok(());
         }
-        // The log ends a moment before the process does.
+        // Standard error closes shortly before the exit status is available.
         let has_ended = self.log.is_closed() && self.wait_until_ended(STOP_PATIENCE).is_some();
         let log = self.log.tail(LINES_SHOWN);
         Err(if has_ended { StartError::Ended(log) } else { StartError::NotReady(log) })
     }
 
-    /// Where clients connect.
+    /// The client URL.
     pub fn client_url(&self) -> String {
         self.ports.url(self.ports.client)
     }
 
-    /// Where peers would connect.
+    /// The peer URL.
     pub fn peer_url(&self) -> String {
         self.ports.url(self.ports.peer)
     }
 
-    /// Where clients of corestone's own protocol connect.
+    /// The host and port of the binary protocol.
     pub fn binary_address(&self) -> (&str, u16) {
         (&self.ports.host, self.ports.binary)
     }
 
-    /// The program that serves.
+    /// The program that the member runs.
     pub fn program(&self) -> &Program {
         &self.program
     }
@@ -259,7 +261,7 @@ impl Member {
         self.child.as_ref().expect("the member was started").id()
     }
 
-    /// Waits for the process to end by itself; `None` when it still runs after `patience`.
+    /// Waits for the process to exit. Returns `None` if it is still running after `timeout`.
     pub fn wait_until_ended(&mut self, patience: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + patience;
         let child = self.child.as_mut().expect("the member was started");
@@ -278,27 +280,27 @@ impl Member {
         kill_process(pid, signal).expect("a child that was not waited for takes signals");
     }
 
-    /// SIGSTOP: the process is there and answers nothing.
+    /// Suspends the process with SIGSTOP.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         let child = self.child.as_mut().expect("the member was started");
         child.kill().expect("a child can be killed");
         child.wait().expect("a killed child ends");
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
-    /// When the process does not end in [`STOP_PATIENCE`].
+    /// If it does not exit within [`STOP_TIMEOUT`].
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         match self.wait_until_ended(STOP_PATIENCE) {
@@ -307,30 +309,29 @@ impl Member {
         }
     }
 
-    /// Starts again on the same directory and ports, after [`Member::kill`] or
-    /// [`Member::terminate`].
+    /// Starts a process on the member's directory and ports, and waits until it is ready.
     ///
     /// # Panics
-    /// When the process still runs, or does not serve in time.
+    /// If a process is still running, or the new one is not ready in time.
     pub fn restart(&mut self) {
         if let Err(error) = self.try_restart() {
             panic!("{:?} did not start again: {error:?}", self.program);
         }
     }
 
-    /// As [`Member::restart`].
+    /// The fallible version of [`Member::restart`].
     ///
     /// # Errors
-    /// When the process ends, or is not ready in time.
+    /// If the process exits or is not ready in time.
     pub fn try_restart(&mut self) -> Result<(), StartError> {
         self.spawn();
         self.wait_until_ready()
     }
 
-    /// Starts the process and waits for nothing.
+    /// Starts the process without waiting for it to be ready.
     ///
     /// # Panics
-    /// When one still runs.
+    /// If a process is still running.
     pub fn spawn(&mut self) {
         assert!(!self.is_running(), "a member is stopped before it is started again");
         let mut command = self.command();
@@ -351,7 +352,7 @@ impl Member {
         let mut command = match &self.namespace {
             None => Command::new(path),
             Some(namespace) => {
-                // It becomes the program: the process id is the member's.
+                // `ip` execs the program, so the child's process ID is the member's.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", namespace]).arg(path);
                 command
@@ -361,7 +362,7 @@ impl Member {
             command.arg(driver.flag());
             let binary_url = self.ports.url(self.ports.binary);
             command.arg(format!("--listen-binary-urls={binary_url}"));
-            // Many members share one disk, or the machine's memory.
+            // Keep the reserve small, because many members share one disk or tmpfs.
             command.arg("--space-reserve-bytes=4194304");
         }
         let (client_url, peer_url) = (self.client_url(), self.peer_url());
@@ -393,7 +394,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // Errors mean that it has ended already, which is all that is wanted here.
+        // An error means that the process has already exited.
         if let Some(child) = &mut self.child {
             let _ = child.kill();
             let _ = child.wait();
@@ -415,7 +416,7 @@ struct Ports {
 }
 
 impl Ports {
-    /// Different ports that nobody listens on now.
+    /// Picks distinct ports that are currently free.
     fn free() -> Ports {
         let listeners = [listen(), listen(), listen(), listen()];
         let [client, peer, binary, keyspace] = listeners
@@ -428,8 +429,8 @@ impl Ports {
     }
 }
 
-/// Listens on a port below those that the system gives to whoever connects: a member that is started
-/// again finds its own free. Each process of tests begins somewhere else.
+/// Binds a port below the ephemeral range, so that no outgoing connection takes it while a member
+/// restarts. Each test process starts its search at a different port.
 fn listen() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let begin = std::process::id().wrapping_mul(PORTS_OF_A_PROCESS);
@@ -441,25 +442,25 @@ fn listen() -> TcpListener {
     listener.expect("loopback has a free port")
 }
 
-/// Ports of members.
+/// The range that members' ports are taken from.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// About what the tests of one process use.
+/// Roughly how many ports one test process uses.
 const PORTS_OF_A_PROCESS: u32 = 499;
 /// What a member of either program logs when clients may connect.
 const READY_LINE: &str = "ready to serve client requests";
-/// From start to ready, with a recovery and a busy machine in between.
+/// The time allowed for a start, including recovery on a busy machine.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
-/// From SIGTERM to the end.
+/// The time allowed for exiting after SIGTERM.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
-/// Between looks at a process that is asked to end.
+/// How often to check whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A file system in memory, on Linux.
+/// Linux's standard tmpfs mount.
 const MEMORY_FOLDER: &str = "/dev/shm";
-/// What three members and their tests may need of it.
+/// The free tmpfs space that a three-member test may need.
 const MEMORY_FREE_BYTES_MIN: u64 = 2 << 30;
-/// Tries to find ports that stay free until they are bound.
+/// How many times a start is attempted when a chosen port turns out to be taken.
 const PORT_ATTEMPTS_MAX: usize = 5;
-/// Log lines in the message of a failing test.
+/// How many log lines a failure message shows.
 const LINES_SHOWN: usize = 30;
 
 #[cfg(test)]

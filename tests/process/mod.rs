@@ -1,9 +1,10 @@
-//! Members as real processes: started on free loopback ports with a data directory of their own,
-//! stopped, paused, killed and restarted by the tests.
+//! A harness that runs corestone or etcd as child processes. Each member gets free loopback ports
+//! and a temporary data directory, and a test can stop, pause, kill and restart it.
 //!
-//! Invariants: every wait is bounded; readiness is what the member itself says in its log, never a
-//! delay; a process never outlives the [`Member`] that started it. The same harness starts the real
-//! etcd, so that one list of requests can be put to both.
+//! Invariants:
+//! - Every wait has a timeout.
+//! - A member counts as ready when it logs that it is, never after a fixed delay.
+//! - A process never outlives the [`Member`] that started it.
 
 mod binary;
 mod cluster;

@@ -1,15 +1,16 @@
-//! A mount that a test makes, and that goes away with it: needs root.
+//! Mounts file systems for tests that need a small, full or read-only disk. Requires root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// See the file's head.
+/// A mount that is unmounted on drop.
 pub struct Mount {
     path: PathBuf,
 }
 
 impl Mount {
-    /// `mount ARGUMENTS PATH`; where that is refused a line says that the case is skipped.
+    /// Runs `mount ARGUMENTS PATH`. If that fails, prints that the test is skipped and returns
+    /// `None`.
     pub fn make(arguments: &[&str], path: &Path) -> Option<Mount> {
         let output = Command::new("mount").args(arguments).arg(path).output().ok()?;
         if output.status.success() {
@@ -24,7 +25,7 @@ impl Mount {
         Mount { path: path.to_path_buf() }
     }
 
-    /// A disk in memory, of this size as `mount` takes it.
+    /// Mounts a tmpfs. `size` is in `mount`'s syntax, such as `400m`.
     pub fn memory(size: &str, path: &Path) -> Option<Mount> {
         Mount::make(&["-t", "tmpfs", "-o", &format!("size={size}"), "corestone"], path)
     }
@@ -54,10 +55,10 @@ impl Mount {
         Mount::make(&["-o", "loop", &image.to_string_lossy()], path)
     }
 
-    /// Mounts it again with other options.
+    /// Remounts with other options.
     ///
     /// # Panics
-    /// When that is refused.
+    /// If `mount` fails.
     pub fn change(&self, options: &str) {
         let status = Command::new("mount").args(["-o", options]).arg(&self.path).status();
         assert!(status.is_ok_and(|status| status.success()), "remount with {options}");
@@ -66,7 +67,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: the process that used it may be on its way out.
+        // Unmount lazily, because the process that used the mount may still be exiting.
         let _ = Command::new("umount").arg("--lazy").arg(&self.path).status();
     }
 }

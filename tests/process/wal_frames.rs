@@ -1,4 +1,5 @@
-//! Frames of a WAL as they lie in its files, for tests that damage them.
+//! Locates the frames in a member's WAL segment files, so that tests can corrupt chosen bytes.
+//!
 //! Source: docs/format/wal.md.
 
 #![allow(clippy::unwrap_used, reason = "all of it is for tests")]
@@ -9,25 +10,25 @@ use std::time::{Duration, Instant};
 
 use super::Member;
 
-/// A frame in a segment's file.
+/// The location of a frame in a segment file.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame {
-    /// Where it begins.
+    /// The frame's offset in the file.
     pub offset: u64,
-    /// Bytes of all of it.
+    /// The frame's total size in bytes.
     pub size: u64,
-    /// Where its payload begins in it.
+    /// The payload's offset in the frame.
     pub payload_offset: u64,
-    /// Bytes of its payload.
+    /// The payload's size in bytes.
     pub payload_size: u64,
-    /// Whether there are entries of the log among its records.
+    /// Whether the frame holds at least one Raft entry.
     pub has_entries: bool,
 }
 
-/// Inverts one byte.
+/// Inverts the byte at `offset`.
 ///
 /// # Panics
-/// When there is none.
+/// If the file has no such byte.
 pub fn flip(path: &Path, offset: u64) {
     let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
@@ -35,10 +36,10 @@ pub fn flip(path: &Path, offset: u64) {
     file.write_all_at(&[!byte[0]], offset).unwrap();
 }
 
-/// The segment with the last frame of the log, and its frames.
+/// Returns the newest segment that holds a frame, and its frames.
 ///
 /// # Panics
-/// When there is none.
+/// If the WAL has no frames.
 pub fn newest_segment(member: &Member) -> (PathBuf, Vec<Frame>) {
     let folder = member.data_directory().join("wal-0");
     let mut names: Vec<PathBuf> =
@@ -96,14 +97,15 @@ fn has_entries(payload: &[u8]) -> bool {
     false
 }
 
-/// The kind of a record that is an entry.
+/// The record kind of a Raft entry.
 const APPEND: u8 = 1;
 const RECORD_HEADER_BYTES: usize = 16;
 
-/// Waits for the empty frame that covers the last acknowledged one.
+/// Waits for the empty frame that an idle member appends to record that the previous frame was
+/// synced.
 ///
 /// # Panics
-/// When none comes in time.
+/// If it does not appear in time.
 pub fn wait_until_quiet(member: &Member) {
     let deadline = Instant::now() + PATIENCE;
     while newest_segment(member).1.last().unwrap().payload_size != 0 {
@@ -112,5 +114,5 @@ pub fn wait_until_quiet(member: &Member) {
     }
 }
 
-/// For the empty frame, on a busy machine.
+/// How long to wait for the empty frame on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Runs etcd's own tests against corestone: tests/upstream/etcd.sh SOURCES SUITE [PATTERN]
+# Runs etcd's own test suites against corestone: tests/upstream/etcd.sh SOURCES SUITE [PATTERN]
 #
-# SOURCES is a clone of etcd's repository at v3.7.1, which stays as it is; SUITE is common, e2e or robustness;
-# PATTERN chooses tests as Go does. Each test is run by itself, for at most ROUND_SECONDS (150); one line
-# says how it ended. Tests of exceptions.txt are left out. The exit status is 1 if any other failed.
-# Needed: Go, and bash; with root each test has processes and a network of its own.
+# SOURCES is a clone of etcd with the tag v3.7.1; it is not modified. SUITE is common, e2e or robustness.
+# PATTERN is a Go test name pattern. Each test runs separately, for at most ROUND_SECONDS (default 150), and
+# prints one result line. Tests listed in exceptions.txt are skipped. Exits with 1 if any other test fails.
+# Requires Go and bash. When run as root, each test gets its own PID and network namespaces.
 set -euo pipefail
 
-[ $# -ge 2 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 2; }
 sources=$(realpath "$1") suite=$2 pattern=${3:-.}
 here=$(dirname "$(realpath "$0")")
 work=${WORK:-$(mktemp -d)}
@@ -16,7 +16,7 @@ mkdir -p "$work/bin" "$work/logs" "$work/tmp"
 cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
 cp "${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone" "$work/bin/corestone"
 flags=""
-# All that happened is kept for who judges it afterwards.
+# The robustness checker reads the complete log after the run.
 [ "$suite" != robustness ] || flags="--log-retention=all"
 cat > "$work/bin/etcd" <<WRAPPER
 #!/bin/sh
@@ -30,7 +30,7 @@ git -C "$sources" archive v3.7.1 | tar x -C "$work" --one-top-level=etcd
 (cd "$work/etcd/etcdutl" && go build -o "$work/bin/etcdutl" .)
 cd "$work/etcd/tests"
 if [ "$suite" = robustness ]; then
-    # Points at which etcd's sources can be made to fail are not in ours, and the log is read by `inspect`.
+    # corestone has no gofail failpoints, and its log is read with `corestone inspect`.
     sed -i 's/WithGoFailEnabled(true)/WithGoFailEnabled(false)/' robustness/scenarios/scenarios.go
     sed -i 's/^func ReadWAL(/func readEtcdWAL(/' robustness/report/wal.go
     cp "$here/read_log.go" robustness/report/
@@ -47,7 +47,7 @@ for name in $("$work/$suite.test" -test.list "$pattern" | grep ^Test); do
     "${alone[@]}" sh -c 'ip link set lo up 2>/dev/null; exec "$@"' - \
         timeout "${ROUND_SECONDS:-150}" "$work/$suite.test" -test.run "^$name\$" -test.v \
         -bin-dir "$work/bin" > "$work/logs/$name" 2>&1 || true
-    # Not by the exit status: a test that is run alone is also blamed for what Go leaves running.
+    # Ignore the exit status: a test that runs alone also fails etcd's check for leaked goroutines.
     ended=$(grep -oE "^--- (PASS|SKIP): $name " "$work/logs/$name" || echo "--- FAIL: $name, see $work/logs/$name")
     echo "$ended"
     [[ $ended != *FAIL* ]] || status=1

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs the storage tests of Kubernetes' API server against corestone: tests/upstream/kubernetes.sh SOURCES
 #
-# SOURCES is the module k8s.io/apiserver (v0.37.4), as Go keeps it or as a clone, and stays as it is. Its tests
-# start an etcd inside of themselves; here each gets a member of its own instead. What failed is printed, and
-# the exit status is 1 then.
-# Needed: Go; CORESTONE may name another program, an etcd for instance.
+# SOURCES is the module k8s.io/apiserver (v0.37.4), from Go's module cache or a clone; it is not modified.
+# Its tests normally embed etcd; here each test starts a corestone member instead. Prints the failed tests,
+# and exits with 1 if there are any.
+# Requires Go. Set CORESTONE to test another binary, such as etcd.
 set -euo pipefail
 
 [ $# = 1 ] || { sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 2; }

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs a control plane of Kubernetes on a store: tests/upstream/kubernetes_cluster.sh PROGRAM...
+# Runs a Kubernetes control plane on corestone or etcd: tests/upstream/kubernetes_cluster.sh PROGRAM...
 #
-# PROGRAM is a corestone or an etcd; each gets a cluster of its own, one after the other: API server, controllers
-# and scheduler of Kubernetes 1.37, and 50 nodes that kwok plays. 1,500 pods are started, replaced, while the
-# store is killed with SIGKILL and started again, and stopped. One line for each tells how long it took and the
-# processor time of the store; the exit status is 1 if pods are missing or left over.
-# Needed: Go, openssl, curl; 8 GB of disk for the first run. WORK may name a directory that keeps what is built.
+# Each PROGRAM in turn backs a new Kubernetes 1.37 cluster: API server, controller manager, scheduler, and 50
+# nodes simulated by kwok. The script starts 1,500 pods, replaces them, replaces them again while the store is
+# killed with SIGKILL and restarted, and deletes them. It prints the duration of each phase and the store's CPU
+# time, and exits with 1 if pods are missing or left over.
+# Requires Go, openssl, curl, and 8 GB of disk for the first run. Set WORK to a directory to reuse the builds.
 set -euo pipefail
 
 [ $# -ge 1 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -15,7 +15,7 @@ port=${PORT:-31379}
 nodes=50 deployments=30 replicas=50
 mkdir -p "$work/bin"
 
-# Builds programs out of Go's modules: DIRECTORY MODULE@VERSION PACKAGE...
+# Builds programs from a Go module: DIRECTORY MODULE@VERSION PACKAGE...
 build() {
     local directory=$1 module=$2 package
     shift 2
@@ -23,7 +23,7 @@ build() {
     (
         cd "$work/$directory"
         [ -f go.mod ] || go mod init "$directory" 2>/dev/null
-        # Kubernetes names the parts that it is made of without their versions.
+        # Kubernetes requires its staging modules at v0.0.0, so replace them with real versions.
         go mod download -json "$module" | sed -n 's/.*"GoMod": "\(.*\)".*/\1/p' > go.mod.path
         awk '$1 ~ /^k8s\.io\// && $2 == "v0.0.0" {print $1}' "$(cat go.mod.path)" | sort -u | while read -r part; do
             go mod edit -replace "$part=$part@$staging"
@@ -57,7 +57,7 @@ stop() {
 }
 stop_all() {
     local process
-    # Left to itself the API server waits a minute for its clients.
+    # Use SIGKILL, because on SIGTERM the API server waits a minute for its clients.
     for process in "${!started[@]}"; do
         stop KILL "$process"
     done
@@ -148,29 +148,26 @@ all_rolled_out() {
     done
 }
 
-# Does something and tells what it took: WHAT COMMAND...
-measure() {
-    local what=$1 begin_ms begin_cpu_ms
-    shift
-    begin_ms=$(date +%s%3N) begin_cpu_ms=$(cpu_ms)
-    "$@"
-    echo "$(basename "$program"), $what: $(($(date +%s%3N) - begin_ms)) ms," \
-        "processor time of the store $(($(cpu_ms) - begin_cpu_ms)) ms"
+# Prints the elapsed time and the store's CPU time since start_phase: report_phase DESCRIPTION
+report_phase() {
+    echo "$(basename "$program"), $1: $(($(date +%s%3N) - begin_ms)) ms," \
+        "store CPU time $(($(cpu_ms) - begin_cpu_ms)) ms"
 }
-begin_pods() { objects | "$work/bin/kubectl" create -f - > /dev/null && all_rolled_out; }
+start_phase() { begin_ms=$(date +%s%3N) begin_cpu_ms=$(cpu_ms); }
+create_pods() { objects | "$work/bin/kubectl" create -f - > /dev/null && all_rolled_out; }
 replace_pods() {
     "$work/bin/kubectl" set env deployment --all GENERATION=2 > /dev/null && all_rolled_out
 }
-replace_pods_beside_a_kill() {
+replace_pods_during_a_kill() {
     "$work/bin/kubectl" set env deployment --all GENERATION=3 > /dev/null
     stop KILL "$store"
     start_store
-    # It tries nothing again that failed meanwhile, but looks at all pods when it starts.
+    # kwok does not retry requests that failed during the outage, but it lists all pods when it starts.
     stop TERM "$kwok"
     start_nodes
     all_rolled_out
 }
-end_pods() {
+delete_pods() {
     "$work/bin/kubectl" scale deployment --all --replicas=0 > /dev/null
     timeout 300 sh -c "while [ -n \"\$('$work/bin/kubectl' get pods --no-headers 2>/dev/null)\" ]; do sleep 0.5; done"
 }
@@ -180,15 +177,21 @@ for program; do
     program=$(realpath "$program") run=$(mktemp -d -p "$work")
     start_store
     start_control_plane
-    measure "1,500 pods started" begin_pods
-    measure "all replaced" replace_pods
-    begin_ms=$(date +%s%3N)
-    replace_pods_beside_a_kill
+    start_phase
+    create_pods
+    report_phase "1,500 pods started"
+    start_phase
+    replace_pods
+    report_phase "all replaced"
+    start_phase
+    replace_pods_during_a_kill
     took_ms=$(($(date +%s%3N) - begin_ms))
     running=$(pods Running)
-    echo "$(basename "$program"), replaced again beside a SIGKILL of the store: $took_ms ms, $running pods run"
+    echo "$(basename "$program"), replaced again during a SIGKILL of the store: $took_ms ms, $running pods running"
     [ "$running" = $((nodes * 30)) ] || status=1
-    measure "all stopped" end_pods
+    start_phase
+    delete_pods
+    report_phase "all stopped"
     [ "$(pods)" = 0 ] || status=1
     stop_all
 done

@@ -1,5 +1,5 @@
-// The replicated log of a corestone member, for etcd's robustness tests: what `corestone inspect log`
-// prints, in the types of etcd's own log.
+// Lets etcd's robustness tests read a corestone member's Raft log, by converting the output of
+// `corestone inspect log` to etcd's WAL types. etcd.sh copies this file into etcd's sources.
 
 package report
 
@@ -20,7 +20,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// One line: an entry, or in the end the commit index.
+// One line of output: an entry or, on the last line, the commit index.
 type logLine struct {
 	Index   uint64
 	Term    uint64
@@ -56,7 +56,7 @@ func ReadWAL(_ *zap.Logger, dataDir string) (*raftpb.HardState, []*raftpb.Entry,
 	return state, entries, lines.Err()
 }
 
-// Entries of which etcd's tests want to know nothing have no request.
+// Converts a JSON request to protobuf. Entries that etcd's tests do not need have no request.
 func requestOf(text json.RawMessage) ([]byte, error) {
 	if text == nil {
 		return nil, nil

@@ -1,4 +1,5 @@
-// A corestone member for each test of Kubernetes' storage, where an etcd within the test was.
+// Replaces the embedded etcd of Kubernetes' storage tests with a corestone process.
+// kubernetes.sh copies this file into the API server's sources.
 
 package testserver
 
@@ -16,7 +17,7 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// RunEtcd starts a member with what of the configuration matters to clients, until the test ends.
+// RunEtcd starts a member with the client-visible parts of config, and kills it when the test ends.
 func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	t.Helper()
 	if config == nil {
@@ -59,7 +60,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Tests count calls: those until the member answers are not theirs.
+	// The tests count requests, so wait for the member before installing the recorder.
 	if _, err := connected.Client.Get(t.Context(), "ready"); err != nil {
 		t.Fatal(err)
 	}

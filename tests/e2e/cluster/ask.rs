@@ -1,4 +1,5 @@
-//! What tests ask of members: who leads, what is there, whether all hold the same.
+//! Blocking helpers that query a running cluster: send a gRPC request, find the leader, read a
+//! metric, and check that all members hold the same data.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,18 +13,18 @@ use crate::client::Client;
 use crate::read::{id, number, value};
 use crate::{PATIENCE, block_on, within};
 
-/// One call, within [`PATIENCE`].
+/// Sends one request, given in protobuf text format, and waits up to [`TIMEOUT`] for the response.
 ///
 /// # Errors
-/// What the member answers.
+/// The status that the member returns.
 pub fn ask(url: &str, name: &str, text: &str) -> Result<DynamicMessage, Status> {
     block_on(async { within(Client::lazy(url).ask(name, text)).await })
 }
 
-/// One call, again and again until it succeeds.
+/// Retries a request until it succeeds.
 ///
 /// # Panics
-/// When it does not within [`PATIENCE`].
+/// If it does not succeed within [`TIMEOUT`].
 pub fn insist(url: &str, name: &str, text: &str) -> DynamicMessage {
     let begin = Instant::now();
     loop {
@@ -40,10 +41,10 @@ pub fn member_id(url: &str) -> u64 {
     id(&insist(url, "Maintenance.Status", ""), "header.member_id")
 }
 
-/// The number of the member that says it leads.
+/// Returns the number of the member in `among` that reports itself as leader.
 ///
 /// # Panics
-/// When none of `among` does within [`PATIENCE`].
+/// If there is none within [`TIMEOUT`].
 pub fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     let begin = Instant::now();
     loop {
@@ -59,15 +60,15 @@ pub fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     }
 }
 
-/// The others of `all`.
+/// Returns `all` without `one`.
 pub fn without(all: &[usize], one: usize) -> Vec<usize> {
     all.iter().copied().filter(|&member| member != one).collect()
 }
 
-/// Waits until a number among the member's metrics, one without labels, is at least this.
+/// Waits until the metric `name` reaches `at_least`.
 ///
 /// # Panics
-/// When it is not within [`PATIENCE`].
+/// If it does not within [`TIMEOUT`].
 pub fn wait_for_metric(url: &str, name: &str, at_least: u64) {
     let begin = Instant::now();
     while metric(url, name) < at_least {
@@ -76,7 +77,7 @@ pub fn wait_for_metric(url: &str, name: &str, at_least: u64) {
     }
 }
 
-/// A number among the member's metrics, one without labels; 0 where it has none.
+/// The value of the metric `name`, or 0 if it is missing or the member is unreachable.
 pub fn metric(url: &str, name: &str) -> u64 {
     let text = metrics(url).unwrap_or_default();
     let values = text.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
@@ -93,11 +94,11 @@ fn metrics(url: &str) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Every member reads linearizably at one revision at least, and has the same hash at it; that
-/// revision.
+/// Asserts that all `members` have the same hash at the newest revision that any of them reports,
+/// and returns that revision.
 ///
 /// # Panics
-/// When they differ.
+/// If the hashes differ.
 pub fn assert_equal(cluster: &Cluster, members: &[usize]) -> i64 {
     let newest = members.iter().map(|&member| {
         let answer = insist(&cluster.client_url(member), "KV.Range", r#"key: "any""#);
@@ -106,7 +107,7 @@ pub fn assert_equal(cluster: &Cluster, members: &[usize]) -> i64 {
     let newest = newest.max().unwrap();
     let hashes = members.iter().map(|&member| {
         let url = cluster.client_url(member);
-        // What the others saw is there too, once a read that began after it was answered.
+        // A linearizable read makes this member apply everything that the others have seen.
         insist(&url, "KV.Range", r#"key: "any""#);
         let answer = insist(&url, "Maintenance.HashKV", &format!("revision: {newest}"));
         assert_eq!(number(&answer, "hash_revision"), newest);
@@ -117,11 +118,11 @@ pub fn assert_equal(cluster: &Cluster, members: &[usize]) -> i64 {
     newest
 }
 
-/// The middle of what was measured, of an even count the upper one.
+/// The median; for an even count, the upper of the two middle values.
 pub fn median(mut all: Vec<Duration>) -> Duration {
     all.sort();
     all[all.len() / 2]
 }
 
-/// Between two tries of a call that failed.
+/// The delay before a failed request is retried.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,5 +1,5 @@
-//! `corestone ctl` against several members: it is given one of them and finds the others by what
-//! they publish, which etcd's clients do not see.
+//! Tests `corestone ctl --cluster`. Given one member, it finds the others through the
+//! binary-protocol URLs that members publish and that etcd clients do not see.
 
 use std::process::{Command, Output};
 
@@ -39,7 +39,7 @@ fn status_and_health_of_the_cluster_are_asked_of_every_member() {
         for member in ALL {
             let begin = format!("http://{}, ", address(&cluster, member));
             let line = lines.iter().find(|line| line.starts_with(&begin)).expect("it is told of");
-            // endpoint, id, version, storage version, sizes, quota, leads, learns
+            // Columns: endpoint, ID, version, storage version, sizes, quota, is leader, is learner.
             let columns: Vec<&str> = line.split(", ").collect();
             assert_eq!(columns[8], (member == leads).to_string(), "{line}");
         }
@@ -47,13 +47,13 @@ fn status_and_health_of_the_cluster_are_asked_of_every_member() {
     let answer = ctl(&cluster, leads, &["endpoint", "health", "--cluster"]);
     assert!(answer.status.success(), "{}", text(&answer.stderr));
     assert_eq!(text(&answer.stdout).matches("is healthy").count(), 3);
-    // etcd's clients are told what they always were.
+    // The member list that etcd clients get does not include the binary-protocol URLs.
     let members = insist(&cluster.client_url(0), "Cluster.MemberList", "linearizable: true");
     let shown = format!("{:?}", list(&members, "members"));
     for member in ALL {
         assert!(!shown.contains(&address(&cluster, member)), "{shown}");
     }
-    // One that is gone is missed, and named; the others are shown all the same.
+    // A dead member is reported as an error, and the others are still listed.
     let gone = (leads + 1) % 3;
     cluster.member(gone).kill();
     let answer = ctl(&cluster, leads, &["endpoint", "status", "--cluster"]);

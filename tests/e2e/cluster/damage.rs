@@ -1,7 +1,8 @@
-//! Logs and pages that were altered on disk while no process had them open: a member of several
-//! fetches what is lost from the others, before it takes part again or when it needs it, and nothing
-//! acknowledged is lost even when every member lacks something else.
-//! Source: replication.md, Damage 1; storage.md, "Reading through the map" 4.
+//! Corrupts the WAL and page files of stopped members, and tests that they repair themselves from
+//! their peers. No acknowledged write may be lost, even when every member has lost a different
+//! entry.
+//!
+//! Source: docs/design/repair.md.
 
 use std::process::Command;
 
@@ -13,7 +14,7 @@ use crate::load::{Load, Record, verify};
 use crate::{alone, three};
 
 const ALL: [usize; 3] = [0, 1, 2];
-/// Acknowledged, of all writers together, before the damage and after it.
+/// How many acknowledged writes, over all writers, to wait for before and after each corruption.
 const WRITES: usize = 400;
 
 #[test]
@@ -25,13 +26,13 @@ fn logs_damaged_in_different_places_mend_each_other() {
     load.wait_for_new(WRITES);
     let mut records = load.stop();
     for round in 0..3 {
-        // One of them, two, then all.
+        // Corrupt one member, then two, then all three.
         for member in 0..=round {
             wait_until_quiet(cluster.member(member));
         }
         ALL.iter().for_each(|&member| cluster.member(member).kill());
         for member in 0..=round {
-            // Each somewhere else in its log: no entry is lost by two.
+            // Use a different position in each log, so that no entry is lost on two members.
             alter(&mut cluster, member, 4 + 4 * member + round);
         }
         ALL.iter().for_each(|&member| cluster.member(member).spawn());
@@ -48,7 +49,7 @@ fn logs_damaged_in_different_places_mend_each_other() {
         load.wait_for_new(WRITES);
         records = load.stop();
     }
-    // What was mended stays so: the holes were written again.
+    // The repair is durable: it survives another kill.
     ALL.iter().for_each(|&member| cluster.member(member).kill());
     ALL.iter().for_each(|&member| cluster.member(member).spawn());
     for member in ALL {
@@ -79,7 +80,7 @@ fn pages_damaged_on_a_follower_and_on_a_leader_are_repaired_from_the_others() {
         if leads {
             hand_over_to(&cluster, member);
         }
-        // Everything is read, and written again, by the member with the damage too.
+        // Read everything through the corrupt member, then write through it.
         verify(&cluster, &[member], &records);
         assert_equal(&cluster, &ALL);
         let load = Load::start(&urls, records);
@@ -101,12 +102,12 @@ fn pages_damaged_on_a_follower_and_on_a_leader_are_repaired_from_the_others() {
     assert_equal(&cluster, &ALL);
 }
 
-/// Writes some more, and waits until the store is at rest, which brings all of it to the pages.
+/// Writes more keys, then waits for the idle checkpoints that move them all into the page file.
 fn write_until_rest(urls: &[String], records: Vec<Record>) -> Vec<Record> {
     const CHECKPOINTS: &str = "corestone_checkpoints_total";
     let load = Load::start(urls, records);
     load.wait_for_new(WRITES);
-    // A member that was started anew counts from 0, and makes none while there are writes.
+    // A restarted member counts from 0, and makes no checkpoint while these writes continue.
     let before: Vec<u64> = urls.iter().map(|url| metric(url, CHECKPOINTS)).collect();
     let records = load.stop();
     for (url, before) in urls.iter().zip(before) {
@@ -115,7 +116,7 @@ fn write_until_rest(urls: &[String], records: Vec<Record>) -> Vec<Record> {
     records
 }
 
-/// Lets a member lead.
+/// Transfers leadership to `member`.
 fn hand_over_to(cluster: &Cluster, member: usize) {
     let old = leader(cluster, &ALL);
     if old != member {
@@ -125,7 +126,7 @@ fn hand_over_to(cluster: &Cluster, member: usize) {
     assert_eq!(leader(cluster, &ALL), member);
 }
 
-/// Inverts a byte of every second leaf in a page file; says of how many.
+/// Inverts a byte in every second leaf page, and returns the number of pages changed.
 fn alter_pages(cluster: &mut Cluster, member: usize) -> usize {
     let path = cluster.member(member).data_directory().join("default.pages");
     let pages = std::fs::read(&path).unwrap();
@@ -145,11 +146,11 @@ fn is_clean(cluster: &mut Cluster, member: usize) -> bool {
 }
 
 const PAGE_BYTES: usize = 4096;
-/// Where a page tells what it is, and what a leaf says (docs/format/page.md).
+/// The offset of the kind byte in a page, and its value for a leaf (docs/format/page.md).
 const PAGE_KIND_AT: usize = 24;
 const PAGE_KIND_LEAF: u8 = 1;
 
-/// Inverts a byte in the payload of a frame with entries, `part` sixteenths from the begin of the newest segment.
+/// Inverts a payload byte of the entry frame that is `part` sixteenths into the newest segment.
 fn alter(cluster: &mut Cluster, member: usize, part: usize) {
     let (segment, frames) = newest_segment(cluster.member(member));
     let frames: Vec<&Frame> = frames.iter().filter(|one| one.has_entries).collect();

@@ -1,4 +1,5 @@
-//! Real members whose data directories are put back from copies, wiped, or forced into a new cluster.
+//! Tests disaster recovery: data directories that are rolled back to an old copy, wiped, or
+//! restarted with `--force-new-cluster`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,7 +47,7 @@ fn a_member_that_is_put_back_under_load_catches_up() {
     let urls: Vec<String> = ALL.iter().map(|number| cluster.client_url(*number)).collect();
     let load = Load::start(&urls, Vec::new());
     let saved = take_copy(&mut cluster, 1);
-    // The same copy twice: the first recovery does not use the evidence up.
+    // Roll back to the same copy twice: the second rollback must be detected too.
     for _ in 0..2 {
         load.wait_for_new(200);
         cluster.member(1).kill();

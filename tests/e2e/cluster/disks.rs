@@ -1,7 +1,7 @@
-//! A slow disk and one that hangs: the group goes on without it.
+//! Tests that a cluster keeps committing when one member's disk is slow or hangs.
 //!
-//! The member's driver holds back the news that a write is durable (docs/test-flags.md). The data
-//! lies in memory, so that this is the only disk that is slow.
+//! Test flags make that member delay its WAL sync completions (docs/test-flags.md). The data
+//! directories are on tmpfs, so no real disk adds delay.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ const ALL: [usize; 3] = [0, 1, 2];
 const SLOW: usize = 0;
 const SYNC_DELAY: Duration = Duration::from_millis(20);
 
-/// 20 ms a sync at one member, as a follower and as the leader: commits follow the fastest quorum.
+/// One member takes 20 ms per sync, first as a follower and then as the leader. The other two form
+/// a quorum, so commits do not wait for it.
 #[test]
 fn a_member_with_a_slow_disk_does_not_slow_commits() {
     let _turn = alone();
@@ -39,7 +40,7 @@ fn a_member_with_a_slow_disk_does_not_slow_commits() {
         }
         assert_eq!(leader(&cluster, &ALL) == SLOW, slow_leads, "leadership moved meanwhile");
     }
-    // Nor does it hold an election up: its vote has to be durable first.
+    // The slow member must sync its vote, but that does not delay an election by much.
     move_leader(&cluster, 1);
     let spray = Spray::start(&cluster.client_url(2));
     spray.first_success(Instant::now());
@@ -53,7 +54,8 @@ fn a_member_with_a_slow_disk_does_not_slow_commits() {
     assert_equal(&cluster, &ALL);
 }
 
-/// The leader's disk hangs for 5 s: the followers commit without it, and then one of them takes over.
+/// The leader's disk hangs for 5 s. The followers commit without it, and then one of them takes
+/// over.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
     let _turn = alone();
@@ -90,7 +92,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
         let longest = shots.map(|shots| longest_gap(&shots, [begin, end])).max().unwrap();
         gaps.push(longest);
         assert_ne!(leader(&cluster, &without(&ALL, old)), old);
-        // Who reads its log learns why.
+        // The old leader logs the reason.
         assert!(cluster.member(old).log().contains("the disk is stuck"));
         assert_equal(&cluster, &ALL);
     }
@@ -98,7 +100,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
     assert!(median(gaps.clone()) < Duration::from_millis(200), "{gaps:?}");
 }
 
-/// Makes a member the leader.
+/// Transfers leadership to the member `to`.
 fn move_leader(cluster: &Cluster, to: usize) {
     let old = leader(cluster, &ALL);
     if old != to {
@@ -111,5 +113,5 @@ fn move_leader(cluster: &Cluster, to: usize) {
 
 const PUTS: usize = 41;
 const ROUNDS: usize = 3;
-/// Longer than the pause between two moves of leadership.
+/// Longer than the minimum interval between two leadership transfers.
 const HANG: Duration = Duration::from_secs(5);

@@ -1,6 +1,7 @@
-//! How long writes stall when the leader goes: killed, standing still, or asked to stop.
+//! Measures how long writes stall when the leader gets SIGKILL, SIGSTOP or SIGTERM.
 //!
-//! Default timeouts; the data lies in memory, so that no stall of the machine's own disk is counted.
+//! The members use the default timeouts. Their data is on tmpfs, so that disk stalls are not
+//! counted.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::{alone, three_in_memory};
 const ALL: [usize; 3] = [0, 1, 2];
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sockets close and the port refuses: nobody waits for the election timeout.
+/// The followers see the connection close and the port refuse, so they skip the election timeout.
 #[test]
 fn a_killed_leader_is_replaced_in_300_ms() {
     let _turn = alone();
@@ -35,13 +36,13 @@ fn a_killed_leader_is_replaced_in_300_ms() {
     assert_equal(&cluster, &ALL);
 }
 
-/// Nothing closes: the followers have to wait for the timeout.
+/// The connections stay open, so the followers must wait for the election timeout.
 #[test]
 fn a_paused_leader_is_replaced_in_one_and_a_half_election_timeouts() {
     let _turn = alone();
     let cluster = three_in_memory();
     let mut stalls = Vec::new();
-    // Enough that some seconds in which the machine itself stalls are not the median.
+    // Enough rounds that a stall of the machine itself does not decide the median.
     for round in 0..9 {
         let old = leader(&cluster, &ALL);
         let others = without(&ALL, old);
@@ -60,7 +61,7 @@ fn a_paused_leader_is_replaced_in_one_and_a_half_election_timeouts() {
     assert_equal(&cluster, &ALL);
 }
 
-/// It hands over before it ends: no write fails, none waits long.
+/// The leader transfers leadership before it exits, so no write fails or waits long.
 #[test]
 fn a_leader_that_is_asked_to_stop_hands_over_in_50_ms() {
     let _turn = alone();

@@ -1,5 +1,5 @@
-//! Data directories and backups of every format version still open, and a cluster of the previous release
-//! upgrades member by member.
+//! Tests that data directories and backups of every format version still open, and that a cluster
+//! running the previous release can be upgraded one member at a time.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,7 @@ const FORMAT_VERSIONS: [u64; 2] = [1, 2];
 const ALL: [usize; 3] = [0, 1, 2];
 const CLUSTER_VERSION: &str = "corestone_cluster_version";
 
-/// A member that has not started, with `data/` and `backup.db` of a fixture unpacked beside its directory.
+/// Returns an unstarted member, and a directory with the fixture's `data/` and `backup.db`.
 fn unpacked(format: u64) -> (Member, PathBuf) {
     let member = Member::unstarted(&corestone(), &[]);
     let place = member.data_directory().with_file_name("fixture");
@@ -32,7 +32,7 @@ fn unpacked(format: u64) -> (Member, PathBuf) {
     (member, place)
 }
 
-/// What `fixtures/make.sh` wrote.
+/// Asserts that the member holds what `tests/fixtures/make.sh` wrote.
 fn assert_contents(url: &str) {
     let all = insist(url, "KV.Range", r#"key: "a" range_end: "z""#);
     let kvs = list(&all, "kvs");
@@ -79,7 +79,8 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         let history = insist(&urls[0], "KV.Range", r#"key: "deleted" revision: 6"#);
         assert_eq!(number(&history, "count"), 1);
         assert!(ask(&urls[0], "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
-        // Opening changes no version, and a new keyspace does not run ahead of the cluster.
+        // Opening does not raise the cluster version, and a new keyspace starts at the same
+        // version.
         for url in &urls {
             wait_for_metric(url, CLUSTER_VERSION, format);
             assert_eq!(metric(url, CLUSTER_VERSION), format);
@@ -119,7 +120,7 @@ fn a_backup_of_every_format_restores() {
 /// Restarts a member with another binary, or with this tree's, while the others take writes.
 fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Option<&Path>) {
     let member = cluster.member(number);
-    // Both ways of stopping are used in practice.
+    // Cover both a crash and a clean stop.
     if number == 0 {
         member.kill();
     } else {
@@ -159,7 +160,7 @@ fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
     urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
     load.wait_for_new(100);
 
-    // After the switch the previous release ends instead of serving, and does the directory no harm.
+    // After the upgrade, the previous release refuses to start and leaves the directory intact.
     let member = cluster.member(1);
     member.kill();
     member.change_binary(Some(&previous));

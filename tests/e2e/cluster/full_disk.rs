@@ -1,6 +1,7 @@
-//! A disk that runs full under one member of three: told as etcd tells it before anything ends,
-//! and over when there is room and somebody says so.
-//! Source: storage.md, Pages 7; fact sheet of etcd's behaviour, alarms.
+//! Fills the disk of one member of three. The member must raise etcd's NOSPACE alarm and keep
+//! running. Writes resume once there is disk space and an operator disarms the alarm.
+//!
+//! Source: docs/design/storage.md.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use crate::ask::{ask, assert_equal, insist, member_id, metric, wait_for_metric};
 use crate::{PATIENCE, alone, corestone};
 
 const ALL: [usize; 3] = [0, 1, 2];
-/// The disk, what is held back of it, and what it is made to hold later.
+/// The initial disk size, the space reserve, and the size to which the disk is later grown.
 const DISK: &str = "400m";
 const RESERVE: &str = "--space-reserve-bytes=157286400";
 const LARGER_DISK: &str = "remount,size=1200m";
@@ -42,9 +43,9 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
         let read = insist(url, "KV.Range", "key: 'full/' range_end: 'full0' count_only: true");
         assert!(format!("{read:?}").contains(&format!("I64({written})")), "{read:?}");
     }
-    // Deletions and compactions are what makes room.
+    // Deletions are still accepted, because they are needed to free space.
     insist(&urls[1], "KV.DeleteRange", "key: 'full/0000' range_end: 'full/0010'");
-    // Too early: it comes back.
+    // An alarm that is disarmed while the disk is still full is raised again.
     let disarm = format!("action: DEACTIVATE memberID: {full} alarm: NOSPACE");
     let answer = insist(&urls[2], "Maintenance.Alarm", &disarm);
     assert!(format!("{answer:?}").contains(&format!("{full}")), "it was up: {answer:?}");
@@ -52,7 +53,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     for member in ALL {
         assert!(cluster.member(member).is_running());
     }
-    // Full as it is, it starts.
+    // The member can restart on the full disk.
     cluster.member(0).kill();
     cluster.member(0).restart();
     assert!(is_refused(&urls[0]));
@@ -74,7 +75,7 @@ fn a_broken_page_on_a_full_disk_is_repaired_with_what_is_held_back() {
     let data = cluster.member(0).data_directory();
     std::fs::create_dir(&data).unwrap();
     let Some(mount) = Mount::memory(DISK, &data) else { return };
-    // Else the log has made room before a page is read.
+    // Keep the WAL elsewhere, or it would free space before any page is read.
     let wal = data.with_file_name("wal");
     cluster.member(0).add_flag(&format!("--wal-dir={}", wal.display()));
     cluster.found().unwrap();
@@ -83,14 +84,14 @@ fn a_broken_page_on_a_full_disk_is_repaired_with_what_is_held_back() {
     for slot in 0..20 {
         insist(&url, "KV.Put", &format!("key: 'broken/{slot}' value: '{value}'"));
     }
-    // At rest all of it is in the pages.
+    // The idle checkpoints move all values into the page file.
     wait_for_metric(&url, CHECKPOINTS, metric(&url, CHECKPOINTS) + 2);
     cluster.member(0).kill();
     let pages = data.join("default.pages");
     let bytes = std::fs::read(&pages).unwrap();
     let at = bytes.windows(3_000).position(|bytes| bytes.iter().all(|byte| *byte == b'v'));
     flip(&pages, at.expect("values lie there as they are") as u64 + 1_000);
-    // Its name is one that disks have.
+    // The member tolerates a file of this name in its data directory.
     let mut rest = std::fs::File::create(data.join("lost+found")).unwrap();
     while rest.write_all(&[0; 4096]).is_ok() {}
     cluster.member(0).restart();
@@ -103,7 +104,7 @@ fn a_broken_page_on_a_full_disk_is_repaired_with_what_is_held_back() {
     drop(mount);
 }
 
-/// Puts by turns through all members until one is refused; how many were taken.
+/// Puts through the members in rotation until a put is refused. Returns how many succeeded.
 fn fill(urls: &[String]) -> usize {
     let value = "v".repeat(VALUE_SIZE_BYTES);
     for slot in 0..VALUES_MAX {
@@ -129,8 +130,10 @@ fn alarms(url: &str) -> String {
     format!("{:?}", insist(url, "Maintenance.Alarm", "action: GET"))
 }
 
+/// Polls `condition` until it holds.
+///
 /// # Panics
-/// When it does not come about within [`PATIENCE`].
+/// If it does not hold within [`TIMEOUT`].
 fn within_patience(mut is_so: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !is_so() {

@@ -1,4 +1,5 @@
-//! Members that come and go under load: 1, 3, 5 and back, a member that lost its disk.
+//! Tests membership changes: growing from one member to five and back under load, replacing a
+//! member that lost its disk, and growing again after `--force-new-cluster`.
 
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use crate::load::{Load, verify};
 use crate::read::{id, list, number};
 use crate::{alone, corestone, three};
 
-/// Writers write through the first member all the time, while four others come and go; among those
-/// that go is the leader at that moment.
+/// Clients write through the first member while four others are added and removed. The current
+/// leader is removed whenever it is not the first member.
 #[test]
 fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
     let _turn = alone();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
-    // The second one is added in the first second, before anything came to rest.
+    // The second member is added within the first second, before any idle checkpoint.
     let urls = vec![cluster.client_url(0); WRITERS];
     let load = Load::start(&urls, Vec::new());
     load.wait_for_new(WRITES);
@@ -27,7 +28,7 @@ fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
         assert_eq!(member_count(&cluster, joiner), present.len());
     }
     assert_equal(&cluster, &present);
-    // The first stays; leadership moves to it at last.
+    // The first member stays and ends up as the leader.
     while 1 < present.len() {
         let leading = leader(&cluster, &present);
         let leaver = if leading == 0 { present[1] } else { leading };
@@ -42,8 +43,8 @@ fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
     verify(&cluster, &present, &records);
 }
 
-/// A wiped disk may have promised what it no longer knows: the process does not start with the id it
-/// had, and comes back as a new member.
+/// A wiped member has forgotten its votes and acknowledgements. It must refuse to start with its
+/// old ID, and can only rejoin as a new member.
 #[test]
 fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
     let _turn = alone();
@@ -71,7 +72,7 @@ fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
     assert_equal(&cluster, &[0, 1, joiner]);
 }
 
-/// Two of three are lost for good: the third one begins anew, with what it has, and gets others again.
+/// Two of three members are lost. The survivor forces a new cluster with its data and adds members.
 #[test]
 fn a_cluster_that_was_forced_to_begin_anew_grows_again() {
     let _turn = alone();
@@ -93,7 +94,7 @@ fn a_cluster_that_was_forced_to_begin_anew_grows_again() {
     assert_equal(&cluster, &[0, second, third]);
     let kept = insist(&cluster.client_url(third), "KV.Range", r#"key: "kept""#);
     assert_eq!(number(&kept, "count"), 1);
-    // Those that were left behind do not get in the way.
+    // A member of the old cluster cannot disturb the new one.
     cluster.member(1).spawn();
     insist(&cluster.client_url(0), "KV.Put", r#"key: "new" value: "3""#);
     assert_eq!(member_count(&cluster, third), 3);
@@ -117,7 +118,7 @@ fn member_count(cluster: &Cluster, through: usize) -> usize {
     list(&members, "members").len()
 }
 
-/// A removed member ends, as etcd's does, and takes no requests.
+/// Asserts that a removed member exits, as etcd's does, and serves no requests.
 fn assert_stopped(cluster: &mut Cluster, removed: usize) {
     let url = cluster.client_url(removed);
     let member: &mut Member = cluster.member(removed);
@@ -127,9 +128,9 @@ fn assert_stopped(cluster: &mut Cluster, removed: usize) {
 }
 
 const WRITERS: usize = 2;
-/// Acknowledged between two changes.
+/// How many acknowledged writes to wait for between two membership changes.
 const WRITES: usize = 60;
-/// What a process says that finds its id among the members, and no data of its own.
+/// The error of a member that has no data but finds its ID in the running cluster.
 const SECOND_BIRTH: &str = "has already been bootstrapped";
 const REFUSED_PATIENCE: Duration = Duration::from_secs(10);
 const STOPPED_PATIENCE: Duration = Duration::from_secs(15);

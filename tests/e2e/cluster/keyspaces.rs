@@ -1,4 +1,4 @@
-//! Several keyspaces on the same members: stores that know nothing of each other, one cluster.
+//! Tests clusters with two keyspaces, which hold independent data but share one membership.
 
 use std::time::{Duration, Instant};
 
@@ -54,8 +54,8 @@ fn a_keyspace_is_a_store_of_its_own_on_every_member() {
     }
 }
 
-/// Members are added and removed in the default keyspace alone, while clients write in the other one. Their
-/// cluster began with one member, which gets that keyspace later.
+/// Members are added and removed through the default keyspace while clients write to the other one.
+/// The cluster starts as one member, which gains the second keyspace at a restart.
 #[test]
 fn a_keyspace_follows_the_members_under_load() {
     let _turn = alone();
@@ -91,8 +91,8 @@ fn a_keyspace_follows_the_members_under_load() {
     verify_at(&urls(&cluster, &present), &records);
 }
 
-/// Who forces a new cluster stops that as soon as the member says that it serves, and the other keyspace has a long
-/// log to go through.
+/// An operator may stop a `--force-new-cluster` run as soon as it logs that it is ready. By then
+/// the other keyspace must have dropped its peers too, even if it has a long log to replay.
 #[test]
 fn a_keyspace_is_alone_when_a_forced_member_serves() {
     let _turn = alone();
@@ -116,7 +116,7 @@ fn a_keyspace_is_alone_when_a_forced_member_serves() {
     }
 }
 
-/// The keyspace has these members, and each of them says so.
+/// Waits until the keyspace lists as many members as `present`, on each of them.
 fn wait_for_members(cluster: &Cluster, present: &[usize]) {
     let begin = Instant::now();
     for url in urls(cluster, present) {

@@ -1,12 +1,13 @@
-//! SIGKILL of the leader, of a follower, of all members in a row, while a writer writes through each
-//! of them: what was acknowledged is there once, revisions never go back, all members hold the same.
+//! Sends SIGKILL to the leader, a follower and then every member, while clients write through all
+//! of them. Each acknowledged write must survive exactly once, revisions must never decrease, and
+//! all members must end with the same data.
 
 use crate::ask::{assert_equal, leader, without};
 use crate::load::{Load, verify};
 use crate::{alone, three};
 
 const ALL: [usize; 3] = [0, 1, 2];
-/// Acknowledged, of all writers together, between two blows.
+/// How many acknowledged writes, over all writers, to wait for between two kills.
 const WRITES: usize = 150;
 
 #[test]
@@ -30,7 +31,7 @@ fn kill_9_of_leader_follower_and_all_in_a_row_loses_nothing() {
     cluster.member(follower).restart();
     load.wait_for_new(WRITES);
 
-    // One after the other with both others there, then all of them at once.
+    // Kill one member at a time, then all at once.
     for member in ALL {
         cluster.member(member).kill();
         load.wait_for_new(WRITES);
@@ -39,7 +40,7 @@ fn kill_9_of_leader_follower_and_all_in_a_row_loses_nothing() {
     for round in 0..2 {
         load.wait_for_new(WRITES);
         ALL.iter().for_each(|&member| cluster.member(member).kill());
-        // In either order: the first to come back finds nobody.
+        // Restart in both orders. The first member to start finds no peer.
         let order = if round == 0 { [0, 1, 2] } else { [2, 1, 0] };
         order.iter().for_each(|&member| cluster.member(member).spawn());
         for member in order {

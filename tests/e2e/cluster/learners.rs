@@ -1,4 +1,5 @@
-//! Learners: how many there may be, what it takes to promote one, and what a member counts of it.
+//! Tests learners: the `--max-learners` limit, when a learner can be promoted, and the promotion
+//! metrics.
 
 use ::tests::process::Cluster;
 use tonic::Code;
@@ -17,7 +18,7 @@ fn add_learner(cluster: &Cluster, peer_url: &str) -> u64 {
     id(&insist(&cluster.client_url(0), "Cluster.MemberAdd", &text), "member.ID")
 }
 
-/// The text of etcd's refusal; any other failure passes.
+/// Retries the request until it fails with `FailedPrecondition`, and returns the message.
 fn refusal(url: &str, call: &str, text: &str) -> String {
     let begin = std::time::Instant::now();
     loop {
@@ -62,6 +63,6 @@ fn promotions_are_refused_until_the_learner_has_caught_up_and_are_counted() {
     wait_for_metric(&cluster.client_url(joined), "etcd_server_is_learner", 1);
     insist(&url, "Cluster.MemberPromote", &promote);
     wait_for_metric(&url, "etcd_server_learner_promote_successes", 1);
-    // It votes: what it answers now was agreed on with it.
+    // The promoted member is a voter, so this write needs its acknowledgement.
     insist(&cluster.client_url(joined), "KV.Put", r#"key: "b" value: "2""#);
 }

@@ -1,4 +1,4 @@
-//! Leases and watches across a change of the leader, used through followers.
+//! Tests that leases and watches used through followers survive a leader change.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,12 @@ use crate::{PATIENCE, alone, block_on, three, within};
 const ALL: [usize; 3] = [0, 1, 2];
 const TTL_S: u64 = 3;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Over the TTL: a leader that takes over grants it anew, and looks for what expired twice a second.
+/// How late a lease may expire. A new leader restarts the TTL and checks for expiry twice per
+/// second.
 const EXPIRY_SLACK: Duration = Duration::from_secs(4);
 
-/// Kept alive through a follower while the leader is killed, for longer than its time to live; then
-/// left alone: it goes, not before its time.
+/// A lease is kept alive through a follower for three TTLs, during which the leader is killed. Once
+/// the keep-alives stop, it must expire, but not before its TTL.
 #[test]
 fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
     let _turn = alone();
@@ -61,7 +62,8 @@ fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
     assert_equal(&cluster, &ALL);
 }
 
-/// Watches at all members while leaders are killed: each that lives sees every event once, in order.
+/// Watches on the followers see every event once and in order while the leader is killed and
+/// restarted.
 #[test]
 fn watches_at_followers_miss_nothing_when_leaders_go() {
     let _turn = alone();
@@ -86,7 +88,7 @@ fn watches_at_followers_miss_nothing_when_leaders_go() {
     cluster.member(old).kill();
     load.wait_for_new(200);
     cluster.member(old).restart();
-    // Once more, if it is not the member of a watch: that would end with it.
+    // Keep writing while the old leader catches up.
     load.wait_for_new(100);
     let records = load.stop();
     let last = insist(&urls[old], "KV.Put", r#"key: "all/end" value: "end""#);
@@ -109,14 +111,14 @@ fn watches_at_followers_miss_nothing_when_leaders_go() {
     assert_equal(&cluster, &ALL);
 }
 
-/// All events up to a revision: keys and values.
+/// Returns the key and value of each event up to revision `last`.
 async fn until(watch: &mut Stream, last: i64) -> Vec<(String, String)> {
     let mut seen = Vec::new();
     let mut newest = 0;
     while newest < last {
         let message = within(watch.receive()).await.unwrap().unwrap();
         for event in &list(&message, "events") {
-            // Each transaction of the writers puts one of these keys.
+            // Each writer transaction puts exactly one watched key, so revisions strictly increase.
             let revision = number(event, "kv.mod_revision");
             assert!(newest < revision, "revision {revision} after {newest}");
             newest = revision;

@@ -1,9 +1,9 @@
-//! Writers, one or more a member, that never write twice what was done and never give up.
+//! A background write load that retries through failures, and a check that every acknowledged write
+//! was applied exactly once.
 //!
-//! Writer `w` writes the numbers 1, 2, 3... in transactions that put `all/w/n` and `last/w`, if
-//! `all/w/n` is not there yet: so a write whose answer was lost may be sent again.
-//!
-//! What it checks as it goes: revisions that one writer is told never go back.
+//! Writer `w` writes the numbers 1, 2, 3, ... Each write is a transaction that puts `all/w/n` and
+//! `last/w` unless `all/w/n` exists, so it is safe to resend when the response is lost. Each writer
+//! asserts that the revisions in its responses never decrease.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -17,16 +17,16 @@ use crate::client::Client;
 use crate::read::{list, number, text, value};
 use crate::{PATIENCE, block_on, within};
 
-/// What one writer was told.
+/// The progress of one writer.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// Its number in the keys.
+    /// The writer's number, which is part of its keys.
     pub writer: usize,
     /// The last number acknowledged.
     pub acknowledged: i64,
-    /// The revision of that.
+    /// The revision in the last acknowledgement.
     pub revision: i64,
-    /// Calls that were answered with an error.
+    /// The errors that its requests failed with.
     pub errors: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// One writer a URL, each going on from its record; the first ones begin from nothing.
+    /// Starts one writer per URL. Each continues from its record, or from 1 if `records` is empty.
     pub fn start(urls: &[String], records: Vec<Record>) -> Load {
         let is_over = Arc::new(AtomicBool::new(false));
         let (told, progress) = mpsc::channel();
@@ -54,10 +54,10 @@ impl Load {
         Load { urls: urls.to_vec(), writers: writers.collect(), is_over, progress }
     }
 
-    /// Waits until so many more writes were acknowledged, of all writers together.
+    /// Waits for `writes` more acknowledgements, over all writers.
     ///
     /// # Panics
-    /// When one takes longer than [`PATIENCE`].
+    /// If no write is acknowledged for [`TIMEOUT`].
     pub fn wait_for(&self, writes: usize) {
         for _ in 0..writes {
             if self.progress.recv_timeout(PATIENCE).is_err() {
@@ -66,23 +66,23 @@ impl Load {
         }
     }
 
-    /// Forgets what was acknowledged before, and waits for so many from now on.
+    /// Waits for `writes` acknowledgements that arrive after this call.
     ///
     /// # Panics
-    /// As [`Load::wait_for`].
+    /// If no write is acknowledged for [`TIMEOUT`].
     pub fn wait_for_new(&self, writes: usize) {
         while self.progress.try_recv().is_ok() {}
         self.wait_for(writes);
     }
 
-    /// Ends all writers once their last write was acknowledged.
+    /// Stops each writer once its current write is acknowledged.
     pub fn stop(self) -> Vec<Record> {
         self.is_over.store(true, Ordering::Relaxed);
         self.writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     }
 }
 
-/// What each member says of itself, for the message of a failing test.
+/// Describes the status of each member, for a failure message.
 fn describe(urls: &[String]) -> String {
     let of = |url: &String| {
         let status = ask(url, "Maintenance.Status", "").map(|status| {
@@ -118,7 +118,7 @@ async fn write(
                 Ok(answer) => break self::number(&answer, "header.revision"),
                 Err(error) => record.errors.push(format!("{number}: {error:?}")),
             }
-            // Its member is gone; if all are for good, the test failed long ago.
+            // The writer's member may be down for a while, but not for this long.
             assert!(begin.elapsed() < 2 * PATIENCE, "writer {writer}: {:?}", record.errors.last());
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
@@ -130,20 +130,19 @@ async fn write(
     record
 }
 
-/// Through each of `members`: everything acknowledged is there, once, and nothing that nobody
-/// wrote.
+/// Asserts through each of `members` that every acknowledged write was applied exactly once.
 ///
 /// # Panics
-/// When something is missing, came twice, or was never asked for.
+/// If a write is missing, was applied twice, or was never sent.
 pub fn verify(cluster: &Cluster, members: &[usize], records: &[Record]) {
     let urls: Vec<_> = members.iter().map(|&member| cluster.client_url(member)).collect();
     verify_at(&urls, records);
 }
 
-/// The same through each of `urls`.
+/// Like [`verify`], but takes client URLs.
 ///
 /// # Panics
-/// As [`verify`].
+/// If a write is missing, was applied twice, or was never sent.
 pub fn verify_at(urls: &[String], records: &[Record]) {
     for url in urls {
         for record in records {

@@ -1,7 +1,8 @@
-//! Several members as real processes on loopback: killed, paused, cut off, added and removed while
-//! clients write through each of them.
+//! End-to-end tests of clusters on loopback. Members are killed, paused, partitioned, added and
+//! removed while clients write through each of them.
 //!
-//! Each test holds the machine for itself ([`alone`]): some measure how long writes stall.
+//! The tests run one at a time (see [`run_exclusively`]), because some measure how long writes
+//! stall.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
@@ -36,7 +37,7 @@ use std::time::Duration;
 
 use ::tests::process::{Cluster, IoDriver, Program};
 
-/// One test at a time: processes of two would take the cores from each other's clocks.
+/// Serialises the tests, so that one test's processes do not distort another's timing.
 fn alone() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -50,7 +51,7 @@ fn three() -> Cluster {
     Cluster::start(&corestone(), 3, &[])
 }
 
-/// Three whose disk is the machine's memory: for times that only they themselves make.
+/// Starts three members on tmpfs, so that disk stalls do not affect measured times.
 fn three_in_memory() -> Cluster {
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     cluster.keep_in_memory();
@@ -58,7 +59,7 @@ fn three_in_memory() -> Cluster {
     cluster
 }
 
-/// Runs calls to their end.
+/// Runs a future on a new single-threaded runtime.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let result = runtime.block_on(work);
@@ -66,13 +67,13 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     result
 }
 
-/// The result of what has to come in time.
+/// Awaits `work`.
 ///
 /// # Panics
-/// When it does not.
+/// If it takes longer than [`TIMEOUT`].
 async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("an answer in time")
 }
 
-/// For one answer, on a busy machine.
+/// How long to wait for one response on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

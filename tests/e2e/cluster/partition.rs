@@ -1,8 +1,8 @@
-//! A partition that nothing announces: three members, each in a network namespace of its own, and
-//! frames between some of them that arrive nowhere. Needs root and `ip`.
+//! Tests a network partition that silently drops packets. Each of three members runs in its own
+//! network namespace. Requires root and `ip`.
 //!
-//! Frames are lost by a neighbour entry with an address that no card has: connections stay as they
-//! are, and nobody is told that they are dead. The test itself reaches every member all the time.
+//! A static neighbour entry with an unused MAC address drops the packets, so TCP connections stay
+//! open and report no error. The test process can always reach every member.
 
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -20,13 +20,13 @@ const ALL: [usize; 3] = [0, 1, 2];
 /// A bridge and a namespace for each member; removed when dropped.
 struct Network {
     bridge: String,
-    /// Of the test's processes on this machine, to tell its names from another run's.
+    /// The test's process ID, which keeps device names distinct from those of a concurrent run.
     tag: u32,
 }
 
 impl Network {
     /// # Errors
-    /// What `ip` complains of: there is no root, or no such thing here.
+    /// The error output of `ip`, for example without root or without network namespaces.
     fn new() -> Result<Network, String> {
         let tag = std::process::id();
         let network = Network { bridge: format!("csb{tag}"), tag };
@@ -62,7 +62,7 @@ impl Network {
         self.host(member + 1)
     }
 
-    /// Nothing passes between a member and all others any more, in either direction.
+    /// Drops all packets between `member` and the other members, in both directions.
     fn cut_off(&self, member: usize) {
         for other in without(&ALL, member) {
             for [from, to] in [[member, other], [other, member]] {
@@ -75,12 +75,12 @@ impl Network {
         }
     }
 
-    /// Everything passes again.
+    /// Removes all partitions.
     fn heal(&self) {
         for member in ALL {
             for other in without(&ALL, member) {
                 let (space, host) = (self.namespace(member), self.host_of(other));
-                // It is not there where nothing was cut.
+                // The entry does not exist for links that were not cut.
                 let _ = ip(&format!("-n {space} neigh del {host} dev eth0"));
             }
         }
@@ -89,7 +89,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Removing a namespace removes its end of the pair, and with it the other one.
+        // Deleting a namespace also deletes the veth pair that has one end in it.
         for member in ALL {
             let _ = ip(&format!("netns del {}", self.namespace(member)));
             let _ = ip(&format!("link del {}", self.veth(member)));
@@ -107,8 +107,8 @@ fn ip(arguments: &str) -> Result<(), String> {
     }
 }
 
-/// The leader, then a follower, is cut off: it serves what is local and nothing else, its clients
-/// that want a leader are told, and when the network is whole again nothing is lost.
+/// Isolates the leader, then a follower. The isolated member serves only serializable reads and
+/// closes streams that require a leader. After the partition heals, no write is lost.
 #[test]
 fn the_minority_of_a_partition_refuses_and_heals() {
     let _turn = alone();
@@ -152,7 +152,7 @@ fn the_minority_of_a_partition_refuses_and_heals() {
         println!("cut off the leader: {leads}; the majority writes after {:?}", begin.elapsed());
 
         assert_refuses(&urls[lonely], &format!("before {round}"));
-        // The stream that wants a leader was cut, the other one waits.
+        // The stream that requires a leader was closed; the other one stays open.
         let cut = runtime.block_on(within(watches[0].receive())).unwrap().unwrap_err();
         assert_eq!(cut.message(), "etcdserver: no leader", "{cut:?}");
         assert_eq!(cut.code(), tonic::Code::Unavailable);
@@ -170,7 +170,8 @@ fn the_minority_of_a_partition_refuses_and_heals() {
     assert_equal(&cluster, &ALL);
 }
 
-/// A member without a quorum: its own view for who asks for no more, etcd's errors for the rest.
+/// Asserts that a member without a quorum serves serializable reads and returns etcd's errors
+/// otherwise.
 fn assert_refuses(url: &str, value: &str) {
     let local = ask(url, "KV.Range", r#"key: "p" serializable: true"#).unwrap();
     assert_eq!(text(&list(&local, "kvs")[0], "value"), value);
@@ -181,7 +182,7 @@ fn assert_refuses(url: &str, value: &str) {
         let put = client.ask("KV.Put", r#"key: "q" value: "lost""#);
         let read = client.ask("KV.Range", r#"key: "q""#);
         let (put, read) = tokio::join!(within(put), within(read));
-        // By now it knows that it has no leader.
+        // By now the member knows that it has no leader.
         watch.send(r#"create_request { key: "p" }"#).await;
         let watch = within(watch.receive()).await.unwrap();
         [put.unwrap_err(), read.unwrap_err(), watch.unwrap_err()]
@@ -193,5 +194,5 @@ fn assert_refuses(url: &str, value: &str) {
     assert_eq!(watch.message(), "etcdserver: no leader", "{watch:?}");
 }
 
-/// A locally administered address that no card here has.
+/// A locally administered MAC address that no interface has.
 const NOBODY: &str = "02:00:00:00:00:99";

@@ -1,4 +1,5 @@
-//! SIGSTOP and SIGCONT of the leader, for longer than the election timeout.
+//! Suspends members with SIGSTOP for longer than the election timeout. A resumed leader must serve
+//! no stale read, and a member without a quorum must serve only serializable reads.
 
 use ::tests::process::Member;
 
@@ -10,8 +11,8 @@ use crate::{alone, block_on, three, within};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// Reads are sent to the stopped leader after newer writes were acknowledged elsewhere; it finds
-/// them in its socket when it wakes, before it learns that it was deposed.
+/// Reads are sent to the paused leader after a new leader has acknowledged newer writes. On
+/// resuming, it finds them in its socket before it learns that it was deposed.
 #[test]
 fn a_leader_that_was_paused_answers_no_stale_read_and_loses_no_write() {
     let _turn = alone();
@@ -22,7 +23,7 @@ fn a_leader_that_was_paused_answers_no_stale_read_and_loses_no_write() {
         load.wait_for_new(100);
         let old = leader(&cluster, &ALL);
         let others = without(&ALL, old);
-        // Connected before: the stopped process takes no new connection.
+        // Connect first, because a paused process cannot accept connections.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let client = runtime.block_on(Client::connect(&urls[old]));
         runtime.block_on(within(client.ask("KV.Range", r#"key: "fresh""#))).unwrap();
@@ -35,18 +36,18 @@ fn a_leader_that_was_paused_answers_no_stale_read_and_loses_no_write() {
             let reads = (0..READS).map(|_| client.ask("KV.Range", request));
             let mut reads: Vec<_> = reads.map(Box::pin).collect();
             for read in &mut reads {
-                // Sent, and not answered: its member stands still.
+                // Poll once to send the request. The paused member cannot respond.
                 assert!(tokio::time::timeout(SENT_AFTER, read).await.is_err());
             }
             cluster.members()[old].resume();
             for read in reads {
-                // An error is an answer too: it was not stale.
+                // An error is acceptable, because it is not a stale result.
                 let Ok(answer) = within(read).await else { continue };
                 assert!(written <= number(&answer, "header.revision"), "a stale revision");
                 assert_eq!(text(&list(&answer, "kvs")[0], "value"), round.to_string());
             }
         });
-        // It serves again.
+        // The old leader serves requests again.
         insist(&urls[old], "KV.Range", r#"key: "fresh""#);
     }
     load.wait_for_new(100);
@@ -55,7 +56,7 @@ fn a_leader_that_was_paused_answers_no_stale_read_and_loses_no_write() {
     assert_equal(&cluster, &ALL);
 }
 
-/// A leader that leads nobody any more serves what needs no quorum, and says so in its status.
+/// A member whose peers are paused serves serializable reads, and times out on other requests.
 #[test]
 fn a_member_whose_peers_stand_still_serves_only_what_needs_no_quorum() {
     let _turn = alone();
@@ -84,5 +85,5 @@ fn a_member_whose_peers_stand_still_serves_only_what_needs_no_quorum() {
 
 const ROUNDS: usize = 3;
 const READS: usize = 5;
-/// Enough to hand a request to the kernel.
+/// Long enough to write a request to the socket.
 const SENT_AFTER: std::time::Duration = std::time::Duration::from_millis(30);

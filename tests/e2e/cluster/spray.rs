@@ -1,8 +1,8 @@
-//! Writes at a fixed rate, whether the earlier ones were answered or not, for measuring how long a
-//! cluster takes none.
+//! An open-loop writer: it sends puts at a fixed rate without waiting for responses, so that a test
+//! can measure how long a cluster accepts no writes.
 //!
-//! Bounded: at most [`OUTSTANDING_MAX`] are on their way, so a stall does not pile up; while so many
-//! are, none is begun.
+//! Invariant: at most [`OUTSTANDING_MAX`] puts are in flight. At that limit, further puts are
+//! skipped.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use crate::client::Client;
 use crate::{PATIENCE, block_on, within};
 
-/// One write that was answered.
+/// One completed put.
 #[derive(Clone, Debug)]
 pub struct Shot {
     pub sent: Instant,
     pub answered: Instant,
-    /// The error, if it was answered with one.
+    /// The error, if the put failed.
     pub error: Option<String>,
 }
 
@@ -30,7 +30,7 @@ pub struct Spray {
 }
 
 impl Spray {
-    /// Begins to write through the member at `url`.
+    /// Starts writing through the member at `url`.
     pub fn start(url: &str) -> Spray {
         let shots = Arc::new(Mutex::new(Vec::new()));
         let is_over = Arc::new(AtomicBool::new(false));
@@ -41,11 +41,11 @@ impl Spray {
         Spray { shots, is_over, thread }
     }
 
-    /// Waits until a write that was sent after `since` succeeded; how long after `since` the first
-    /// answer came.
+    /// Waits until a put sent after `since` succeeds, and returns the time from `since` to its
+    /// response.
     ///
     /// # Panics
-    /// When none does within [`PATIENCE`].
+    /// If none succeeds within [`TIMEOUT`].
     pub fn first_success(&self, since: Instant) -> Duration {
         loop {
             let shots = self.shots.lock().unwrap();
@@ -59,7 +59,7 @@ impl Spray {
         }
     }
 
-    /// Ends it: what was answered until now, in the order of the answers.
+    /// Stops the writer and returns the completed puts in order of completion.
     pub fn stop(self) -> Vec<Shot> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
@@ -108,9 +108,10 @@ async fn run(url: &str, shots: &Arc<Mutex<Vec<Shot>>>, is_over: &AtomicBool) {
     }
 }
 
-/// Between two writes.
+/// The time between two puts.
 const INTERVAL: Duration = Duration::from_millis(4);
-/// Writes on their way; over [`INTERVAL`] each, longer than a request's time-out.
+/// The limit on puts in flight. At one put per [`INTERVAL`], requests time out before it is
+/// reached.
 const OUTSTANDING_MAX: usize = 4000;
 const KEYS: u64 = 100;
 

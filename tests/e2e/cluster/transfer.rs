@@ -1,5 +1,5 @@
-//! Members that lag behind what the leader still has of the log, or have nothing at all: they are
-//! sent the state, and hold the same as the others.
+//! Tests snapshot transfer. A member that is new, or that needs entries the leader has discarded,
+//! receives a snapshot and ends with the same data as the others.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use crate::load::{Load, verify};
 use crate::{alone, three};
 
 const ALL: [usize; 3] = [0, 1, 2];
-/// One of these many transactions is about a megabyte: together more than a leader keeps.
+/// Each transaction is about 1 MB, so together they exceed the log that a leader keeps.
 const LARGE_WRITES: usize = 150;
 const KEYS_PER_WRITE: usize = 100;
 const VALUE_SIZE_BYTES: usize = 11_000;
 const INSTALLED: &str = "installed the state of the cluster";
 const LOG_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Writes so much that what was there before leaves the leader's memory.
+/// Writes enough data that the leader discards its earlier entries.
 fn write_much(url: &str, round: usize) {
     let filling = "x".repeat(VALUE_SIZE_BYTES);
     for write in 0..LARGE_WRITES {
@@ -43,7 +43,7 @@ fn a_member_that_lags_catches_up_by_pages_while_clients_write() {
     let log = cluster.members()[lagging].log();
     assert!(log.wait_for(INSTALLED, LOG_PATIENCE).is_some(), "it was sent the state");
     load.wait_for_new(100);
-    // Once more, killed in the middle of it.
+    // Repeat, and kill the member during the snapshot transfer.
     cluster.member(lagging).kill();
     write_much(&urls[0], 1);
     cluster.member(lagging).spawn();
@@ -65,7 +65,7 @@ fn a_member_without_its_disk_is_refused_and_comes_back_as_a_new_one() {
     let lost_id = member_id(&cluster.client_url(lost));
     cluster.member(lost).kill();
     std::fs::remove_dir_all(cluster.member(lost).data_directory()).unwrap();
-    // Who voted before must not vote again without knowing it.
+    // A member that has forgotten its votes must not vote again.
     assert!(cluster.member(lost).try_restart().is_err(), "a second birth is refused");
     insist(&url, "Cluster.MemberRemove", &format!("ID: {lost_id}"));
     let candidate = cluster.candidate();
@@ -75,7 +75,7 @@ fn a_member_without_its_disk_is_refused_and_comes_back_as_a_new_one() {
     cluster.member(joined).wait_until_ready().unwrap();
     assert!(cluster.members()[joined].log().wait_for(INSTALLED, LOG_PATIENCE).is_some());
     let revision = assert_equal(&cluster, &[0, 1, joined]);
-    // It counts: with one of the others gone, the group goes on.
+    // The new member counts towards the quorum: writes continue with another member down.
     cluster.member(1).kill();
     write_much(&cluster.client_url(joined), 1);
     cluster.member(1).restart();

@@ -1,8 +1,11 @@
-//! What the store has to show after a restart: every revision explained by exactly one request.
+//! A model of the store's revision history. After a crash, it checks that exactly one request
+//! explains each revision.
 //!
-//! A revision of an acknowledged request shows that request. Any other one shows, whole, a request
-//! that was under way when the process died, and each such request at most once. Once seen, a
-//! revision never changes.
+//! Invariants:
+//! - The revision of an acknowledged request holds the effect of that request.
+//! - Any other revision holds the complete effect of a request that was in flight at the crash, and
+//!   each such request is applied at most once.
+//! - A revision never changes once it has been observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +13,21 @@ use corestone_client::{EventType, WatchMessage};
 
 use crate::operation::{Effect, KeyState, Operation, State};
 
-/// Requests of one round, as their clients know them.
+/// The requests of one round, grouped by what their clients know of the outcome.
 #[derive(Default)]
 pub struct Requests {
-    /// By the revision in the answer.
+    /// Acknowledged requests, by the revision in the response.
     pub acknowledged: BTreeMap<i64, Operation>,
-    /// Answered, and changed nothing: a deletion of what was not there. The revision they saw.
+    /// Acknowledged deletions of missing keys, with the revision in the response.
     pub without_effect: Vec<(i64, Operation)>,
-    /// Sent, without an answer.
+    /// Requests that were sent but got no response.
     pub open: Vec<Operation>,
 }
 
-/// Each event of a revision: key, and the state it was given (or the deletion).
+/// The events of one revision: each key's new state, or `None` if it was deleted.
 pub type Events = BTreeMap<Vec<u8>, Option<KeyState>>;
 
-/// See the file's head.
+/// The verified events of every revision, and the state that results from them.
 #[derive(Default)]
 pub struct History {
     revisions: BTreeMap<i64, Events>,
@@ -60,11 +63,11 @@ impl History {
         state
     }
 
-    /// Takes what the store shows of the last round, from the revision after the newest known one
-    /// on, and holds it against what was asked. `leases` are those that live now.
+    /// Checks the new revisions in `observed` against the round's requests, and appends them.
+    /// `leases` are the leases that exist now.
     ///
     /// # Panics
-    /// When it does not fit: the test fails.
+    /// If a revision is unexplained or an acknowledged request is missing.
     pub fn extend(
         &mut self,
         shown: BTreeMap<i64, Events>,
@@ -104,7 +107,7 @@ impl History {
         }
     }
 
-    /// The request without an answer that a revision shows.
+    /// Removes and returns the unacknowledged request that explains a revision.
     fn take_open(
         &self,
         revision: i64,
@@ -114,8 +117,8 @@ impl History {
     ) -> Operation {
         let shown = effect_of(events);
         let fits = |operation: &Operation| operation.effect(&self.state) == shown;
-        // A revoke that took effect took its lease; where one explains what is shown, it counts
-        // before a deletion of the same key, so that either order of both finds its two requests.
+        // A revoke took effect only if its lease is gone. Prefer it to a deletion of the same key,
+        // so that both requests are matched whichever was applied first.
         let is_revoke = |operation: &Operation| match operation {
             Operation::Revoke { lease } => !leases.contains(lease),
             Operation::Changes(_) => false,
@@ -134,7 +137,7 @@ impl History {
         }
     }
 
-    /// Create revision and version follow from what was before.
+    /// Checks that each key's revisions and version follow from its previous state.
     fn check_columns(&self, revision: i64, events: &Events) {
         for (key, state) in events {
             let Some(state) = state else { continue };
@@ -161,7 +164,7 @@ fn effect_of(events: &Events) -> Effect {
     events.iter().map(|(key, state)| (key.clone(), effect(state))).collect()
 }
 
-/// Adds the events of a message of a watch to those of messages before.
+/// Adds the events of a watch message to `observed`, checking their order.
 pub fn collect(message: &WatchMessage, shown: &mut BTreeMap<i64, Events>) {
     for event in message.events.iter() {
         let revision = event.kv.mod_revision;

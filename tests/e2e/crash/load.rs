@@ -1,4 +1,5 @@
-//! A round of load: pipelined writers, a live watch and readers, until the process dies under them.
+//! Runs one round of the crash test's load (pipelined writers, readers and a watch), kills the
+//! member, and returns what the clients observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,25 +15,25 @@ use crate::history::{Events, Requests, collect};
 use crate::operation::{Change, KeyState, Operation, Weight, transaction};
 use crate::random::Random;
 
-/// What clients learnt in a round.
+/// What the clients observed in one round.
 #[derive(Default)]
 pub struct Round {
     pub requests: Requests,
-    /// What a watch told while the process lived.
+    /// The events that the watch received before the kill.
     pub watched: BTreeMap<i64, Events>,
-    /// Keys as they were read, with the revision of the answer.
+    /// Each read's key, result and response revision.
     pub reads: Vec<(Vec<u8>, Option<KeyState>, i64)>,
     pub granted: BTreeSet<i64>,
     pub grants_open: BTreeSet<i64>,
-    /// Revokes that were answered, with effect or without.
+    /// Leases whose revoke got a response, whether or not the lease still existed.
     pub revoked: BTreeSet<i64>,
     pub revokes_open: BTreeSet<i64>,
-    /// The highest revision whose compaction was asked for, and answered.
+    /// The revision of the compaction that was requested, and of the one that was acknowledged.
     pub compaction_open: i64,
     pub compacted: i64,
 }
 
-/// What a round begins with.
+/// The parameters of a round.
 pub struct Start {
     /// `host:port` of the binary protocol.
     pub endpoint: String,
@@ -76,7 +77,7 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
     tokio::time::sleep(life).await;
     shared.is_over.store(true, Ordering::Relaxed);
     kill();
-    // Answers that had arrived still count; what waits for a server is given up.
+    // Process responses that already arrived, then abandon tasks that still wait for the server.
     let drained = async { while tasks.join_next().await.is_some() {} };
     let _ = tokio::time::timeout(DRAIN_PATIENCE, drained).await;
     tasks.shutdown().await;
@@ -94,7 +95,7 @@ impl Shared {
     }
 }
 
-/// Whether the process died under a call; any error that is not that fails the test.
+/// Asserts that `error` was caused by the kill, and returns true.
 fn is_death(error: &Error, shared: &Shared) -> bool {
     let is_broken = matches!(
         error,
@@ -151,7 +152,7 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
             assert!(earlier.is_none(), "revision {revision} was given twice");
         }
         Err(Error::Status { message, .. }) if message == LEASE_NOT_FOUND => {}
-        // Nothing was sent, so nothing may show.
+        // The request was never sent, so it must have no effect.
         Err(error @ Error::Unreachable { .. }) => return Err(error),
         Err(error) => {
             shared.round().requests.open.push(operation);
@@ -161,7 +162,7 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
     Ok(())
 }
 
-/// Keys that a transaction changed.
+/// The number of keys that a transaction changed.
 fn changed(answer: &corestone_client::TxnResponse) -> i64 {
     use corestone_client::ResponseOp;
     let changed = answer.responses.iter().map(|response| match response {
@@ -189,7 +190,7 @@ async fn revoke(client: &Client, shared: &Shared, lease: i64) -> Result<(), Erro
     shared.round().revokes_open.insert(lease);
     let outcome = client.lease_revoke(lease).await;
     let mut round = shared.round();
-    // Its revision is that of its deletions, if it had keys; which it had, the history tells.
+    // A revoke creates a revision only if the lease had keys, so leave it to the history to match.
     round.requests.open.push(Operation::Revoke { lease });
     match outcome {
         Ok(_) => {}
@@ -204,7 +205,7 @@ async fn revoke(client: &Client, shared: &Shared, lease: i64) -> Result<(), Erro
 async fn read(client: Client, shared: Arc<Shared>, mut random: Random) {
     while !shared.is_over() {
         let key = format!("k/{:03}", random.below(150)).into_bytes();
-        // A read that the death of the server interrupts is repeated; the test ends it.
+        // The client retries a read that the kill interrupts, until the test aborts this task.
         let Ok(answer) = client.get(&key).await else { return };
         let state = answer.kvs.first().map(|kv| KeyState::of(&kv));
         shared.round().reads.push((key, state, answer.header.revision));
@@ -233,5 +234,5 @@ const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub const LEASE_TTL_S: i64 = 3600;
 const CLIENTS: usize = 3;
 const WRITERS_PER_CLIENT: usize = 12;
-/// For answers that were on their way when the process died.
+/// How long to wait for responses that were in transit at the kill.
 const DRAIN_PATIENCE: Duration = Duration::from_millis(100);

@@ -1,8 +1,10 @@
-//! `kill -9` at any moment, the process under load or at its very start, on both drivers.
+//! Kills a single member with SIGKILL at random times, under load and during start-up, on both I/O
+//! drivers. After each restart the tests check these properties:
 //!
-//! Invariants held: what was acknowledged, watched or read is there after every restart, at its
-//! revision; what was not answered is there whole or not at all; revisions only grow; leases and
-//! their keys survive; history once told stays as it was.
+//! - Everything that was acknowledged, watched or read is still there, at the same revision.
+//! - A request that got no response was applied completely or not at all.
+//! - Revisions only increase, and history that a client has seen never changes.
+//! - Leases and their keys survive.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
@@ -35,7 +37,7 @@ fn fifty_kills_under_load_on_one_data_directory() {
         let began = Instant::now();
         member.restart();
         starting += began.elapsed();
-        // Some write enough for a checkpoint interval to end under them.
+        // Some rounds write enough to trigger a checkpoint.
         let weight = if kill % 20 == 7 { Weight::Heavy } else { Weight::Light };
         let life =
             random.duration_below(if weight == Weight::Heavy { LIFE_HEAVY_MAX } else { LIFE_MAX });
@@ -75,11 +77,11 @@ fn fifty_kills_under_load_on_one_data_directory() {
     let pages_bytes = std::fs::metadata(pages).map_or(0, |file| file.len());
     println!("the page file has {pages_bytes} bytes: checkpoints were made if it is not empty");
     println!("{starting:?} until ready, {checking:?} to compare");
-    // A load that hardly ran would prove nothing.
+    // Guard against passing only because the load barely ran.
     assert!(KILLS * 20 < requests, "only {requests} requests in {KILLS} rounds");
 }
 
-/// Now and then a revision to compact: one that leaves the last hundreds to be compared.
+/// Sometimes picks a revision to compact, leaving the last [`REVISIONS_KEPT`] for comparison.
 fn compaction(known: &Known, random: &mut Random) -> Option<i64> {
     let first = known.compaction_open.max(1);
     let last = known.history.newest() - REVISIONS_KEPT;
@@ -99,7 +101,7 @@ fn a_start_killed_in_its_first_moments_comes_up_again() {
     for attempt in 0..STARTS {
         let program = &drivers[attempt % drivers.len()];
         let mut member = Member::unstarted(program, &[]);
-        // Some are killed more than once before they are let be.
+        // Kill the starting process one to three times before letting it finish.
         for _ in 0..=random.below(3) {
             member.spawn();
             std::thread::sleep(random.duration_below(FIRST_MOMENTS));
@@ -119,7 +121,7 @@ fn a_start_killed_in_its_first_moments_comes_up_again() {
     assert!(STARTS / 10 < before_ready, "the kills came too late to prove anything");
 }
 
-/// A port may have been taken by another process since it was chosen and never bound.
+/// Restarts the member, and retries once if another process briefly held one of its ports.
 fn try_restart(member: &mut Member) -> Result<(), StartError> {
     match member.try_restart() {
         Err(StartError::Ended(log)) if log.contains("in use") => member.try_restart(),
@@ -127,7 +129,7 @@ fn try_restart(member: &mut Member) -> Result<(), StartError> {
     }
 }
 
-/// Both drivers, where io_uring may be used.
+/// The portable driver, and the io_uring driver if it is available.
 fn drivers() -> Vec<Program> {
     let auto = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
     let portable = Program::Corestone(IoDriver::Portable);
@@ -153,7 +155,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 const KILLS: usize = 50;
 const LIFE_MAX: Duration = Duration::from_millis(120);
 const LIFE_HEAVY_MAX: Duration = Duration::from_millis(500);
-/// Compactions stay so far behind.
+/// How many recent revisions are never compacted.
 const REVISIONS_KEPT: i64 = 600;
 const STARTS: usize = 100;
 const FIRST_MOMENTS: Duration = Duration::from_millis(150);

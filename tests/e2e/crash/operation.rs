@@ -1,4 +1,5 @@
-//! What a writer asked for, and what a revision may show of it: all of it or nothing.
+//! Generates random write requests for the crash test, and computes the effect that each one must
+//! have.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -22,7 +23,7 @@ impl ValueDigest {
     }
 }
 
-/// A key as a read or an event shows it.
+/// The state of a key, as a read or an event reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState {
     pub value: ValueDigest,
@@ -44,13 +45,13 @@ impl KeyState {
     }
 }
 
-/// Every key there is.
+/// The state of all keys.
 pub type State = BTreeMap<Vec<u8>, KeyState>;
 
-/// What a revision did to each key: the value and lease it was given, or `None`: deleted.
+/// The new value and lease of each key that a revision changed, or `None` for a deleted key.
 pub type Effect = BTreeMap<Vec<u8>, Option<(ValueDigest, i64)>>;
 
-/// One change that was asked for.
+/// A requested change to one key.
 #[derive(Clone, Debug)]
 pub enum Change {
     Put { key: Vec<u8>, value: Vec<u8>, lease: i64 },
@@ -84,7 +85,7 @@ impl Operation {
         let mut keys = vec![first];
         while (keys.len() as u64) < changes {
             let next = key(random);
-            // A key stands once in a transaction.
+            // A transaction may write each key only once.
             if !keys.contains(&next) {
                 keys.push(next);
             }
@@ -103,7 +104,7 @@ impl Operation {
         Operation::Changes(keys.into_iter().map(change).collect())
     }
 
-    /// What the operation does to `state`, all of it.
+    /// The complete effect of applying the operation to `state`.
     pub fn effect(&self, state: &State) -> Effect {
         match self {
             Operation::Changes(changes) => changes
@@ -140,7 +141,7 @@ pub fn transaction(changes: &[Change]) -> TxnRequest<'_> {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-/// From nothing to what takes many overflow pages.
+/// A random value, from empty to many overflow pages long.
 fn value(random: &mut Random, weight: Weight) -> Vec<u8> {
     let size_max = match random.below(100) {
         _ if weight == Weight::Heavy && random.percent(50) => VALUE_BYTES_MAX,

@@ -1,5 +1,5 @@
-//! Choices by seed: a run is repeated with `CORESTONE_TEST_SEED`, as far as the moments at which
-//! processes die can be repeated at all.
+//! Seeded random choices for the crash tests. Set `CORESTONE_TEST_SEED` to repeat a run's choices;
+//! the exact moments at which the process dies still vary.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

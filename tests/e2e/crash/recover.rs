@@ -1,4 +1,5 @@
-//! What a member that came up again is asked, and what it has to answer.
+//! Checks a member after a crash. Its keys, history, leases and compaction state must agree with
+//! everything that clients observed before.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,13 +11,13 @@ use crate::load::{LEASE_TTL_S, Round};
 use crate::operation::{KeyState, State};
 use crate::random::Random;
 
-/// Everything that is known of the store between rounds.
+/// The expected state of the store, carried from round to round.
 pub struct Known {
     pub history: History,
     pub leases: BTreeSet<i64>,
-    /// Compacted for sure up to here.
+    /// The highest revision whose compaction was acknowledged.
     pub compacted: i64,
-    /// Perhaps compacted up to here.
+    /// The highest revision whose compaction was requested.
     pub compaction_open: i64,
 }
 
@@ -26,10 +27,10 @@ impl Known {
         Known { history: History::new(), leases, compacted: 0, compaction_open: 0 }
     }
 
-    /// Asks the member for everything of the last round, and for some of what was before.
+    /// Checks everything that the last round observed, and a random part of the earlier history.
     ///
     /// # Panics
-    /// When an answer is not what it has to be.
+    /// If a response contradicts what was observed.
     pub async fn check(&mut self, client: &Client, round: Round, random: &mut Random) {
         let newest_before = self.history.newest();
         let current = read_all(client, 0).await;
@@ -61,7 +62,7 @@ impl Known {
         self.check_compacted(client).await;
     }
 
-    /// Whatever was read was durable. Those reads that are of one revision are checked together.
+    /// Checks that every value that a read returned survived the crash.
     fn check_reads(&self, reads: Vec<(Vec<u8>, Option<KeyState>, i64)>) {
         for (key, state, revision) in reads {
             assert!(revision <= self.history.newest(), "a read knew revision {revision}");
@@ -72,7 +73,7 @@ impl Known {
         }
     }
 
-    /// The start of a watch that sees old revisions and all the new ones.
+    /// Picks a start revision for a watch that covers some old revisions and all new ones.
     fn old_revision(&self, random: &mut Random) -> i64 {
         let newest = self.history.newest();
         let oldest = (self.compaction_open + 1).max(newest - OLD_REVISIONS_MAX).max(2);
@@ -80,7 +81,7 @@ impl Known {
         oldest + i64::try_from(random.below(span + 1)).unwrap()
     }
 
-    /// Every revision that is left, from the first one on.
+    /// Checks every revision that has not been compacted.
     pub async fn check_whole_history(&self, client: &Client) {
         let newest = self.history.newest();
         let first = (self.compaction_open + 1).max(2);
@@ -107,7 +108,7 @@ impl Known {
         self.leases = found;
     }
 
-    /// Each key's lease lives and knows the key, and no other.
+    /// Checks that every key's lease exists, and that a few leases list exactly their keys.
     async fn check_lease_keys(&self, client: &Client) {
         let mut attached: BTreeMap<i64, BTreeSet<Vec<u8>>> = BTreeMap::new();
         for (key, state) in self.history.state() {
@@ -125,7 +126,7 @@ impl Known {
         }
     }
 
-    /// A read of the past answers as it was.
+    /// Checks a read at a random past revision.
     async fn check_old_state(&self, client: &Client, random: &mut Random) {
         let first = (self.compaction_open + 1).max(2);
         let newest = self.history.newest();
@@ -138,7 +139,7 @@ impl Known {
         assert_eq!(state, self.history.state_at(revision), "all keys at {revision}");
     }
 
-    /// What was compacted stays so.
+    /// Checks that an acknowledged compaction survived.
     async fn check_compacted(&self, client: &Client) {
         if self.compacted < 2 {
             return;
@@ -199,7 +200,7 @@ async fn watched(client: &Client, from: i64, to: i64) -> BTreeMap<i64, Events> {
 }
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// How far back a watch goes after a restart.
+/// How many old revisions are watched again after a restart, at most.
 const OLD_REVISIONS_MAX: i64 = 1000;
 const LEASES_ASKED: usize = 4;
 const PAGE_KEYS: i64 = 40;

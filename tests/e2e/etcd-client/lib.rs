@@ -1,6 +1,5 @@
-//! corestone through the crate etcd-client, as a program in Rust would use it.
-//!
-//! The members are started by the same harness as in the workspace's own tests.
+//! Tests corestone with the third-party `etcd-client` crate. This library only re-exports the
+//! workspace's process harness; the tests are in `scenarios.rs`.
 
 #[path = "../../process/mod.rs"]
 pub mod process;

@@ -1,5 +1,5 @@
-//! What programs do with a store through this client, each put to corestone and, where it is found,
-//! to the real etcd.
+//! Typical uses of the `etcd-client` crate: configuration, caching, service registration,
+//! compaction and maintenance. Each runs against corestone, and against etcd if it is installed.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use etcd_client::{
 };
 use etcd_client_tests::process::{IoDriver, Member, Program, etcd_binary};
 
-/// Runs a story against a fresh member of each program.
+/// Runs a scenario against a fresh member of each program.
 async fn with_members<S>(story: impl Fn(Client) -> S)
 where
     S: Future<Output = Result<(), Error>>,
@@ -28,7 +28,7 @@ where
     }
 }
 
-/// A configuration is read, changed only as it was read, and listed.
+/// Reads a configuration, updates it with compare-and-swap, and lists it.
 #[tokio::test]
 async fn configuration() {
     with_members(|mut client| async move {
@@ -72,7 +72,7 @@ async fn configuration() {
     .await;
 }
 
-/// A cache is filled by a list and kept by a watch from the list's revision.
+/// Fills a cache with a list, and keeps it current with a watch from the list's revision.
 #[tokio::test]
 async fn cache() {
     with_members(|mut client| async move {
@@ -105,7 +105,7 @@ async fn cache() {
     .await;
 }
 
-/// A service registers itself for as long as it lives.
+/// Registers a service under a lease, keeps the lease alive, and revokes it.
 #[tokio::test]
 async fn registration() {
     with_members(|mut client| async move {
@@ -131,7 +131,7 @@ async fn registration() {
     .await;
 }
 
-/// History ends where it was compacted, for readers and for watchers.
+/// Reads and watches of compacted revisions fail.
 #[tokio::test]
 async fn compacted_history() {
     with_members(|mut client| async move {
@@ -159,7 +159,7 @@ async fn compacted_history() {
     .await;
 }
 
-/// What an operator looks at.
+/// Status, member list, hashes and defragmentation.
 #[tokio::test]
 async fn maintenance() {
     with_members(|mut client| async move {
@@ -190,5 +190,5 @@ fn assert_status(error: &Error, message: &str) {
     }
 }
 
-/// For one story.
+/// The time allowed for one scenario.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,5 +1,5 @@
-//! Users and tokens where there are several members, and in backups; what each call answers is in
-//! `scripts/auth.txt`.
+//! Tests that users, roles and tokens work across a cluster and survive a backup. The responses of
+//! the individual auth RPCs are tested in `scripts/auth.txt`.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ use crate::block_on;
 use crate::client::{Client, Metadata, Method};
 use crate::read::text;
 
-/// As root, authentication being off.
+/// The requests that create the test users and then enable authentication.
 const USERS: [(&str, &str); 7] = [
     ("UserAdd", r#"name: "root" password: "top""#),
     ("UserGrantRole", r#"user: "root" role: "root""#),
@@ -22,29 +22,29 @@ const USERS: [(&str, &str); 7] = [
     ("AuthEnable", ""),
 ];
 
-/// Makes root and ann, who may use `a`, and switches authentication on.
+/// Creates the users root and ann, grants ann the prefix `a`, and enables authentication.
 pub async fn enable(client: &Client) {
     for (method, request) in USERS {
         client.ask(&format!("Auth.{method}"), request).await.unwrap();
     }
 }
 
-/// What a user shows with his calls.
+/// Authenticates, and returns the request metadata that carries the token.
 pub async fn login(client: &Client, name: &str, password: &str) -> Result<Metadata, Status> {
     let request = format!("name: {name:?} password: {password:?}");
     let answer = client.ask("Auth.Authenticate", &request).await?;
     Ok(vec![("token".to_owned(), text(&answer, "token"))])
 }
 
-/// How a call ended that was made by somebody.
+/// Sends a request with the given credentials and returns its status code.
 pub async fn ask_as(client: &Client, who: &Metadata, method: &str, request: &str) -> Code {
     let method = Method::named(method);
     let answer = client.call(&method, method.request(request), who).await;
     answer.err().map_or(Code::Ok, |status| status.code())
 }
 
-/// A token that one member gave is good at the others at once, and so is what another one was told of
-/// the user.
+/// A token issued by one member is valid on the others at once, and so is a change to the user's
+/// roles.
 pub fn check_cluster() {
     let program = Program::Corestone(IoDriver::Auto);
     let cluster = Cluster::start(&program, 3, &["--bcrypt-cost=4"]);
@@ -76,7 +76,7 @@ pub fn check_cluster() {
     });
 }
 
-/// Who could log in where the backup was made can where it is restored, and nobody else.
+/// A restored member has the same users, passwords and permissions as the source of the backup.
 pub fn check_backup(program: &Program) {
     let member = Member::start(program, &["--bcrypt-cost=4"]);
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Who signs certificates in these tests, and connections that show them.
+//! A certificate authority (CA) for tests. It issues and revokes certificates, writes them to
+//! files, and builds TLS client connectors that use them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use rustls::{ALL_VERSIONS, ClientConfig, RootCertStore, SupportedProtocolVersion
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
-/// Certificates in files, as an operator has them.
+/// A CA, with a temporary directory for `ca.pem` and the files that it issues.
 pub struct Authority {
     folder: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -27,7 +28,8 @@ impl Authority {
         Authority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
     }
 
-    /// Its own certificate expires then; those that it signs do not.
+    /// Creates a CA whose own certificate expires at `not_after`. The ones it issues stay valid
+    /// longer.
     pub fn valid_until(not_after: SystemTime) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.not_after = not_after.into();
@@ -43,12 +45,12 @@ impl Authority {
         self.folder.path().join(name)
     }
 
-    /// Writes `NAME.pem` and `NAME.key`, for somebody of that name.
+    /// Issues a certificate with the common name `name`, as `NAME.pem` and `NAME.key`.
     pub fn sign(&self, name: &str, purpose: ExtendedKeyUsagePurpose) {
         self.sign_all(name, vec![purpose]);
     }
 
-    /// Writes `revoked.der`: the certificates of these names are good no more.
+    /// Writes the CRL `revoked.der`, which revokes the certificates with these names.
     pub fn revoke(&self, names: &[&str]) {
         let now = rcgen::date_time_ymd(2026, 1, 1);
         let revoked = |name: &&str| RevokedCertParams {
@@ -69,7 +71,7 @@ impl Authority {
         std::fs::write(self.path("revoked.der"), list.der()).unwrap();
     }
 
-    /// A peer dials and is dialed.
+    /// Issues a certificate for both server and client authentication, as a peer needs.
     pub fn sign_for_peers(&self, name: &str) {
         let purposes =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -80,7 +82,7 @@ impl Authority {
         self.sign_for_hosts(name, purposes, &["127.0.0.1"]);
     }
 
-    /// With these IP addresses and DNS names.
+    /// Issues a certificate whose subject alternative names are `hosts`.
     pub fn sign_for_hosts(
         &self,
         name: &str,
@@ -103,17 +105,17 @@ impl Authority {
         CertificateDer::from_pem_file(self.path(&format!("{name}.pem"))).unwrap()
     }
 
-    /// What a client of HTTP/1 needs that trusts this authority, with the certificate of that name.
+    /// An HTTP/1.1 connector that trusts this CA and presents the certificate `name`, if given.
     pub fn connector(&self, name: Option<&str>) -> TlsConnector {
         self.connector_for(name, "http/1.1")
     }
 
-    /// The same, for another protocol, or several with commas between.
+    /// A connector that offers the comma-separated ALPN protocols in `protocol`.
     pub fn connector_for(&self, name: Option<&str>, protocol: &str) -> TlsConnector {
         self.connector_of_versions(name, protocol, ALL_VERSIONS)
     }
 
-    /// The same, by these versions of TLS.
+    /// A connector that offers only the given TLS versions.
     pub fn connector_of_versions(
         &self,
         name: Option<&str>,

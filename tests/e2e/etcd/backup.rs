@@ -1,5 +1,5 @@
-//! Backups: saved from either program through `Maintenance.Snapshot`, restored by
-//! `corestone snapshot restore`, and by etcd's own tool where it is found.
+//! Tests backup and restore. A backup is saved from corestone or etcd with `Maintenance.Snapshot`,
+//! then restored with `corestone snapshot restore`, and with `etcdutl` if it is installed.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +15,7 @@ use crate::{block_on, within};
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
 const KEYS: usize = 300;
 
-/// What is saved from a member is what one that is restored from it holds.
+/// A restored member holds the same keys, revision and lease as the source.
 pub fn check(program: &Program) {
     let member = Member::start(program, &[]);
     let folder = tempfile::tempdir().unwrap();
@@ -32,7 +32,7 @@ pub fn check(program: &Program) {
     };
     let mut restored = Member::unstarted(&corestone, &[]);
     corestone_snapshot(&["restore"], &file, &flags_of(&restored));
-    // Once more from its own log, too.
+    // The second start recovers from the restored member's own WAL.
     for _ in 0..2 {
         restored.restart();
         block_on(async {
@@ -41,7 +41,7 @@ pub fn check(program: &Program) {
             assert_eq!(after.kvs, before.kvs);
             assert_eq!((after.revision, after.lease_keys), (before.revision, before.lease_keys));
             if let Program::Etcd(_) = program {
-                // Its backups keep history, so the two can be compared by what etcd compares.
+                // etcd's backups include history, so the hashes must match too.
                 assert_eq!(after.hash, before.hash);
             }
         });
@@ -60,7 +60,8 @@ pub fn check(program: &Program) {
     check_raised(&tool, &file, &corestone, before.revision);
 }
 
-/// A revision that was raised by a restore has a record of its own in etcd for good, which names no key.
+/// After `--bump-revision`, etcd permanently stores a revision record without a key. corestone must
+/// be able to restore a backup that contains it.
 fn check_raised(etcdutl: &Path, file: &Path, corestone: &Program, revision: i64) {
     let mut raised = Member::unstarted(&Program::Etcd(etcd_binary().unwrap()), &[]);
     let flags = ["--bump-revision=1000", "--mark-compacted"];
@@ -80,7 +81,7 @@ fn check_raised(etcdutl: &Path, file: &Path, corestone: &Program, revision: i64)
     assert_eq!((after.kvs, after.revision), (before.kvs, before.revision));
 }
 
-/// Every member of a new cluster is made from the same file, and they agree.
+/// Three members that are restored from the same file form a cluster and agree.
 pub fn check_cluster() {
     let program = Program::Corestone(IoDriver::Auto);
     let folder = tempfile::tempdir().unwrap();
@@ -124,7 +125,8 @@ pub fn check_cluster() {
     });
 }
 
-/// The data directory is where a new disk is mounted, the WAL on another one: neither can be given another name.
+/// Restores into a data directory that is a mount point, and so cannot be renamed, with the WAL on
+/// another file system.
 pub fn check_mounted() {
     let program = Program::Corestone(IoDriver::Auto);
     let folder = tempfile::tempdir().unwrap();
@@ -143,7 +145,7 @@ pub fn check_mounted() {
     let Some(_mount) = Mount::memory("400m", &data) else { return };
     std::fs::create_dir(data.join("lost+found")).unwrap();
     let flags = [flags_of(&restored), vec![wal_flag]].concat();
-    // One that fails when half of it is done leaves nothing in the way.
+    // A restore that fails halfway must leave nothing that blocks the next one.
     let broken = folder.path().join("broken.db");
     let text = std::fs::read(&file).unwrap();
     std::fs::write(&broken, &text[..text.len() / 2]).unwrap();
@@ -157,8 +159,8 @@ pub fn check_mounted() {
     restored.kill();
 }
 
-/// Who reads slowly holds a piece, not the whole; a fifth one is refused, and a compaction that
-/// overtakes ends it.
+/// Backups to slow readers are streamed piece by piece. A fifth concurrent backup is refused, and a
+/// compaction past a backup's revision ends that backup.
 pub fn check_bounds() {
     let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
     block_on(async {
@@ -168,7 +170,7 @@ pub fn check_bounds() {
             let put = format!("key: \"k{key}\" value: \"{large}\"");
             client.ask("KV.Put", &put).await.unwrap();
         }
-        // Each on a connection of its own, whose window it uses up.
+        // Use one connection per backup, because an unread backup exhausts the flow-control window.
         let (mut clients, mut backups) = (Vec::new(), Vec::new());
         for _ in 0..4 {
             let client = Client::connect(&member.client_url()).await;
@@ -182,7 +184,7 @@ pub fn check_bounds() {
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: too many requests");
         drop(backups.pop());
-        // The member hears of it a moment later.
+        // The member sees the cancellation slightly later.
         while within(begin(&client, &Metadata::new()).await.receive()).await.unwrap().is_err() {}
 
         let put = client.ask("KV.Put", r#"key: "k0""#).await.unwrap();
@@ -198,7 +200,7 @@ pub fn check_bounds() {
     });
 }
 
-/// Keys with a history, some gone, some with a lease, and a compaction.
+/// Writes keys with several versions, deletes some, attaches some to a lease, and compacts.
 async fn fill(client: &Client) {
     client.ask("Lease.LeaseGrant", "ID: 77 TTL: 600").await.unwrap();
     for turn in 0..3 {
@@ -217,7 +219,7 @@ async fn fill(client: &Client) {
     client.ask("KV.DeleteRange", r#"key: "k299""#).await.unwrap();
 }
 
-/// What is compared of a store.
+/// The parts of a store's state that the tests compare.
 struct State {
     kvs: Vec<DynamicMessage>,
     lease_keys: usize,
@@ -246,7 +248,7 @@ async fn begin(client: &Client, metadata: &Metadata) -> Stream {
     stream
 }
 
-/// The file that `snapshot save` writes.
+/// Downloads a backup and returns the bytes that `snapshot save` would write.
 pub async fn save(client: &Client, metadata: &Metadata) -> Vec<u8> {
     let mut stream = begin(client, metadata).await;
     let mut file = Vec::new();
@@ -257,7 +259,7 @@ pub async fn save(client: &Client, metadata: &Metadata) -> Vec<u8> {
         sizes.push(file.len() as i64 + number(&piece, "remaining_bytes"));
         assert!(text(&piece, "version").starts_with("3."));
     }
-    // The last message is the checksum, which is not counted before.
+    // The last message is the 32-byte checksum, which `remaining_bytes` does not count.
     let (last, pieces) = sizes.split_last().unwrap();
     assert!(!pieces.is_empty() && pieces.iter().all(|size| size + 32 == *last), "{sizes:?}");
     file
@@ -277,7 +279,7 @@ pub fn corestone_snapshot(words: &[&str], file: &Path, flags: &[String]) {
     said_by(command.arg("snapshot").args(words).arg(file).args(flags));
 }
 
-/// Standard output of a command that succeeds.
+/// Runs a command, asserts that it succeeds, and returns its standard output.
 pub fn said_by(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));

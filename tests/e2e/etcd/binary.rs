@@ -1,4 +1,4 @@
-//! The binary protocol where callers have to say who they are: by a password, by a certificate, by TLS.
+//! Tests authentication on the binary protocol, with passwords and with TLS client certificates.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ const NOBODY: &str = "Error: etcdserver: user name is empty\n";
 const WRONG: &str = "Error: etcdserver: authentication failed, invalid user ID or password\n";
 const DENIED: &str = "Error: etcdserver: permission denied\n";
 
-/// What `corestone ctl` says, on either output.
+/// Runs `corestone ctl` and returns its standard output followed by its standard error.
 fn ctl(endpoint: &str, words: &[&str]) -> String {
     let mut command = Command::new(corestone_binary());
     let output = command.args(["ctl", &format!("--endpoints={endpoint}")]).args(words).output();
@@ -28,8 +28,8 @@ fn endpoint(member: &Member) -> String {
     format!("{host}:{port}")
 }
 
-/// A password opens any member, is asked for from the moment on when authentication is switched on, and no
-/// longer than it is the user's.
+/// A password works on every member. An open connection needs it as soon as authentication is
+/// enabled, and loses access when the password changes.
 pub fn check_passwords() {
     let program = Program::Corestone(IoDriver::Auto);
     let cluster = Cluster::start(&program, 3, &["--bcrypt-cost=4"]);
@@ -60,7 +60,7 @@ pub fn check_passwords() {
         let change = r#"name: "ann" password: "new""#;
         let changed = ask_as(&by_grpc, &root, "Auth.UserChangePassword", change).await;
         assert_eq!(changed, tonic::Code::Ok);
-        // The member may hear of it a moment later.
+        // This member may apply the change slightly later.
         let gone = loop {
             if let Err(error) = early.put("a", "3").await {
                 break error;
@@ -81,7 +81,8 @@ pub fn check_passwords() {
     }
 }
 
-/// TLS on the binary port: who brings no certificate is not let in, and the one that is brought names its user.
+/// The binary port refuses clients without a trusted certificate, and takes the user from the
+/// certificate's common name.
 pub fn check_certificates() {
     let (ours, strangers) = (Authority::new(), Authority::new());
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);

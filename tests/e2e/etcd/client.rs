@@ -1,7 +1,7 @@
-//! A gRPC client that knows the services only from `net/proto`: requests are written and answers
-//! are read as messages with names, so that a script can say anything the protocol can.
+//! A gRPC test client that loads the services from `net/proto` at run time. Requests are written in
+//! protobuf text format, so a test can send any message that the protocol allows.
 //!
-//! HTTP/2 and gRPC are tonic's, an implementation that has nothing in common with the one tested.
+//! It uses tonic, which shares no HTTP/2 or gRPC code with the server under test.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn descriptors() -> &'static DescriptorPool {
     })
 }
 
-/// One call of one service, as `KV.Put` or `Watch.Watch` names it.
+/// A gRPC method, such as `KV.Put` or `Watch.Watch`.
 #[derive(Clone, Debug)]
 pub struct Method {
     path: PathAndQuery,
@@ -40,7 +40,7 @@ pub struct Method {
 
 impl Method {
     /// # Panics
-    /// When there is no such method: the test is wrong.
+    /// If there is no such method.
     pub fn named(name: &str) -> Method {
         let (service, method) = name.split_once('.').unwrap();
         let service = descriptors()
@@ -60,10 +60,10 @@ impl Method {
         }
     }
 
-    /// The request in protobuf's text format.
+    /// Parses a request from protobuf text format.
     ///
     /// # Panics
-    /// When the text is not such a message: the test is wrong.
+    /// If the text is not a valid request for this method.
     pub fn request(&self, text: &str) -> DynamicMessage {
         DynamicMessage::parse_text_format(self.request.clone(), text)
             .unwrap_or_else(|error| panic!("{text}: {error}"))
@@ -86,7 +86,7 @@ impl Client {
         Client { channel }
     }
 
-    /// Connects with the first call, and again with the next one after a connection was lost.
+    /// Creates a client that connects on first use and reconnects after losing its connection.
     #[allow(dead_code, reason = "for tests of several members, which share this file")]
     pub fn lazy(url: &str) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
@@ -97,7 +97,8 @@ impl Client {
         Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    /// One request, one answer; of a streaming answer, all its messages merged into one.
+    /// Sends one request and returns the response. The messages of a streamed response are merged
+    /// into one.
     pub async fn call(
         &self,
         method: &Method,
@@ -121,7 +122,7 @@ impl Client {
         Ok(whole)
     }
 
-    /// Text in, message out; an error of the server is the answer's error.
+    /// Calls the method `name` with a request in protobuf text format and no metadata.
     pub async fn ask(&self, name: &str, text: &str) -> Result<DynamicMessage, Status> {
         let method = Method::named(name);
         let request = method.request(text);
@@ -174,7 +175,7 @@ impl Stream {
     /// Queues a request, given as text.
     pub async fn send(&mut self, text: &str) {
         let message = self.method.request(text);
-        // An error means that the call has ended, which its answer tells.
+        // A send error means that the call has ended, which `receive` reports.
         let _ = self.requests.as_ref().expect("not half-closed").send(message).await;
     }
 
@@ -183,7 +184,7 @@ impl Stream {
         self.answers.recv().await
     }
 
-    /// Tells the server that no more requests follow.
+    /// Closes the request side of the stream.
     pub fn half_close(&mut self) {
         self.requests = None;
     }
@@ -251,6 +252,6 @@ impl Decoder for MessageDecoder {
     }
 }
 
-/// Messages in either direction of a stream that nobody has taken yet.
+/// The capacity of a stream's queue in each direction.
 const QUEUE_MESSAGES: usize = 4;
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);

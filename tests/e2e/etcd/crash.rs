@@ -1,5 +1,5 @@
-//! SIGKILL in the middle of writes: what was acknowledged is there, nothing is there twice, and what
-//! was not acknowledged is there whole or not at all.
+//! Kills a member during gRPC writes. After a restart, every acknowledged transaction must be
+//! present exactly once, and an unacknowledged one must be either complete or absent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::read::{list, number, text};
 use crate::{block_on, within};
 
-/// Several writers, killed and started again, round after round.
+/// Runs several rounds of concurrent writes, each ended by a kill and a restart.
 pub fn kill_under_load(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut acknowledged = vec![0; WRITERS];
@@ -26,7 +26,7 @@ pub fn kill_under_load(program: &Program) {
                 std::thread::spawn(move || write(writer, first, &url, &is_over, &progress))
             })
             .collect();
-        // Killed when enough was acknowledged, at a moment that no two runs share.
+        // Kill after a different number of writes in each round.
         for _ in 0..WRITES_BEFORE_KILL + 37 * round {
             told.recv().unwrap();
         }
@@ -42,8 +42,8 @@ pub fn kill_under_load(program: &Program) {
     }
 }
 
-/// Writes 1, 2, 3... under one key and, in the same transaction, as a key of its own, beside
-/// something big, until the member is gone. Answers the last number acknowledged and its revision.
+/// Writes the numbers from `first` on until the member dies. Each transaction updates one key,
+/// creates another, and adds padding. Returns the last acknowledged number and its revision.
 fn write(
     writer: usize,
     first: i64,
@@ -63,7 +63,7 @@ fn write(
             );
             match within(client.ask("KV.Txn", &txn)).await {
                 Ok(answer) => last = (number, self::number(&answer, "header.revision")),
-                // The kill. What was on its way may have been done or not.
+                // The member was killed. This write may or may not have been applied.
                 Err(_) => break,
             }
             if progress.send(()).is_err() || is_over.load(Ordering::Relaxed) {
@@ -74,8 +74,8 @@ fn write(
     })
 }
 
-/// Every writer's keys are 1 to n without a gap, n is at least what was acknowledged, and the two
-/// keys of a transaction tell the same. Takes what was done unacknowledged as acknowledged.
+/// Checks that each writer's keys run from 1 to n without gaps, that n covers every acknowledged
+/// write, and that no transaction was applied in part. Raises `acknowledged` to n.
 async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
     let client = Client::connect(url).await;
     let mut newest = 0;
@@ -106,9 +106,9 @@ async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
     now
 }
 
-/// All rounds together write more than corestone does between two checkpoints.
+/// Large enough that the rounds together trigger a checkpoint in corestone.
 const PADDING_BYTES: usize = 60_000;
 const WRITERS: usize = 6;
 const ROUNDS: usize = 4;
-/// Of all writers together.
+/// Counted over all writers.
 const WRITES_BEFORE_KILL: usize = 250;

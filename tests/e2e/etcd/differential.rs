@@ -1,20 +1,22 @@
-//! Random requests put to corestone and to the real etcd alike: every answer has to be the same, and
-//! so have the hash of all versions and the history that a watch tells afterwards.
+//! Differential test: sends the same random requests to corestone and etcd. Every response must
+//! match, as must the final hash and the history that a watch replays.
 //!
-//! Left out is what may differ by right: orders among equals, the lease of a key told without its
-//! value, versions before a compaction. The scripts have those. So is a put behind a deletion to the
-//! open end: an etcd that compacts at the revision of both loses the key, and ends when it is read.
-//! A failure names its seed; `CORESTONE_TEST_SEEDS=7..100` runs others.
+//! The generator avoids what may legitimately differ, which the scripts cover instead: the order of
+//! equal sort keys, the lease in a keys-only range, and versions before a compaction. It also
+//! avoids a put after an open-ended deletion in one transaction, because etcd loses that key when
+//! it compacts at that revision, and crashes when the key is read.
+//!
+//! A failure prints its seed. Set `CORESTONE_TEST_SEEDS=7..100` to run other seeds.
 
 use ::tests::process::{IoDriver, Member, Program, etcd_binary};
 
 use crate::block_on;
 use crate::script::Runner;
 
-/// Puts each seed's requests to both programs.
+/// Sends each seed's requests to both programs.
 ///
 /// # Panics
-/// At the first answer that differs, with the requests before it.
+/// At the first response that differs. The message shows the preceding requests.
 pub fn check() {
     let Some(etcd) = etcd_binary() else {
         println!("skipped: no etcd on the path, nor in CORESTONE_TEST_ETCD");
@@ -79,12 +81,12 @@ async fn compare(seed: u64, [corestone, etcd]: &[Member; 2]) {
     );
 }
 
-/// The events of the watch `w` up to the last, however they are spread over messages.
+/// Reads the events of the watch `w` up to the sentinel key, ignoring message boundaries.
 async fn told_history(runner: &mut Runner) -> Vec<String> {
     let mut events = Vec::new();
     while events.len() < EVENTS_MAX {
         let more = runner.run("events w 1").await;
-        // Or an error, which is as much a difference.
+        // An error also ends the history, and is compared like an event.
         let is_last = more.iter().any(|line| line.contains("~last") || !line.starts_with("watch"));
         events.extend(more);
         if is_last {
@@ -98,10 +100,10 @@ async fn answers([ours, theirs]: &mut [Runner; 2], command: &str) -> [Vec<String
     [ours.run(command).await, theirs.run(command).await]
 }
 
-/// Requests in the words of the scripts, from a seed.
+/// A seeded generator of requests in script syntax.
 struct Requests {
     state: u64,
-    /// Revisions of the case so far, and the compacted one.
+    /// The current and the compacted revision, relative to the start of the case.
     revision: u64,
     compacted: u64,
     has_leases: bool,
@@ -121,7 +123,7 @@ impl Requests {
         (self.state.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32) % bound
     }
 
-    /// What the answer tells of the store's revision.
+    /// Updates the current revision from a response header.
     fn learn(&mut self, answer: &[String]) {
         let told = answer.first().and_then(|line| line.strip_prefix("header: +"));
         let number = told.and_then(|rest| rest.split(' ').next()).map(str::parse);
@@ -192,7 +194,7 @@ impl Requests {
 
     fn delete(&mut self, may_be_open: bool) -> String {
         let prev_kv = self.below(2) == 0;
-        // All of it at once, but rarely: little would be left to look at.
+        // Rarely delete an open-ended range, or few keys would be left to test with.
         let may_be_open = may_be_open && self.below(10) == 0;
         format!("{} prev_kv: {prev_kv}", self.interval(may_be_open))
     }
@@ -271,12 +273,12 @@ impl Requests {
 }
 
 const SEEDS: std::ops::Range<u64> = 1..7;
-/// Requests of a seed.
+/// The number of requests per seed.
 const STEPS: u64 = 400;
 const LEASES: u64 = 3;
-/// Far more than the requests of a seed make.
+/// Far more events than one seed produces.
 const EVENTS_MAX: usize = 100_000;
-/// Transactions within transactions.
+/// The maximum nesting of transactions.
 const DEPTH_MAX: u64 = 2;
-/// Requests before a failure that are shown.
+/// How many preceding requests a failure message shows.
 const REQUESTS_SHOWN: usize = 12;

@@ -1,5 +1,6 @@
-//! What outlives a process, and what happens with time: restarts, quota, leases kept alive,
-//! progress notices.
+//! Single-member tests that a request script cannot express, because they depend on restarts,
+//! signals, elapsed time or large data: the quota, lease expiry, lock timeouts and progress
+//! notifications.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,7 @@ use crate::load::created;
 use crate::read::{is_set, list, number, text};
 use crate::{block_on, within};
 
-/// Everything that was acknowledged is there after SIGKILL, and after SIGTERM: keys with their
-/// revisions, leases with their keys, what was compacted.
+/// Keys, revisions, leases and the compaction revision survive both SIGKILL and SIGTERM.
 pub fn restart(program: &Program) {
     let mut member = Member::start(program, &[]);
     let before = block_on(async {
@@ -44,7 +44,7 @@ pub fn restart(program: &Program) {
             assert!(590 <= number(&lease, "TTL"), "{lease:?}");
             let old = client.ask("KV.Range", r#"key: "k010" revision: 19"#).await.unwrap_err();
             assert_eq!(old.message(), "etcdserver: mvcc: required revision has been compacted");
-            // What follows the compaction is still to be watched.
+            // History from the compacted revision on can still be watched.
             let mut watch = created(&client, r#"key: "k" range_end: "l" start_revision: 20"#).await;
             let message = within(watch.receive()).await.unwrap().unwrap();
             let events = list(&message, "events");
@@ -53,7 +53,7 @@ pub fn restart(program: &Program) {
     }
 }
 
-/// Who locks without a lease gets one of a minute, which nobody keeps alive.
+/// A lock request without a lease gets a 60-second lease that is not kept alive.
 pub fn lock_without_lease(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -71,7 +71,7 @@ pub fn lock_without_lease(program: &Program) {
     });
 }
 
-/// Who runs out of time while it waits for a lock leaves no key.
+/// A lock request that times out deletes its key.
 pub fn late_lock(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -84,7 +84,7 @@ pub fn late_lock(program: &Program) {
         let method = Method::named("Lock.Lock");
         let timeout = vec![("grpc-timeout".to_owned(), "300m".to_owned())];
         let request = method.request(r#"name: "l" lease: 2"#);
-        // Whose clock is first decides what the error is.
+        // The error depends on whether the client or the server notices the deadline first.
         client.call(&method, request, &timeout).await.unwrap_err();
         let mut is_there = Vec::new();
         while is_there.len() < 2 {
@@ -96,8 +96,8 @@ pub fn late_lock(program: &Program) {
     });
 }
 
-/// A full store refuses what would grow it, says so in its alarms, and takes it again when there
-/// is room and the alarm is cleared.
+/// A store over its quota raises an alarm and refuses writes that add data, until space is freed
+/// and the alarm is cleared.
 pub fn quota(program: &Program) {
     let member = Member::start(program, &["--quota-backend-bytes=16777216"]);
     block_on(async {
@@ -114,7 +114,7 @@ pub fn quota(program: &Program) {
         let refused = refused.expect("a store of 16 MiB does not take 100 MB");
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
-        // corestone refuses while the alarm is on its way through the log.
+        // corestone starts refusing writes before the alarm has been committed.
         let alarmed = async {
             loop {
                 let answer = client.ask("Maintenance.Alarm", "").await.unwrap();
@@ -128,7 +128,7 @@ pub fn quota(program: &Program) {
         let status = client.ask("Maintenance.Status", "").await.unwrap();
         assert_eq!(number(&status, "dbSizeQuota"), 16_777_216);
         let revision = number(&status, "header.revision");
-        // Small ones too, and leases.
+        // Small writes and lease grants are refused too.
         for (call, request) in [
             ("KV.Put", r#"key: "a" value: "1""#),
             ("KV.Txn", r#"success { request_put { key: "a" } }"#),
@@ -137,7 +137,7 @@ pub fn quota(program: &Program) {
             let refused = client.ask(call, request).await.unwrap_err();
             assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded", "{call}");
         }
-        // What shrinks it is taken; the alarm stays until it is cleared.
+        // Requests that free space succeed, but the alarm stays until it is cleared.
         client.ask("KV.DeleteRange", r#"key: "k" range_end: "l""#).await.unwrap();
         client
             .ask("KV.Compact", &format!("revision: {} physical: true", revision + 1))
@@ -152,8 +152,8 @@ pub fn quota(program: &Program) {
     });
 }
 
-/// A lease that is kept alive outlives its time to live, and ends after the last keep-alive, never
-/// before its time.
+/// Keep-alives extend a lease beyond its TTL, and it expires no sooner than one TTL after the last
+/// one.
 pub fn keep_alive(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -178,8 +178,7 @@ pub fn keep_alive(program: &Program) {
     });
 }
 
-/// An idle watch that asked for them gets notices of the store's revision, as often as the member
-/// was told.
+/// An idle watch with `progress_notify` receives the store's revision at the configured interval.
 pub fn progress_notices(program: &Program) {
     let member = Member::start(program, &["--watch-progress-notify-interval=200ms"]);
     block_on(async {
@@ -200,7 +199,7 @@ pub fn progress_notices(program: &Program) {
     });
 }
 
-/// A member that was stopped and goes on has lost nothing, nor the streams that were open.
+/// Pending requests and open streams survive SIGSTOP and SIGCONT.
 pub fn pause(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -218,7 +217,7 @@ pub fn pause(program: &Program) {
     });
 }
 
-/// More than the transport takes is refused by the transport; the connection lives on.
+/// A message over the gRPC size limit is refused, and the connection stays usable.
 pub fn oversized(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -237,7 +236,7 @@ pub fn oversized(program: &Program) {
 }
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
-/// Between looks for an alarm.
+/// How often to poll for the alarm.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KEYS: usize = 30;
 const QUOTA_PUTS_MAX: usize = 200;

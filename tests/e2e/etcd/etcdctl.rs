@@ -1,8 +1,10 @@
-//! etcd's own command line tool against either program: what it prints is compared word by word.
+//! Runs `etcdctl` against corestone or etcd, and compares its output with a recorded script.
 //!
-//! The scripts are those of [`crate::script`], with commands of etcdctl for calls: `ctl get a`, and
-//! `ctl/4 watch a` for one that has to be ended after its fourth line. Lines that continue a command
-//! are its standard input (`~` is an empty one). `$lease` is the last lease id that was printed, `$member` the member's.
+//! The scripts use the format of [`crate::script`], with etcdctl commands in place of RPCs:
+//! - `ctl get a` runs a command to completion.
+//! - `ctl/4 watch a` kills the command after its fourth line of output.
+//! - Continuation lines are the command's standard input, and `~` is an empty line.
+//! - `$lease` is the last lease ID printed, and `$member` is the member's ID.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,7 +18,7 @@ use crate::print::without_ports;
 use crate::read::id;
 use crate::script::{Script, Step, conclude, script_path};
 
-/// etcdctl of a release: `3.4` is what Debian installs, `3.7` is named by the environment.
+/// Finds an etcdctl of the given release, in `CORESTONE_TEST_ETCDCTL` or on `PATH`.
 pub fn etcdctl_binary(release: &str) -> Option<PathBuf> {
     let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
     let candidates = [named, find_on_path("etcdctl")];
@@ -44,11 +46,11 @@ pub fn check(release: &str, program: &Program) {
     conclude(&name, program, &script, &differences);
 }
 
-/// Runs the release's script through each of three members, each of a fresh cluster; what it prints
-/// about members is left out.
+/// Runs the release's script through each member of a three-member cluster, with a fresh cluster
+/// each time. Skips the case that prints the membership.
 ///
 /// # Panics
-/// With all differences, when there are any.
+/// If any output differs. The message lists all differences.
 pub fn check_each_of_three(release: &str, program: &Program) {
     let Some(tool) = etcdctl_binary(release) else {
         println!("skipped: no etcdctl {release} on the path, nor in CORESTONE_TEST_ETCDCTL");
@@ -124,14 +126,14 @@ impl Shell {
         lines.iter().map(|line| self.normalised(&arguments, line)).collect()
     }
 
-    /// A line of output without what no two runs have in common.
+    /// Replaces the parts of an output line that vary between runs.
     fn normalised(&mut self, arguments: &str, line: &str) -> String {
         let line = without_ports(line)
             .replace(&self.member_id, "MEMBER")
             .replace(&self.cluster_id, "CLUSTER")
             .replace(&decimal(&self.member_id), "MEMBER")
             .replace(&decimal(&self.cluster_id), "CLUSTER");
-        // Times, which differ, stand at the end.
+        // Durations are at the end of the line, so cut them off.
         for until in ["took = ", " took ", " took: "] {
             if let Some((before, _)) = line.split_once(until) {
                 return before.trim_end().to_owned();
@@ -169,8 +171,8 @@ impl Shell {
     }
 }
 
-/// What a command prints, then what it complains of, then how it ended if it failed; of a command
-/// that does not end by itself, its first lines.
+/// Runs etcdctl and returns its standard output, then its standard error, then its exit status if
+/// it failed. With `lines_wanted`, returns only that many output lines and kills it.
 fn run(
     tool: &Path,
     endpoint: &str,
@@ -189,7 +191,7 @@ fn run(
         .unwrap();
     let output = LogCapture::start(child.stdout.take().unwrap());
     let complaints = LogCapture::start(child.stderr.take().unwrap());
-    // Dropped at once: the end of the input. A tool that failed early does not read it.
+    // Dropping the pipe ends the input. The write fails if the tool has already exited.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let mut lines = output.wait_for_count(lines_wanted.unwrap_or(usize::MAX), PATIENCE);
     if lines_wanted.is_some() {
@@ -197,9 +199,9 @@ fn run(
         child.wait().unwrap();
         return lines;
     }
-    // Both pipes are closed when it has ended; if it has not, it is told to.
+    // Both pipes close when the tool exits. If it hangs, it is killed below.
     let complaints = complaints.wait_for_count(usize::MAX, PATIENCE);
-    // Lines in braces are its log.
+    // Skip the tool's JSON log lines.
     lines.extend(complaints.into_iter().filter(|line| !line.starts_with('{')));
     let _ = child.kill();
     let status = child.wait().unwrap();
@@ -209,12 +211,12 @@ fn run(
     lines
 }
 
-/// Words between spaces; `''` is an empty one.
+/// Splits at spaces; `''` stands for an empty argument.
 fn words(arguments: &str) -> impl Iterator<Item = &str> {
     arguments.split(' ').map(|word| if word == "''" { "" } else { word })
 }
 
-/// The number after `label` as a word.
+/// Replaces the number after `label` with `some`.
 fn without_number(line: &str, label: &str) -> String {
     let Some((before, after)) = line.split_once(label) else { return line.to_owned() };
     let rest = after.trim_start_matches(|letter: char| letter.is_ascii_digit());
@@ -225,7 +227,7 @@ fn decimal(hexadecimal: &str) -> String {
     u64::from_str_radix(hexadecimal, 16).unwrap().to_string()
 }
 
-/// Columns whose values are sizes, versions, terms and hashes: whether they are there.
+/// Replaces the columns that hold sizes, versions, terms and hashes with `some`.
 fn measured_columns(line: &str) -> String {
     let keep = |column: &&str| {
         ["", "true", "false", "MEMBER", "CLUSTER"].contains(column) || column.contains("127.0.0.1")
@@ -236,5 +238,5 @@ fn measured_columns(line: &str) -> String {
     columns.join(", ")
 }
 
-/// For a command that shows what happens.
+/// How long to wait for a command's output.
 const PATIENCE: Duration = Duration::from_secs(15);

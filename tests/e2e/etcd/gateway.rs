@@ -1,4 +1,5 @@
-//! Streams over HTTP/1.1, as curl, Patroni and APISIX keep them open.
+//! Tests the JSON gateway and the health probes over HTTP/1.1, including request headers and the
+//! long-lived streams that clients such as curl, Patroni and APISIX open.
 
 use ::tests::process::{Cluster, Member, Program};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -9,7 +10,7 @@ use crate::read::list;
 use crate::tls::free_port;
 use crate::{block_on, within};
 
-/// A request whose answer goes on.
+/// An HTTP request whose response is read incrementally.
 struct Open {
     stream: BufReader<TcpStream>,
 }
@@ -35,12 +36,13 @@ impl Open {
         line.trim_end().to_owned()
     }
 
-    /// Passes over the head.
+    /// Skips the response headers.
     async fn head(&mut self) {
         while !self.line().await.is_empty() {}
     }
 
-    /// One chunk: etcd sends a message in each, and sometimes its line end in another.
+    /// Returns the next non-empty chunk. etcd sends one message per chunk, and sometimes the
+    /// newline separately.
     async fn chunk(&mut self) -> String {
         loop {
             let size = usize::from_str_radix(&self.line().await, 16).unwrap();
@@ -54,7 +56,7 @@ impl Open {
     }
 }
 
-/// Who does not want it does not have it; probes stay.
+/// `--enable-grpc-gateway=false` disables the gateway but not the health probes.
 pub fn switched_off(program: &Program) {
     let member = Member::start(program, &["--enable-grpc-gateway=false"]);
     block_on(async {
@@ -63,7 +65,8 @@ pub fn switched_off(program: &Program) {
     });
 }
 
-/// Who asks, and for how long he waits, may stand in the head of a request; proxies add a lot to it.
+/// The gateway takes the token and the timeout from headers, and accepts the many or large headers
+/// that proxies add.
 pub fn fields(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -97,14 +100,14 @@ pub fn fields(program: &Program) {
     });
 }
 
-/// All of the answer to a call with these fields in its head.
+/// Posts to the gateway with the extra headers `fields`, and returns the full response.
 pub async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
     let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     ask(member.client_url().strip_prefix("http://").unwrap(), &request).await
 }
 
-/// Answers root's token.
+/// Creates the root user, enables authentication, and returns root's token.
 pub async fn switch_auth_on(member: &Member) -> String {
     let root = r#"{"name":"root","password":"pw"}"#;
     for (path, body) in [
@@ -118,14 +121,14 @@ pub async fn switch_auth_on(member: &Member) -> String {
     answer.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap().to_owned()
 }
 
-/// A watch tells every change, more than it is given credit for at once, and ends with its client;
-/// so does a lock that is waited for.
+/// A watch delivers every event, beyond its initial flow-control credit. Closing the connection
+/// cancels a watch or a waiting lock request.
 pub fn streams(program: &Program) {
     let port = free_port();
     let metrics_url = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let member = Member::start(program, &[&metrics_url]);
     block_on(async {
-        // That port is for figures alone.
+        // The metrics port does not serve the gateway.
         let mut put = Open::at(&format!("127.0.0.1:{port}"), "/v3/kv/put", "{}").await;
         assert!(put.line().await.contains(" 404 "));
         let client = Client::connect(&member.client_url()).await;
@@ -160,7 +163,7 @@ pub fn streams(program: &Program) {
     });
 }
 
-/// Waits until so many hold or want the lock.
+/// Waits until `count` clients hold or wait for the lock.
 pub async fn keys_of_lock(client: &Client, count: usize) {
     let all = r#"key: "l/" range_end: "l0""#;
     within(async {
@@ -169,7 +172,7 @@ pub async fn keys_of_lock(client: &Client, count: usize) {
     .await;
 }
 
-/// A member that waits for its cluster tells probes that it lives, and that it is not ready.
+/// A member that is waiting for its peers reports that it is live but not ready.
 pub fn lonely(program: &Program) {
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
@@ -194,7 +197,7 @@ async fn get(address: &str, path: &str) -> String {
     ask(address, &format!("GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n")).await
 }
 
-/// All that is answered before the connection ends.
+/// Sends a raw request and reads until the server closes the connection.
 async fn ask(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -203,7 +206,7 @@ async fn ask(address: &str, request: &str) -> String {
     text
 }
 
-/// One of the member's metrics, named with its labels.
+/// The value of a metric. `name` includes the labels.
 pub async fn figure(member: &Member, name: &str) -> u64 {
     let url = member.client_url();
     let text = get(url.strip_prefix("http://").unwrap(), "/metrics").await;

@@ -1,4 +1,4 @@
-//! Who somebody is by his certificate, or by a token that members sign.
+//! Tests authentication with TLS client certificates and with signed tokens (JWT).
 
 use ::tests::process::{Cluster, Member, Program};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -10,7 +10,7 @@ use crate::block_on;
 use crate::client::{Client, Metadata};
 use crate::tls::{free_port, health, tunnel};
 
-/// A certificate's common name is its bearer's user; one that is revoked lets nobody in.
+/// A certificate's common name selects the user, and a revoked certificate is refused.
 pub fn by_certificate(program: &Program) {
     let ours = Authority::new();
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
@@ -35,7 +35,7 @@ pub fn by_certificate(program: &Program) {
     block_on(async {
         assert!(health(port, &ours.connector(Some("ann"))).await.contains("200 OK"));
         assert_eq!(health(port, &ours.connector(Some("thief"))).await, "");
-        // Nor does a ticket of an earlier connection, which this connector keeps.
+        // Revocation also applies to a resumed TLS session, whose ticket this connector keeps.
         let late = ours.connector(Some("late"));
         assert!(health(port, &late).await.contains("200 OK"));
         ours.revoke(&["thief", "late"]);
@@ -54,7 +54,7 @@ pub fn by_certificate(program: &Program) {
                 assert_eq!(ask_as(&client, &unsaid, "KV.Put", key).await, answer, "{name} {key}");
                 assert_eq!(ask_as(&client, &unsaid, "KV.Range", key).await, answer, "{name} {key}");
             }
-            // A token says more than the certificate it comes with.
+            // A token takes precedence over the certificate.
             let root = login(&client, "root", "top").await.unwrap();
             assert_eq!(ask_as(&client, &root, "KV.Put", others).await, Code::Ok);
         }
@@ -63,8 +63,8 @@ pub fn by_certificate(program: &Program) {
     });
 }
 
-/// Every member believes what another one signed, and keeps believing it when it starts again, until
-/// its user has another password.
+/// A token signed by one member is valid on all, also after a restart, until the user's password
+/// changes.
 pub fn by_signed_token(program: &Program) {
     let folder = tempfile::tempdir().unwrap();
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
@@ -96,7 +96,8 @@ pub fn by_signed_token(program: &Program) {
     block_on(async {
         let client = Client::connect(&cluster.client_url(1)).await;
         assert_eq!(ask_as(&client, &ann, "KV.Range", get).await, Code::Ok);
-        // Other rules that changed count as they are now; etcd wants a new token after any change.
+        // corestone keeps accepting the token after unrelated auth changes; etcd requires a new
+        // one.
         let root = login(&client, "root", "top").await.unwrap();
         assert_eq!(ask_as(&client, &root, "Auth.RoleAdd", r#"name: "new""#).await, Code::Ok);
         if let Program::Corestone(_) = program {

@@ -1,4 +1,5 @@
-//! Values as large as `--max-request-bytes` allows, on every path that carries one.
+//! Tests 10 MiB values, just under `--max-request-bytes`, on every path that carries a value: each
+//! protocol, watches, backups, replication, repair and snapshots.
 
 use std::process::Command;
 
@@ -15,10 +16,10 @@ use crate::restored::restore;
 use crate::{PATIENCE, block_on, within};
 
 const LIMIT: &str = "--max-request-bytes=10485760";
-/// Leaves room for the rest of a request.
+/// Slightly under the limit, to allow for the rest of the request.
 const SIZE_BYTES: usize = (10 << 20) - 1_000;
 
-/// No two pages of it are equal, and it begins with a text that can be searched for.
+/// A value whose pages all differ, and that starts with a searchable marker.
 fn large(seed: u32) -> Vec<u8> {
     let mut bytes = format!("large value {seed:04}").into_bytes();
     bytes.extend((seed..).take(SIZE_BYTES / 4).flat_map(u32::to_le_bytes));
@@ -71,7 +72,7 @@ pub fn check(program: &Program) {
     });
     member.kill();
     member.restart();
-    // Without the flag too: it bounds requests, not what is stored.
+    // Restore without the flag, which limits requests and not stored values.
     let restored = restore(&Program::Corestone(IoDriver::Auto), &file, &[]);
     for member in [member, restored] {
         let found =

@@ -1,7 +1,8 @@
-//! Watches under load: a reader far behind the writers, answers too big for one message.
+//! Tests watches and leases at volume: a slow reader, many watches on a stream, many keys on a
+//! lease, and a revision too large for one message.
 //!
-//! What a watch owes (semantics.md 5.4 of the API's facts): every event once, in the order of
-//! revisions, a revision never in two answers unless the watch allowed fragments.
+//! A watch must deliver each event once and in revision order, and may split a revision across
+//! responses only if the client allowed fragments.
 
 use ::tests::process::{Member, Program};
 
@@ -9,7 +10,7 @@ use crate::client::{Client, Method, Stream};
 use crate::read::{is_set, list, number, text, value};
 use crate::{block_on, within};
 
-/// What a lease holds is told at once, however long the list.
+/// `LeaseTimeToLive` returns all of a lease's keys in one response, however many there are.
 pub fn many_keys_of_a_lease(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -64,8 +65,8 @@ pub fn slow_reader(program: &Program) {
     });
 }
 
-/// A revision too big for one message comes in pieces to a watch that allows it, of which the last
-/// does not say that more follow; to one that does not, it comes whole.
+/// A revision that is too large for one message is fragmented if the watch allows it, and otherwise
+/// sent as one message. Every fragment but the last has the `fragment` flag.
 pub fn fragments(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -91,7 +92,7 @@ pub fn fragments(program: &Program) {
     });
 }
 
-/// Takes the deletions of one revision, and answers in how many messages they came.
+/// Receives the deletions of one revision, and returns the number of messages that carried them.
 async fn deletions(watch: &mut Stream) -> usize {
     let mut seen = 0;
     let mut pieces = 0;
@@ -108,7 +109,7 @@ async fn deletions(watch: &mut Stream) -> usize {
     pieces
 }
 
-/// Hundreds of watches on one stream, each told of its own key and no other.
+/// Each of hundreds of watches on one stream receives only the events of its own key.
 pub fn many_watches(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -128,7 +129,7 @@ pub fn many_watches(program: &Program) {
     });
 }
 
-/// A stream with one watch, whose `created` was read.
+/// Opens a stream with one watch and waits until the watch is created.
 pub async fn created(client: &Client, request: &str) -> Stream {
     let mut watch = client.open(&Method::named("Watch.Watch"), &Vec::new());
     watch.send(&format!("create_request {{ {request} }}")).await;
@@ -138,7 +139,7 @@ pub async fn created(client: &Client, request: &str) -> Stream {
 }
 
 const EVENTS: usize = 6_400;
-/// Events of one revision.
+/// The number of events per revision.
 const BATCH: usize = 8;
 const LEASE_KEYS: usize = 5_600;
 const WATCHES: i64 = 300;

@@ -1,5 +1,5 @@
-//! etcd's API over the wire against real processes: corestone on both drivers, and the real etcd
-//! where it is found, all held to the same recorded answers.
+//! Tests etcd API compatibility against real processes. Most tests run three times with the same
+//! expected responses: on each of corestone's two I/O drivers, and on etcd if it is installed.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, etcd_binary};
 
-/// Every test of the list, once for each program.
+/// Defines each listed test once per program, in the modules `portable`, `uring` and `real_etcd`.
 macro_rules! tests {
     ($(fn $name:ident($program:ident) $body:block)+) => {
         mod portable {
@@ -100,7 +100,7 @@ tests! {
     fn websocket_tokens(program) { websocket::tokens(program) }
 }
 
-/// The same list through each of three members in turn: it makes no difference who leads.
+/// Runs the scripts through each member of a three-member cluster. Leader and followers must agree.
 mod three_members {
     use super::{IoDriver, Program, etcdctl, script};
 
@@ -118,13 +118,13 @@ mod three_members {
         auth without [];
         compaction without [];
         concurrency without [];
-        // It names one member alone.
+        // This case expects a one-member cluster.
         gateway without ["the member"];
         http without [];
         kubernetes without [];
         kv without [];
         lease without [];
-        // They show one member alone.
+        // These cases expect a one-member cluster.
         maintenance without ["members", "leadership"];
         txn without [];
         watch without [];
@@ -195,7 +195,7 @@ fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
 }
 
-/// corestone on io_uring, where it would choose that by itself.
+/// corestone with the io_uring driver, or `None` if `--io-driver=auto` does not select it here.
 fn uring() -> Option<Program> {
     static IS_CHOSEN: OnceLock<bool> = OnceLock::new();
     let is_chosen = IS_CHOSEN.get_or_init(|| {
@@ -216,7 +216,7 @@ fn real_etcd() -> Option<Program> {
     found
 }
 
-/// Runs one test's calls to their end.
+/// Runs a future on a new single-threaded runtime.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let result = runtime.block_on(work);
@@ -224,15 +224,15 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     result
 }
 
-/// The result of what has to come in time.
+/// Awaits `work`.
 ///
 /// # Panics
-/// When it does not.
+/// If it takes longer than [`TIMEOUT`].
 async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("an answer in time")
 }
 
-/// For one answer, on a busy machine.
+/// How long to wait for one response on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]

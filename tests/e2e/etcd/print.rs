@@ -1,6 +1,7 @@
-//! An answer as text, with what differs from run to run and from program to program taken out:
-//! revisions are counted from where the case began, ids are compared with the member's own, sizes
-//! and hashes are only there or not there.
+//! Formats gRPC responses as text that is the same across runs and servers.
+//!
+//! Revisions are printed relative to the start of the test case, the member's own ID is printed as
+//! `this`, and sizes and hashes are printed only as present or absent.
 
 use std::fmt::Write;
 
@@ -9,19 +10,19 @@ use tonic::{Code, Status};
 
 use crate::read::{id, number};
 
-/// What an answer is told relative to.
+/// The IDs and the revision that responses are printed relative to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Frame {
     pub cluster_id: u64,
     pub member_id: u64,
     /// Revision of the store when the case began.
     pub base_revision: i64,
-    /// Any member may lead, not only the one that is asked.
+    /// Whether the cluster has several members, so that the leader may be another member.
     pub is_of_several: bool,
 }
 
 impl Frame {
-    /// A message: a line of its plain fields, then a line for each message in it.
+    /// Formats a message as one line of scalar fields, followed by one line per nested message.
     pub fn lines(&self, message: &DynamicMessage) -> Vec<String> {
         let mut head = String::new();
         let mut inner = Vec::new();
@@ -48,7 +49,7 @@ impl Frame {
         line
     }
 
-    /// A field's elements, equal neighbours counted.
+    /// Formats a field's elements. A run of equal elements becomes `N x element`.
     fn texts(&self, of: &DynamicMessage, field: &FieldDescriptor, value: &Value) -> Vec<String> {
         let elements = match value {
             Value::List(list) => list.as_slice(),
@@ -80,8 +81,9 @@ impl Frame {
         format!("{:?}: {{ {value}}}", key.as_str().unwrap_or_default())
     }
 
-    /// `+2` for revision base + 2 of this member in this cluster; a header inside a transaction's
-    /// answer has a revision and nothing else: `+2 bare`.
+    /// Formats a header as its relative revision, such as `+2`, and adds the IDs if they are
+    /// unexpected. A header inside a transaction response has only a revision, and prints as `+2
+    /// bare`.
     fn header(&self, header: &DynamicMessage) -> String {
         let (cluster, member) = (id(header, "cluster_id"), id(header, "member_id"));
         let term = id(header, "raft_term");
@@ -121,7 +123,7 @@ impl Frame {
             }
             (_, Value::I64(id)) if SERVER_CHOSEN_FROM <= *id => "chosen by the server".to_owned(),
             ("etcdserverpb.StatusResponse.errors", Value::String(text)) => {
-                // Written with one space or two, at the writer's whim.
+                // Go's protobuf text encoder separates fields with either one space or two.
                 let text = text.replace(&self.member_id.to_string(), "this");
                 format!("{:?}", text.split_whitespace().collect::<Vec<_>>().join(" "))
             }
@@ -158,7 +160,7 @@ pub fn error_line(status: &Status) -> String {
     format!("error {code} {:?}", status.message())
 }
 
-/// Fields that are there, by number.
+/// The fields that are set, ordered by field number.
 fn fields(message: &DynamicMessage) -> Vec<(FieldDescriptor, Value)> {
     let mut fields: Vec<_> =
         message.fields().map(|(field, value)| (field, value.clone())).collect();
@@ -179,7 +181,8 @@ fn is_header(message: &DynamicMessage) -> bool {
     message.descriptor().full_name() == "etcdserverpb.ResponseHeader"
 }
 
-/// Kubernetes parses it: three numbers, perhaps with a suffix.
+/// Returns `semantic` for three numbers with an optional suffix, which is what Kubernetes can
+/// parse.
 pub fn version(text: &str) -> String {
     let numbers = text.split('-').next().unwrap_or_default();
     let parts: Vec<&str> = numbers.split('.').collect();
@@ -226,5 +229,5 @@ const VERSIONS: [&str; 2] =
 /// Repeated fields that are sets.
 const UNORDERED: [&str; 2] =
     ["etcdserverpb.LeaseLeasesResponse.leases", "etcdserverpb.LeaseTimeToLiveResponse.keys"];
-/// Lease ids from here on were not written by a test.
+/// Lease IDs at or above this value were chosen by the server.
 const SERVER_CHOSEN_FROM: i64 = 1 << 40;

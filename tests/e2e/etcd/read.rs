@@ -1,11 +1,12 @@
-//! Values out of messages that are known only by the names of their fields.
+//! Typed accessors for the fields of dynamic protobuf messages, addressed by a path such as
+//! `header.revision`.
 
 use prost_reflect::{DynamicMessage, Value};
 
-/// The value at a path of field names, `header.revision`.
+/// The value at a dot-separated path of field names.
 ///
 /// # Panics
-/// When there is no such field: the test is wrong.
+/// If there is no such field.
 pub fn value(message: &DynamicMessage, path: &str) -> Value {
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     let value = message.get_field_by_name(name).unwrap_or_else(|| panic!("no field {name}"));
@@ -15,7 +16,7 @@ pub fn value(message: &DynamicMessage, path: &str) -> Value {
     }
 }
 
-/// A whole number of any kind.
+/// A signed or unsigned 64-bit field, as `i64`.
 pub fn number(message: &DynamicMessage, path: &str) -> i64 {
     match value(message, path) {
         Value::I64(number) => number,
@@ -24,7 +25,7 @@ pub fn number(message: &DynamicMessage, path: &str) -> i64 {
     }
 }
 
-/// An id, which may be any 64 bits.
+/// An ID field, which may use all 64 bits.
 pub fn id(message: &DynamicMessage, path: &str) -> u64 {
     value(message, path).as_u64().unwrap()
 }

@@ -1,4 +1,5 @@
-//! What clients of the old cluster meet after a restore, between corestone and etcd in each direction.
+//! Tests that existing tokens and watches behave correctly after a restore, with backups moved
+//! between corestone and etcd in both directions.
 
 use std::path::Path;
 use std::process::Command;
@@ -47,7 +48,7 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
     let member = Member::start(source, &flags);
     let (revoked, current, revision) = block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        // Changes that leave nothing behind but a higher revision.
+        // These changes leave only a higher auth revision behind.
         for _ in 0..5 {
             client.ask("Auth.RoleAdd", r#"name: "past""#).await.unwrap();
             client.ask("Auth.RoleDelete", r#"role: "past""#).await.unwrap();
@@ -85,8 +86,8 @@ async fn auth_revision(client: &Client) -> i64 {
     number(&client.call(&method, method.request(""), &root).await.unwrap(), "authRevision")
 }
 
-/// The last revision deletes before and after a put. The store is compacted there, so that a backup of
-/// etcd holds the deletions without what they deleted, as ours does.
+/// The last revision has deletions before and after a put. The store is compacted at that revision,
+/// so that etcd's backup, like corestone's, holds the deletions but not the deleted values.
 pub fn check_watch(source: &Program, targets: &[Program]) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup.db");

@@ -1,5 +1,5 @@
-//! A clean stop, as a client sees it that can go to another member: nothing that it was promised is
-//! refused, and nothing ends for good.
+//! Tests graceful shutdown from a client's side. Accepted writes must not fail with "server
+//! stopped", and a watch must end with an error that lets the client retry on another member.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::load::created;
 use crate::{block_on, within};
 
-/// Writers go on until the member is gone, and a watch waits meanwhile.
+/// Sends SIGTERM while writers are active and a watch is open.
 pub fn check(program: &Program) {
     let mut member = Member::start(program, &[]);
     let url = member.client_url();
@@ -27,7 +27,7 @@ pub fn check(program: &Program) {
             let end = writer.join().unwrap();
             assert_ne!(end.message(), "etcdserver: server stopped", "it was asked before it ended");
         }
-        // Whoever reads that it was canceled does not ask another member for it.
+        // A client does not resume a watch that ended with `Cancelled` on another member.
         assert_ne!(watch.join().unwrap().code(), Code::Cancelled);
     });
 }

@@ -1,4 +1,5 @@
-//! Clients by TLS: who is let in, and that everything passes, by a tunnel that any client can use.
+//! Tests TLS for clients and peers: certificate verification and reloading, protocol options, and
+//! self-signed certificates. The plaintext gRPC test client connects through a local TLS tunnel.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -20,7 +21,8 @@ use crate::load::created;
 use crate::read::{list, text};
 use crate::{PATIENCE, block_on, within};
 
-/// Puts, gets, big values and watches pass; who brings no certificate, or a stranger's, does not.
+/// Puts, gets, large values and watches work over TLS. A client without a trusted certificate is
+/// refused.
 pub fn check(program: &Program) {
     let (ours, strangers) = (Authority::new(), Authority::new());
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
@@ -53,7 +55,7 @@ pub fn check(program: &Program) {
         }
         for noise in ["GET /health HTTP/1.1\r\nHost: m\r\n\r\n", &"\x16\x03\x01".repeat(30_000)] {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            // It may be cut off before all of it was taken.
+            // The server may close the connection before it has read everything.
             let _ = stream.write_all(noise.as_bytes()).await;
             let _ = within(stream.read_to_end(&mut Vec::new())).await;
         }
@@ -76,7 +78,7 @@ pub fn check(program: &Program) {
     });
 }
 
-/// The certificate that a member shows.
+/// The certificate that the member presents.
 async fn shown(port: u16, connector: &TlsConnector) -> CertificateDer<'static> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let name = ServerName::try_from("127.0.0.1").unwrap();
@@ -98,12 +100,12 @@ fn ask_by_etcdctl(authority: &Authority, port: u16) {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{output:?}");
 }
 
-/// The answer of /health, or nothing where the connection does not come about.
+/// Returns the response to `GET /health`, or an empty string if the TLS connection is refused.
 pub async fn health(port: u16, connector: &TlsConnector) -> String {
     let Ok(mut stream) = seal(port, connector).await else { return String::new() };
     let request = b"GET /health HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n";
     let mut answer = Vec::new();
-    // The server may refuse after the handshake seemed done: then there is nothing to be read.
+    // The server may reject the certificate after the client's handshake has finished.
     let _ = stream.write_all(request).await;
     let _ = within(stream.read_to_end(&mut answer)).await;
     String::from_utf8(answer).unwrap()
@@ -114,21 +116,21 @@ async fn seal(port: u16, connector: &TlsConnector) -> std::io::Result<TlsStream<
     connector.connect(ServerName::try_from("127.0.0.1").unwrap(), stream).await
 }
 
-/// The URL of a port that speaks plainly and passes everything on by TLS.
+/// Starts a proxy that forwards plaintext connections to `port` over TLS, and returns its URL.
 pub async fn tunnel(port: u16, connector: TlsConnector) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut plain, _)) = listener.accept().await {
             let mut sealed = seal(port, &connector).await.unwrap();
-            // Either end may go first.
+            // Either side may close first.
             tokio::spawn(async move { copy_bidirectional(&mut plain, &mut sealed).await.ok() });
         }
     });
     url
 }
 
-/// One address for http and https, a lowest version of TLS, and the gateway by HTTP/2.
+/// Tests HTTP and HTTPS on one port, `--tls-min-version`, and the gateway over HTTP/2.
 pub fn check_choices(program: &Program) {
     let ours = Authority::new();
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
@@ -141,7 +143,8 @@ pub fn check_choices(program: &Program) {
     for (flag, name) in [("cert", "server.pem"), ("key", "server.key")] {
         member.add_flag(&format!("--{flag}-file={}", ours.path(name).display()));
     }
-    // As in a container of nothing but the program: clients are not dialed, so nobody need be trusted.
+    // Hide the system's CA certificates, as in a minimal container. Serving clients does not need
+    // them.
     member.change_command(|command| {
         command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", "/nonexistent");
     });
@@ -152,7 +155,8 @@ pub fn check_choices(program: &Program) {
         let connector = ours.connector_of_versions(None, "http/1.1", &[&TLS13]);
         assert!(health(port, &connector).await.contains("200 OK"));
         if let Program::Corestone(_) = program {
-            // Who would rather speak HTTP/2, as Prometheus does, is not promised it there.
+            // The metrics port must not select HTTP/2, even if the client prefers it, as Prometheus
+            // does.
             let connector = ours.connector_for(None, "h2,http/1.1");
             assert!(health(metrics_port, &connector).await.contains("200 OK"));
         }
@@ -166,7 +170,7 @@ pub fn check_choices(program: &Program) {
         let url = format!("https://127.0.0.1:{port}/v3/kv/range");
         let request = http::Request::post(url).body(()).unwrap();
         let (answer, mut body) = requests.send_request(request, false).unwrap();
-        // In two pieces, as it may come.
+        // Split the body across two DATA frames.
         body.send_data(Bytes::from_static(br#"{"key":"#), false).unwrap();
         body.send_data(Bytes::from_static(br#""YQ=="}"#), true).unwrap();
         let answer = within(answer).await.unwrap();
@@ -187,7 +191,7 @@ pub fn check_choices(program: &Program) {
     });
 }
 
-/// Certificates that members make for themselves: three found a cluster and start again.
+/// Three members bootstrap a cluster with self-signed certificates, and a restart reuses them.
 pub fn check_self_made(program: &Program) {
     let mut cluster = Cluster::unstarted(program, 3, &["--auto-tls", "--peer-auto-tls"]);
     let sealed = |url: String| url.replace("http://", "https://");
@@ -221,13 +225,13 @@ pub fn check_self_made(program: &Program) {
     }
 }
 
-/// One that nobody listens on now.
+/// A loopback port that is currently free.
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-/// Peers by TLS: two found a cluster, a third one joins, and one with a stranger's certificate is
-/// not heard.
+/// Two members bootstrap a cluster over peer TLS and a third joins. A member with an untrusted
+/// certificate is refused.
 pub fn check_peers(program: &Program) {
     let (ours, strangers) = (Authority::new(), Authority::new());
     for authority in [&ours, &strangers] {
@@ -247,7 +251,7 @@ pub fn check_peers(program: &Program) {
     };
     let mut stranger = sealed_member(program, "m2", &strangers);
     join(&mut stranger);
-    // It cannot ask who the members are.
+    // It cannot fetch the member list.
     let told = stranger.log().wait_for("failed to get cluster response", PATIENCE);
     assert!(told.is_some(), "{}", stranger.log().tail(9));
     stranger.kill();
@@ -261,7 +265,7 @@ pub fn check_peers(program: &Program) {
     });
     join(&mut third);
     third.wait_until_ready().unwrap();
-    // One of the founders may go now.
+    // The cluster now survives the loss of an initial member.
     founders[0].kill();
     block_on(async {
         let client = Client::connect(&third.client_url()).await;
@@ -280,7 +284,7 @@ fn in_cluster(member: &Member) -> String {
     format!("{}={}", member.name(), sealed_url(member))
 }
 
-/// A member that speaks with its peers by certificates of this authority.
+/// An unstarted member that uses certificates from `ca` for peer TLS.
 fn sealed_member(program: &Program, name: &str, authority: &Authority) -> Member {
     let mut member = Member::unstarted(program, &[]);
     member.change_name(name);
@@ -288,7 +292,7 @@ fn sealed_member(program: &Program, name: &str, authority: &Authority) -> Member
     member.add_flag(&format!("--listen-peer-urls={url}"));
     member.add_flag(&format!("--initial-advertise-peer-urls={url}"));
     member.add_flag("--peer-client-cert-auth");
-    // The founders have known each other for a moment only.
+    // The initial members have not been connected long enough to pass the strict check.
     member.add_flag("--strict-reconfig-check=false");
     for (flag, name) in [("cert", "peer.pem"), ("key", "peer.key"), ("trusted-ca", "ca.pem")] {
         member.add_flag(&format!("--peer-{flag}-file={}", authority.path(name).display()));

@@ -1,4 +1,4 @@
-//! The JSON gateway over WebSocket, as a page in a browser uses it.
+//! Tests the JSON gateway over WebSocket, as a browser uses it.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Socket {
         self.0.send(Message::text(text)).unwrap();
     }
 
-    /// The next message, which is one line with `part` in it.
+    /// Receives the next message, and asserts that it is one line of JSON that contains `part`.
     #[track_caller]
     fn hears(&mut self, part: &str) -> String {
         let Message::Text(text) = self.0.read().unwrap() else { panic!("no text") };
@@ -38,7 +38,7 @@ impl Socket {
 
 const CREATE: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 
-/// Watches are made and canceled, and leases kept alive, for as long as the client stays.
+/// One socket can create and cancel watches, or keep a lease alive, indefinitely.
 pub fn streams(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
@@ -46,7 +46,7 @@ pub fn streams(program: &Program) {
         let mut watch = Socket::open(&member, "watch", &[]);
         watch.say(CREATE);
         watch.hears(r#""created":true"#);
-        // More than a watch is given credit for at once.
+        // Exceed a watch's initial flow-control credit.
         for size_bytes in [1].into_iter().chain([300_000; 20]) {
             let put = format!(r#"key: "a" value: "{}""#, "x".repeat(size_bytes));
             client.ask("KV.Put", &put).await.unwrap();
@@ -54,7 +54,7 @@ pub fn streams(program: &Program) {
         }
         watch.0.send(Message::Ping("there?".into())).unwrap();
         assert_eq!(watch.0.read().unwrap(), Message::Pong("there?".into()));
-        // More than one body may ask for.
+        // Exceed the number of requests that one HTTP body may hold.
         for id in 0..600 {
             watch.say(&format!(r#"{{"cancel_request":{{"watch_id":{id}}}}}"#));
             watch.hears(r#""canceled":true"#);
@@ -76,7 +76,7 @@ pub fn streams(program: &Program) {
     });
 }
 
-/// A browser names its token as a subprotocol.
+/// A browser passes its token as a WebSocket subprotocol.
 pub fn tokens(program: &Program) {
     let member = Member::start(program, &[]);
     let token = block_on(crate::gateway::switch_auth_on(&member));
@@ -90,7 +90,8 @@ pub fn tokens(program: &Program) {
     }
 }
 
-/// Calls of one request, and what is no request. etcd 3.7 answers neither: it waits for the end of a body.
+/// Tests unary calls and malformed requests. etcd 3.7 responds to neither, because it waits for the
+/// end of the body.
 pub fn single_calls(program: &Program) {
     let member = Member::start(program, &[]);
     for (path, request, part) in [
@@ -107,7 +108,7 @@ pub fn single_calls(program: &Program) {
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let mut waits = Socket::open(&member, "lock/lock", &[]);
-        // The second one is no request, and does not hide the close behind it.
+        // The second message is ignored, and must not hide the close frame that follows it.
         (0..2).for_each(|_| waits.say(r#"{"name":"bA=="}"#));
         keys_of_lock(&client, 2).await;
         waits.0.close(None).unwrap();

@@ -1,4 +1,5 @@
-//! Bytes that are no protocol, or a wrong one.
+//! Sends malformed input to the client and binary ports: random bytes, other protocols, oversized
+//! frames and unsupported versions.
 
 use std::io::{Read, Write};
 
@@ -8,7 +9,7 @@ use api::wire::{ClientHello, ClientSession};
 use crate::witness::Witness;
 use crate::{binary_endpoint, client_endpoint, dial};
 
-/// Random bytes and other protocols, on both ports: told what is wrong, and closed.
+/// Random bytes and other protocols get an error and a closed connection, on both ports.
 pub fn garbage(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -22,20 +23,21 @@ pub fn garbage(program: &Program) {
         b"*1\r\n$4\r\nPING\r\n",
     ];
     for text in texts {
-        // Shorter than a frame's header it is no frame yet, however wrong.
+        // Pad the input, because the server waits for a complete frame header before it checks
+        // anything.
         let mut frame = text.to_vec();
         frame.resize(text.len().max(32), b'x');
         let answer = answer_to(&binary_endpoint(&member), &frame);
         assert!(contains(&answer, b"wire: "), "{:?} to {:?}", shown(&answer), shown(text));
     }
-    // Much of it may still be on its way when the connection is closed, which can cost the answer.
+    // Closing with unread input may reset the connection and lose the response, so ignore it.
     answer_to(&binary_endpoint(&member), &noise);
     answer_to(&client_endpoint(&member), &noise);
-    // HTTP/2, but then noise instead of frames.
+    // An HTTP/2 preface followed by random bytes.
     let wrong = [PREFACE, &noise[..1000]].concat();
     let answer = answer_to(&client_endpoint(&member), &wrong);
     assert!(is_go_away(&answer), "{:?}", shown(&answer));
-    // A hello, but then noise.
+    // A binary-protocol hello followed by random bytes.
     let wrong = [&hello(&ClientHello::default()), &noise[..1000]].concat();
     let answer = answer_to(&binary_endpoint(&member), &wrong);
     assert!(contains(&answer, b"wire: "), "{:?}", shown(&answer));
@@ -63,7 +65,7 @@ pub fn oversized(program: &Program) {
     let answer = answer_to(&client_endpoint(&member), &bytes);
     let text = String::from_utf8_lossy(&answer);
     assert!(text.starts_with("HTTP/1.1 4"), "{:?}", shown(&answer));
-    // The binary protocol: a frame of 1 GiB, whole in its header.
+    // The binary protocol: a valid header that announces a frame of 1 GiB.
     let mut bytes = hello(&ClientHello::default());
     bytes.extend_from_slice(&frame_header(1 << 30));
     let answer = answer_to(&binary_endpoint(&member), &bytes);
@@ -71,8 +73,8 @@ pub fn oversized(program: &Program) {
     witness.check(&mut member);
 }
 
-/// However large a request may be, a value is never larger than what a page file holds: it is
-/// refused at the door, since the log makes every member apply what is in it, at each start anew.
+/// A value larger than the page file supports is refused whatever `--max-request-bytes` says. This
+/// must happen before it enters the log, which every member would replay at each start.
 pub fn large_requests_allowed(program: &Program) {
     let mut member = Member::start(program, &["--max-request-bytes=67108864"]);
     let mut witness = Witness::start(&member);
@@ -83,14 +85,14 @@ pub fn large_requests_allowed(program: &Program) {
     assert!(member.log().contains("--max-request-bytes=67108864 is above the supported maximum"));
 }
 
-/// Clients of versions that are not spoken here are told so.
+/// A client with an unsupported protocol version gets an error.
 pub fn wrong_versions(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
     let future = ClientHello { version_min: 9, version_max: 12, ..ClientHello::default() };
     let answer = answer_to(&binary_endpoint(&member), &hello(&future));
     assert!(contains(&answer, b"version"), "{:?}", shown(&answer));
-    // HTTP/1.0 and a later HTTP on the client port.
+    // Unknown HTTP versions on the client port.
     for line in ["GET /health HTTP/3.7\r\n\r\n", "PRI * HTTP/3.0\r\n\r\nSM\r\n\r\n"] {
         let answer = answer_to(&client_endpoint(&member), line.as_bytes());
         let text = String::from_utf8_lossy(&answer);
@@ -100,12 +102,12 @@ pub fn wrong_versions(program: &Program) {
     witness.check(&mut member);
 }
 
-/// Everything the server says to these bytes until it closes the connection.
+/// Sends `bytes`, and returns everything received until the server closes the connection.
 fn answer_to(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
     let mut socket = dial(endpoint);
     let mut writer = socket.try_clone().unwrap();
     let bytes = bytes.to_vec();
-    // The server may close before it has taken everything.
+    // The server may close the connection before it has read everything.
     let writing = std::thread::spawn(move || drop(writer.write_all(&bytes)));
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
@@ -122,7 +124,7 @@ fn answer_to(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// Whether a GOAWAY frame is among the answer's frames.
+/// Whether the response contains a GOAWAY frame.
 fn is_go_away(answer: &[u8]) -> bool {
     let mut rest = answer;
     while let [high, middle, low, kind, ..] = rest {

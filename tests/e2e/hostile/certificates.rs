@@ -1,5 +1,5 @@
-//! Certificates that a member must refuse: from an expired CA, while the CRL is unreadable, or from a
-//! peer at another address. Where etcd is installed, it gets the same certificates.
+//! Tests that the peer port refuses a certificate if its CA has expired, the CRL is unreadable, or
+//! it does not match the peer's address. Some tests also run against etcd, if it is installed.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,7 +29,7 @@ fn in_cluster(member: &Member) -> String {
     format!("{}={}", member.name(), https(member))
 }
 
-/// A member whose peer port needs certificates of this authority.
+/// An unstarted member whose peer port requires certificates from `ca`.
 fn unstarted(program: &Program, authority: &Authority, name: &str) -> Member {
     authority.sign_for_peers(name);
     let mut member = Member::unstarted(program, &["--peer-client-cert-auth"]);
@@ -98,7 +98,7 @@ fn the_address_check_can_be_skipped_by_either_spelling() {
     }
 }
 
-/// Adds a member to the cluster of `founder` and waits until it serves.
+/// Adds `joiner` to the cluster of `initial` and waits until it is ready.
 fn join(founder: &Member, joiner: &mut Member) {
     let add = format!(r#"{{"peerURLs":["{}"]}}"#, https(joiner));
     let response = crate::post(&founder.client_url(), "/v3/cluster/member/add", "", &add);
@@ -111,7 +111,7 @@ fn join(founder: &Member, joiner: &mut Member) {
 fn a_member_that_joins_a_new_cluster_enforces_the_address_check() {
     let authority = Authority::new();
     let [mut founder, mut joiner] = ["a", "b"].map(|name| unstarted(&portable(), &authority, name));
-    // Connections between the two wait for a lookup.
+    // These certificates name a host, so each connection needs a DNS lookup.
     for name in ["a", "b"] {
         authority.sign_for_hosts(&format!("{name}-dialing"), Vec::new(), &["localhost"]);
     }
@@ -142,7 +142,7 @@ fn a_cluster_founded_without_the_address_check_keeps_running_and_grows() {
     dial_with(&mut joiner, &authority, "peer");
     founder.restart();
     founder.terminate();
-    // As the release before the check wrote it.
+    // Rewrite the identity file as a release without the address check wrote it.
     let text = std::fs::read_to_string(identity(&founder)).unwrap();
     assert!(text.contains(FIELD), "{text}");
     std::fs::write(identity(&founder), text.replace(FIELD, "")).unwrap();

@@ -1,4 +1,5 @@
-//! Connections that do nothing, too many of them, and readers that do not read.
+//! Tests that a member keeps serving despite half-open connections, thousands of connections, and
+//! clients that do not read.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -11,8 +12,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::witness::Witness;
 use crate::{PATIENCE, binary_endpoint, client_endpoint, dial};
 
-/// Clients that say half of something and stop: those that ended their half are let go, those that
-/// say nothing more are let go after a while, and none of them disturbs another one.
+/// Clients send part of a handshake and stop. The server closes half-closed connections at once and
+/// silent ones after a timeout, and other clients are unaffected.
 pub fn half_open(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -35,7 +36,7 @@ pub fn half_open(program: &Program) {
                 silent.push((endpoint, beginning, abandoned));
             }
         }
-        // A whole hello or preface, and then no more: idle is allowed, an ended half is let go.
+        // A connection that is half-closed after a complete hello or preface is closed too.
         let whole = if endpoint == &doors[0].0 { &preface } else { &hello };
         let mut idle = dial(endpoint);
         idle.write_all(whole).unwrap();
@@ -65,9 +66,9 @@ fn is_closed_in(socket: &mut TcpStream, patience: Duration) -> bool {
     false
 }
 
-/// As many connections as the machine allows, up to ten thousand: all greeted, all served.
+/// Opens 10,000 connections, or as many as the open-file limit allows. Each must get a handshake.
 pub fn thousands(program: &Program) {
-    // One such crowd at a time: both drivers' would not fit into one process's files.
+    // Run for one driver at a time, because both together would exceed the open-file limit.
     static ALONE: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let count = CONNECTIONS.min(files_allowed().saturating_sub(FILES_OF_OTHERS));
@@ -99,8 +100,8 @@ pub fn thousands(program: &Program) {
     witness.check(&mut member);
 }
 
-/// Who speaks HTTP at the peers' port takes a file as clients do, and is not counted with them: of many the
-/// newest stay, and are answered.
+/// HTTP connections to the peer port use file descriptors but do not count as clients. The member
+/// keeps only the newest ones, and still serves new ones.
 pub fn strangers_at_the_peers_port(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -139,8 +140,8 @@ fn files_allowed() -> usize {
     current.map_or(usize::MAX, |files| usize::try_from(files).unwrap())
 }
 
-/// A watch with all the credit there is, of which nothing is read while much is written: the
-/// member's memory stays bounded, the others are served, and what is read then is whole.
+/// A client opens a watch with maximum credit and stops reading during heavy writes. The member's
+/// memory stays bounded, other clients are served, and the watch later delivers every event.
 pub fn slow_reader(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -166,7 +167,7 @@ pub fn slow_reader(program: &Program) {
     witness.write(&member, BIG_EVENTS, BIG_EVENT_BYTES);
     witness.check_reads(&member);
     let grown = resident_bytes(&member).saturating_sub(before);
-    // The store itself, twice, and room for what waits at the connection.
+    // Allow for two copies of the data, plus the connection's output queue.
     let expected = 2 * BIG_EVENTS * BIG_EVENT_BYTES + QUEUED_BYTES_MAX;
     assert!(grown < expected, "{grown} bytes more for {} written", BIG_EVENTS * BIG_EVENT_BYTES);
     let mut revisions = Vec::new();
@@ -185,7 +186,7 @@ fn send(socket: &mut TcpStream, session: &mut ClientSession) {
     socket.write_all(&session.take_output(Vec::new())).unwrap();
 }
 
-/// Takes what is there, at least a byte.
+/// Does one blocking read and passes each complete message to `on_message`.
 fn receive(
     socket: &mut TcpStream,
     session: &mut ClientSession,

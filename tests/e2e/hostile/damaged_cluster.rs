@@ -1,5 +1,5 @@
-//! A cluster of real processes in which one member's store goes wrong: no client gets a wrong value, and
-//! writes go on.
+//! Corrupts one member's store in a three-member cluster. The member must repair a bad page from a
+//! peer, and replace a diverged store with a snapshot. No client may get a wrong value.
 
 use std::os::unix::fs::FileExt;
 

@@ -1,5 +1,6 @@
-//! A page file that was altered, while its member ran or while it did not: what needs the page is refused, what
-//! does not is served, and no answer is ever wrong.
+//! Corrupts the page file of a single member, running or stopped. Requests that need a corrupt page
+//! must fail, and no response may contain wrong data.
+//!
 //! Source: docs/format/page.md.
 
 #[path = "damaged_cluster.rs"]
@@ -18,7 +19,7 @@ use tempfile::TempDir;
 use crate::PATIENCE;
 use crate::witness::{Witness, block_on, connect};
 
-/// Bytes of leaves, of an overflow run and of the newest meta page.
+/// Flips bytes in leaf pages, in an overflow run, and in the newest meta page.
 pub fn flipped_bytes(program: &Program) {
     let (mut member, witness) = checkpointed(program);
     let saved = Saved::of(&member);
@@ -47,7 +48,7 @@ pub fn flipped_bytes(program: &Program) {
         }
         saved.restore(&member);
     }
-    // The other one and the log behind it have everything, or the start is refused.
+    // Either the older meta page and the WAL recover everything, or the member refuses to start.
     let newest = u64::from(meta_interval(&whole, 0) < meta_interval(&whole, 1));
     flip(&path, newest * PAGE_BYTES + 100);
     match member.try_restart() {
@@ -63,7 +64,7 @@ pub fn flipped_bytes(program: &Program) {
     witness.check_reads(&member);
 }
 
-/// A copy of a data directory: page file and WAL fit together only as they were.
+/// A copy of a complete data directory. The page file and the WAL must be restored together.
 struct Saved {
     copy: TempDir,
 }
@@ -94,7 +95,7 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-/// Keys far from the damage can be written.
+/// Asserts that a key far from the corrupt page can be written.
 fn takes_other_writes(member: &mut Member) {
     block_on(async {
         let client = connect(member).await;
@@ -103,8 +104,8 @@ fn takes_other_writes(member: &mut Member) {
     assert!(member.is_running());
 }
 
-/// A write that needs a damaged page is refused; it must not end the process, since the entry would
-/// end it again at every start.
+/// A write that needs a corrupt page is refused. It must not crash the process, because replaying
+/// the entry would crash it again at every start.
 pub fn writes(program: &Program) {
     let (mut member, witness) = checkpointed(program);
     let path = member.data_directory().join("default.pages");
@@ -136,14 +137,14 @@ pub fn writes(program: &Program) {
 fn checkpointed(program: &Program) -> (Member, Witness) {
     let mut member = Member::start(program, &["--quota-backend-bytes=-1"]);
     let mut witness = Witness::start(&member);
-    // Beyond 64 MiB of log there is a checkpoint.
+    // Writing more than 64 MiB triggers a checkpoint.
     witness.write(&member, 900, 100_000);
     wait_for_checkpoint(&member);
     member.kill();
     (member, witness)
 }
 
-/// Numbers of the pages that are so.
+/// The numbers of the pages, other than the meta pages, that satisfy `predicate`.
 fn places(bytes: &[u8], is_so: impl Fn(&[u8]) -> bool) -> Vec<u64> {
     let pages = bytes.chunks_exact(PAGE_BYTES as usize).enumerate().skip(2);
     pages.filter(|(_, page)| is_so(page)).map(|(number, _)| number as u64).collect()
@@ -153,7 +154,7 @@ fn holds(page: &[u8], part: &[u8]) -> bool {
     page.windows(part.len()).any(|window| window == part)
 }
 
-/// The interval of a meta page; 0 where there is none.
+/// The checkpoint interval stored in a meta page, or 0 if the slot is empty.
 fn meta_interval(bytes: &[u8], slot: usize) -> u64 {
     let Some(page) = bytes.get(slot * PAGE_BYTES as usize..).and_then(|rest| rest.get(..40)) else {
         return 0;

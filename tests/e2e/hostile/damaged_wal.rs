@@ -1,6 +1,8 @@
-//! A WAL that was cut or altered while no process had it open. The end of the log may be torn: a
-//! crash leaves that. What was synced may not be damaged: a single member must not start without
-//! it, and must not change what is left.
+//! Corrupts or truncates the WAL of a stopped single member.
+//!
+//! A torn last frame is normal after a crash, and recovery must succeed. If a synced frame is
+//! corrupt, the member must refuse to start and leave its files unchanged.
+//!
 //! Source: docs/format/wal.md.
 
 use std::path::Path;
@@ -11,7 +13,7 @@ use ::tests::process::{Member, Program};
 use crate::directory::{refused, tree};
 use crate::witness::Witness;
 
-/// The log's end, behind everything acknowledged, is torn in every way: a clean recovery.
+/// Tears the last frame, which holds no acknowledged write, in three ways. Recovery must succeed.
 pub fn tail(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -52,9 +54,9 @@ impl Tear {
     }
 }
 
-/// A byte of a synced frame is flipped, or the file is cut: the start is refused, nothing is changed,
-/// and with the bytes put right everything is there. No crash makes a segment's file shorter, so a
-/// short one has lost what nobody can name.
+/// Corrupts a synced frame or truncates its segment. The member refuses to start and changes
+/// nothing, and has all its data once the file is restored. A crash never shortens a segment, so a
+/// short one may have lost any number of frames.
 pub fn middle(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
@@ -91,7 +93,7 @@ pub fn middle(program: &Program) {
     witness.check(&mut member);
 }
 
-/// Content by name, of all but the lock, in which each process writes its number.
+/// The contents of each file by name, except the lock file, to which each process writes its ID.
 fn contents(member: &Member) -> Vec<(String, Vec<u8>)> {
     let files = tree(&member.data_directory()).into_iter();
     let files = files.filter(|(name, _)| !name.ends_with("/lock"));

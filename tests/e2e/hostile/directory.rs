@@ -1,4 +1,5 @@
-//! Data directories that are taken, foreign, or etcd's, and flags that promise what is not built.
+//! Tests that a member refuses to start, and changes nothing, if its data directory is locked or
+//! belongs to another program, or if its WAL or its certificates are missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +25,7 @@ pub fn tree(path: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     files
 }
 
-/// Starts a member that must refuse to; what it said.
+/// Asserts that the member refuses to start, and returns the end of its log.
 pub fn refused(member: &mut Member) -> String {
     match member.try_restart() {
         Err(StartError::Ended(log)) => log,
@@ -47,7 +48,7 @@ fn a_second_process_is_refused_and_the_first_goes_on() {
     let reason = format!("is in use by the process with pid {}", first.process_id());
     assert!(log.contains(&reason), "{log}");
     witness.check(&mut first);
-    // And it may have the directory when the first one is gone, however that went.
+    // The lock is released when the first process dies, even by SIGKILL.
     first.kill();
     second.restart();
     witness.check(&mut second);
@@ -80,7 +81,8 @@ fn a_foreign_directory_is_refused_and_left_untouched() {
     assert_eq!(tree(&data), before);
 }
 
-/// A log that is not where it was is no first start: what was acknowledged and voted is in it.
+/// A missing WAL must not be treated as a first start, because it holds votes and acknowledged
+/// writes.
 #[test]
 fn a_wal_that_is_not_there_is_missed_before_anything_is_made() {
     let folder = tempfile::TempDir::new().unwrap();
@@ -89,13 +91,13 @@ fn a_wal_that_is_not_there_is_missed_before_anything_is_made() {
     let mut member = Member::start(&portable(), &[&flag]);
     let mut witness = Witness::start(&member);
     member.kill();
-    // Its disk is not mounted.
+    // The WAL's disk is not mounted.
     std::fs::rename(&wal, &away).unwrap();
     std::fs::create_dir(&wal).unwrap();
     let log = refused(&mut member);
     assert!(log.contains("the log of this member is missing") && log.contains("wal-0"), "{log}");
     assert_eq!(std::fs::read_dir(&wal).unwrap().count(), 0, "something was made");
-    // It is mounted at the log itself, by another one.
+    // The WAL's own directory is an empty mount point.
     std::fs::create_dir(wal.join("wal-0")).unwrap();
     let log = refused(&mut member);
     assert!(log.contains("the log of this member is missing"), "{log}");
@@ -104,13 +106,14 @@ fn a_wal_that_is_not_there_is_missed_before_anything_is_made() {
     let log = refused(&mut member);
     assert!(log.contains("the log of this member is missing"), "{log}");
     assert!(!member.data_directory().join("wal-0").exists());
-    // Where it lies now.
+    // With the right path, the member starts.
     member.add_flag(&format!("--wal-dir={}", away.display()));
     member.restart();
     witness.check(&mut member);
 }
 
-/// Every flag that kubeadm writes into its manifest is known; here its certificates are missing.
+/// Every flag in kubeadm's etcd manifest is accepted, so the start fails only on the missing
+/// certificates.
 #[test]
 fn a_kubeadm_manifest_without_its_certificates_is_refused_by_their_name() {
     let folder = tempfile::TempDir::new().unwrap();

@@ -1,5 +1,5 @@
-//! Disks that are full or read-only. Both need mounts, so root; where they cannot be made, a line
-//! says that the case was skipped.
+//! Tests a single member on a disk that is full or read-only. The tests mount file systems, so they
+//! are skipped without root.
 
 use ::tests::process::{IoDriver, Member, Mount, Program};
 use corestone_client::Error;
@@ -7,11 +7,11 @@ use corestone_client::Error;
 use crate::directory::refused;
 use crate::witness::Witness;
 
-/// With a reserve the disk is never quite full: tests/e2e/cluster/full_disk.rs.
+/// Lets the disk fill completely. tests/e2e/cluster/full_disk.rs tests a member with a reserve.
 const NO_RESERVE: &str = "--space-reserve-bytes=0";
 
-/// Writes until the disk is full: told as etcd tells it, or by a process that ends with a line
-/// about space; with more space everything acknowledged is there and the member goes on.
+/// Writes until the disk is full. The member either returns etcd's error, or exits and logs that it
+/// has no space. After the disk is grown, it restarts with every acknowledged write.
 pub fn full(program: &Program) {
     let mut member = Member::unstarted(program, &["--quota-backend-bytes=-1", NO_RESERVE]);
     std::fs::create_dir(member.data_directory()).unwrap();
@@ -27,7 +27,7 @@ pub fn full(program: &Program) {
         }
         _ => ends_for_space(&mut member, &error),
     }
-    // Still full, it starts with what it has, or says why it cannot.
+    // On the full disk, the member either starts or reports the lack of space.
     match member.try_restart() {
         Ok(()) => reads_or_ends_for_space(&mut member, &witness),
         Err(error) => assert!(format!("{error:?}").contains("space"), "{error:?}"),
@@ -40,8 +40,8 @@ pub fn full(program: &Program) {
     drop(mount);
 }
 
-/// Without a reserve, what a member writes by itself (its next segment, a checkpoint) may end it at any
-/// moment, also after it said that it is ready. It does not run afterwards.
+/// Checks the witness's keys and kills the member. Without a reserve, a background write (a new
+/// segment or a checkpoint) may make the member exit at any time, which is accepted too.
 fn reads_or_ends_for_space(member: &mut Member, witness: &Witness) {
     match witness.try_reads(member) {
         Ok(()) => member.kill(),
@@ -49,7 +49,7 @@ fn reads_or_ends_for_space(member: &mut Member, witness: &Witness) {
     }
 }
 
-/// A client got `error` because the member ended, with a line that says why.
+/// Asserts that the client got `error` because the member exited for lack of space.
 fn ends_for_space(member: &mut Member, error: &Error) {
     assert!(member.wait_until_ended(crate::PATIENCE).is_some(), "{error:?}");
     let line = member.log().wait_for("the member ends", crate::PATIENCE);

@@ -1,5 +1,5 @@
-//! Another program fills a real file system under a member. File systems differ in what fails then:
-//! on XFS creating a file does, on btrfs overwriting one does. Needs root.
+//! Tests a member whose ext4, XFS or btrfs file system is filled by another program. File systems
+//! differ in what fails then: creating a file on XFS, overwriting one on btrfs. Requires root.
 
 use std::fs::File;
 use std::io::Write;

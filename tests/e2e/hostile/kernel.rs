@@ -1,5 +1,5 @@
-//! Kernels and containers that refuse io_uring: the member serves on the portable driver, and says
-//! so once.
+//! Tests that a member falls back to the portable I/O driver, with a warning, when a seccomp filter
+//! or a locked-memory limit denies it io_uring.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -21,7 +21,7 @@ fn a_seccomp_filter_without_io_uring_is_lived_with() {
     member.kill();
     member.restart();
     witness.check(&mut member);
-    // Asked for by name it is an error, not another driver.
+    // With an explicit `--io-driver=uring`, there is no fallback.
     member.terminate();
     member.change_program(Program::Corestone(IoDriver::Uring));
     let log = crate::directory::refused(&mut member);
@@ -44,7 +44,7 @@ fn little_lockable_memory_is_lived_with() {
     witness.check(&mut member);
 }
 
-/// The first cores take what may be locked, and nothing is left for the others.
+/// The first cores use up the locked-memory limit, so the others cannot create a ring.
 #[test]
 fn cores_that_are_refused_io_uring_go_without() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &["--cores=24"]);
@@ -59,7 +59,7 @@ fn cores_that_are_refused_io_uring_go_without() {
     witness.check(&mut member);
 }
 
-/// io_uring_setup answers EPERM, as in the default profile of container runtimes.
+/// Makes `io_uring_setup` fail with EPERM, as the default profile of container runtimes does.
 fn refuse_io_uring(command: &mut Command) {
     // SAFETY: between fork and exec only async-signal-safe calls are made: prctl(2), twice.
     unsafe { command.pre_exec(install_filter) };
@@ -74,7 +74,7 @@ fn install_filter() -> io::Result<()> {
         jf,
         k,
     };
-    // The number of the call is the first field of what a filter sees.
+    // The system call number is the first field of `seccomp_data`.
     let mut program = [
         statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
         statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, number, 0, 1),
@@ -96,7 +96,7 @@ fn install_filter() -> io::Result<()> {
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// `ulimit -l`, in bytes, also for root.
+/// Sets the locked-memory limit (`ulimit -l`) in bytes, and makes it apply to root too.
 fn lock_at_most(command: &mut Command, size_bytes: u64) {
     // The shell's own limit may be lower, and cannot be raised.
     let size_bytes = size_bytes.min(getrlimit(Resource::Memlock).maximum.unwrap_or(u64::MAX));
@@ -105,7 +105,7 @@ fn lock_at_most(command: &mut Command, size_bytes: u64) {
         command.pre_exec(move || {
             let limit = Rlimit { current: Some(size_bytes), maximum: Some(size_bytes) };
             setrlimit(Resource::Memlock, limit)?;
-            // Who may not do this is held to the limit anyway.
+            // This fails for an unprivileged process, to which the limit applies anyway.
             libc::prctl(libc::PR_CAPBSET_DROP, CAP_IPC_LOCK, 0, 0, 0);
             Ok(())
         });

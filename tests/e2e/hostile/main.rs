@@ -1,7 +1,8 @@
-//! Bad input against real processes: bytes, connections, directories, disks, kernels that refuse.
+//! Tests real members with bad input and in hostile environments: malformed bytes, abusive
+//! connections, corrupt files, full disks and restricted kernels.
 //!
-//! Each case asks for the same three things: a clear error where the fault is, a member that goes
-//! on serving everybody else (or says why it cannot), and nothing acknowledged lost or altered.
+//! Each test checks that the fault produces a clear error, that the member keeps serving other
+//! clients or logs why it cannot, and that no acknowledged write is lost or altered.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
@@ -29,7 +30,7 @@ use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program};
 
-/// Every test of the list, on both drivers.
+/// Defines each listed test once per I/O driver, in the modules `portable` and `uring`.
 macro_rules! tests {
     ($(fn $name:ident($program:ident) $body:block)+) => {
         mod portable {
@@ -75,7 +76,7 @@ fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
 }
 
-/// corestone on io_uring, where it would choose that by itself.
+/// corestone with the io_uring driver, or `None` if `--io-driver=auto` does not select it here.
 fn uring() -> Option<Program> {
     static IS_CHOSEN: OnceLock<bool> = OnceLock::new();
     let is_chosen = IS_CHOSEN.get_or_init(|| {
@@ -99,7 +100,7 @@ fn client_endpoint(member: &Member) -> String {
     member.client_url().trim_start_matches("http://").to_owned()
 }
 
-/// A connection on which no read waits for ever.
+/// Opens a connection with read and write timeouts.
 fn dial(endpoint: &str) -> TcpStream {
     let socket = TcpStream::connect(endpoint).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -135,5 +136,5 @@ fn enable_auth(url: &str, password: &str) {
     }
 }
 
-/// For one answer, on a busy machine.
+/// How long to wait for one response on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,4 +1,5 @@
-//! Secrets stay out of logs and error messages, and a keyspace without authentication is pointed out.
+//! Tests that passwords, keys and tokens never appear in logs or error messages, and that a member
+//! warns about a keyspace that was left without authentication.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! A busy CPU must not starve a member: only its cores are pinned, and not where another member's are.
+//! Tests CPU pinning. Only core threads are pinned, so that a busy CPU cannot starve the worker
+//! threads, and two members on one machine pick different CPUs.
 
 use ::tests::process::{IoDriver, Member, Program};
 use rustix::process::{Pid, getpriority_process};
@@ -15,7 +16,7 @@ struct Thread {
 
 fn threads_of(member: &Member) -> Vec<Thread> {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", member.process_id())).unwrap();
-    // A thread may end while it is looked at.
+    // Skip threads that exit during the scan.
     let threads = tasks.filter_map(|task| {
         let task = task.ok()?;
         let id = Pid::from_raw(task.file_name().to_str()?.parse().ok()?);

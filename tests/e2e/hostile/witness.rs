@@ -1,18 +1,19 @@
-//! The client that everybody else must not disturb: what it wrote stays, and it is served.
+//! A well-behaved client that runs alongside each fault. It remembers its acknowledged writes, and
+//! checks that they are intact and that the member still serves it.
 
 use ::tests::process::Member;
 use corestone_client::{Client, Error, Options};
 
 use crate::{PATIENCE, binary_endpoint};
 
-/// See the file's head.
+/// A client that remembers what it wrote.
 pub struct Witness {
-    /// Key and value of what was acknowledged.
+    /// The key and value of each acknowledged put.
     written: Vec<(String, Vec<u8>)>,
 }
 
 impl Witness {
-    /// Writes its first keys.
+    /// Creates a witness and writes its first keys.
     pub fn start(member: &Member) -> Witness {
         let mut witness = Witness { written: Vec::new() };
         witness.write(member, KEYS, 200);
@@ -32,10 +33,10 @@ impl Witness {
         });
     }
 
-    /// Writes until a write fails; the error.
+    /// Writes until a put fails, and returns the error.
     ///
     /// # Panics
-    /// When `count` writes did not fail.
+    /// If all `count` puts succeed.
     pub fn write_until_refused(
         &mut self,
         member: &Member,
@@ -56,22 +57,23 @@ impl Witness {
         })
     }
 
-    /// The member serves: everything written is there and one more write is taken.
+    /// Asserts that the member is running, has every written key, and accepts another put.
     ///
     /// # Panics
-    /// When it does not.
+    /// If it does not.
     pub fn check(&mut self, member: &mut Member) {
         assert!(member.is_running(), "the process ended:\n{}", member.log().tail(20));
         self.check_reads(member);
         self.write(member, 1, 10);
     }
 
-    /// Everything written is there.
+    /// Asserts that every written key has its value.
     pub fn check_reads(&self, member: &Member) {
         self.try_reads(member).unwrap();
     }
 
-    /// Everything written is there, up to the first read that gets no answer; the error of that one.
+    /// Asserts that every written key has its value, but returns the error of the first read that
+    /// fails.
     pub fn try_reads(&self, member: &Member) -> Result<(), Error> {
         block_on(async {
             let client = try_connect(member).await?;
@@ -84,8 +86,8 @@ impl Witness {
         })
     }
 
-    /// Reads everything from a member that may refuse some of it, but answers nothing wrong; the
-    /// texts of its refusals.
+    /// Reads every written key, and returns the error messages of the refused reads. Asserts that
+    /// all other reads return the right value.
     pub fn refused_reads(&self, member: &Member) -> Vec<String> {
         let mut refused = Vec::new();
         block_on(async {
@@ -104,7 +106,7 @@ impl Witness {
         refused
     }
 
-    /// Keys written.
+    /// The number of keys written.
     pub fn count(&self) -> usize {
         self.written.len()
     }
@@ -115,7 +117,7 @@ fn value_of(slot: usize, size_bytes: usize) -> Vec<u8> {
     mark.bytes().cycle().take(size_bytes).collect()
 }
 
-/// A client with long patience.
+/// Connects a binary-protocol client with a long request timeout.
 pub async fn connect(member: &Member) -> Client {
     try_connect(member).await.unwrap()
 }

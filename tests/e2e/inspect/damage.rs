@@ -1,4 +1,5 @@
-//! Damage is found, named, and told from what a crash leaves.
+//! Tests that `corestone inspect` finds and locates corrupt pages and WAL frames, and does not
+//! mistake the torn write that a crash leaves for corruption.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -13,7 +14,7 @@ use crate::{PATIENCE, fill, inspect, start};
 /// A killed member with a checkpoint on its disk.
 fn checkpointed() -> Member {
     let mut member = start();
-    // Beyond 64 MiB of log there is a checkpoint.
+    // Writing more than 64 MiB triggers a checkpoint.
     fill(&member, 900, 100_000);
     let directory = member.data_directory();
     let deadline = Instant::now() + PATIENCE;
@@ -47,7 +48,7 @@ fn a_flipped_byte_of_any_page_is_named() {
     let bytes = std::fs::read(&path).unwrap();
     let of_kind = |kind: u8| {
         let pages = bytes.chunks_exact(PAGE_BYTES as usize).enumerate().skip(2);
-        // A free page may look like a leaf: one that is read is one whose damage is seen.
+        // Free pages can look like live ones, so corrupt them all. Only live pages are reported.
         let like = pages.filter(move |(number, page)| {
             page[24] == kind && page[8..16] == (*number as u64).to_le_bytes()
         });
@@ -75,13 +76,13 @@ fn a_flipped_byte_of_any_page_is_named() {
     flipped_meta_pages(&directory, &path, &bytes);
 }
 
-/// With one of them the other counts; with both there is nothing to begin with.
+/// Corrupts one meta page, then both, which leaves no checkpoint to inspect.
 fn flipped_meta_pages(directory: &Path, path: &Path, bytes: &[u8]) {
     flip(path, 100);
     let one = inspect(&["meta"], directory);
     flip(path, PAGE_BYTES + 100);
     let both = inspect(&["meta"], directory);
-    // The younger file has one checkpoint only.
+    // Slot 0 may be unused if the file has only one checkpoint.
     assert!(one.status == 1 || one.text.contains("slot 0: never written"), "{one:?}");
     assert_eq!(both.status, 1, "{both:?}");
     assert!(both.text.contains("slot 1: DAMAGED: ") && both.text.contains("newest: none"));
@@ -104,7 +105,7 @@ fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
     let report = inspect(&["wal"], &directory);
     assert!(report.status == 0 && is_whole(&report.text), "{report:?}");
 
-    // The end is torn: what was acknowledged stands before it.
+    // Tear the last frame, which holds no acknowledged write.
     let last = frames.last().unwrap();
     assert_eq!(last.payload_size, 0, "a quiet log ends with an empty frame");
     flip(&segment, last.offset + 40);
@@ -133,7 +134,7 @@ fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
     let holed = inspect(&["log"], &directory);
     assert_eq!(holed.status, 1, "{holed:?}");
     assert!(holed.notes.contains("are lost"), "{holed:?}");
-    // What is left stands there, and only that.
+    // The output holds the surviving entries and nothing else.
     let left: Vec<&str> = holed.text.lines().collect();
     assert!(left.len() < log.text.lines().count());
     assert!(left.iter().all(|line| line.contains("commit") || log.text.contains(line)));

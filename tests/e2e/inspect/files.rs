@@ -1,10 +1,10 @@
-//! The files of a member, from outside.
+//! Reads a directory tree into memory, so that a test can check that a command did not modify it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Content and time of the last change, by name.
+/// The contents and modification time of every file under `path`, by name.
 pub fn tree(path: &Path) -> BTreeMap<String, (Vec<u8>, SystemTime)> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(path).unwrap() {

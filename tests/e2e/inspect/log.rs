@@ -1,4 +1,5 @@
-//! The log as lines of JSON: what clients asked for, in order, whatever became of the member.
+//! Tests that `corestone inspect log` prints each client request as a line of JSON, in order,
+//! whether the member is running, killed or stopped. Also tests `--log-retention`.
 
 use std::path::Path;
 use std::time::Instant;
@@ -9,8 +10,8 @@ use corestone_client::{Compare, PutRequest, Txn};
 
 use crate::{PATIENCE, Report, block_on, connect, inspect, start_with};
 
-/// The requests among the lines, in order, after the lines were checked: indexes ascend by one from
-/// `first_index`, terms never fall, the commit index stands last.
+/// Returns the requests and the commit index in a report. Asserts that indexes are consecutive from
+/// `first_index`, terms never decrease, and the commit index comes last.
 fn requests(report: &Report, first_index: u64) -> (Vec<&str>, u64) {
     let mut requests = Vec::new();
     let mut lines: Vec<&str> = report.text.lines().collect();
@@ -68,7 +69,7 @@ fn every_request_is_a_line_until_the_member_is_killed_and_after() {
         r#"{"lease_revoke":{"ID":"31"}}"#.to_owned(),
         r#"{"compaction":{"revision":"2"}}"#.to_owned(),
         format!("{{\"lease_grant\":{{\"TTL\":\"{granted_s}\",\"ID\":\"7\"}}}}"),
-        // Nobody renewed it.
+        // The lease expires.
         r#"{"lease_revoke":{"ID":"7"}}"#.to_owned(),
     ];
     let directory = member.data_directory();
@@ -111,13 +112,13 @@ fn a_log_is_kept_whole_if_asked_for_and_cut_if_not() {
     assert!(requests.len() < commit as usize, "{commit}");
 }
 
-/// A put, a checkpoint that holds it, and a new run, which begins a new segment.
+/// Writes a key, waits for a checkpoint that includes it, and restarts, which starts a new segment.
 fn checkpoint_and_restart(member: &mut Member) {
     block_on(async { connect(member).await.put("round", "1").await.unwrap() });
     let directory = member.data_directory();
     let last = inspect(&["log"], &directory).text.lines().count();
     let deadline = Instant::now() + PATIENCE;
-    // Entries are counted from the first line on, so the newest index is at least so high.
+    // The number of entry lines is a lower bound for the newest index.
     while applied_index(&inspect(&["meta"], &directory).text) < last as u64 - 1 {
         assert!(Instant::now() < deadline, "a store that came to rest is checkpointed");
     }
@@ -134,7 +135,7 @@ fn applied_index(meta: &str) -> u64 {
     indexes.max().unwrap_or(0)
 }
 
-/// The requests and the commit index of a log that is whole and begins at `first`.
+/// Inspects an intact log that starts at index `first`, and returns its requests and commit index.
 fn looked_at(directory: &Path, first: u64) -> (Vec<String>, u64) {
     let report = inspect(&["log"], directory);
     assert_eq!((report.status, &report.notes[..]), (0, ""));
@@ -148,5 +149,5 @@ fn first_index(report: &Report) -> u64 {
     rest[..rest.find(',').unwrap()].parse().unwrap()
 }
 
-/// Restarts until a segment must have gone.
+/// The first segment must have been released after this many restarts.
 const ROUNDS_MAX: usize = 20;

@@ -1,8 +1,8 @@
-//! `corestone inspect` and `corestone snapshot salvage` against the files of real members:
-//! running, stopped, killed, torn, altered.
+//! Tests `corestone inspect` and `corestone snapshot salvage` on the files of running, stopped and
+//! killed members, both intact and corrupt.
 //!
-//! Each case asks for the same: a report that is right, an exit status that tells damage from
-//! wholeness, and files that are as they were.
+//! The tests check that the report is right, that the exit status shows whether there is
+//! corruption, and that the command changes no file.
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Client, Options};
 
-/// What a run of the command came to.
+/// The exit status and output of a command.
 #[derive(Debug)]
 struct Report {
     status: i32,
@@ -27,7 +27,7 @@ struct Report {
     notes: String,
 }
 
-/// Runs `corestone inspect` with these words, then the directory.
+/// Runs `corestone inspect WORDS... DIRECTORY`.
 fn inspect(words: &[&str], directory: &Path) -> Report {
     let output = Command::new(corestone_binary())
         .arg("inspect")
@@ -129,7 +129,8 @@ fn a_running_member_is_whole_whenever_one_looks() {
     let member = start();
     let directory = member.data_directory();
     let writer = std::thread::scope(|scope| {
-        // Several segments are used up, released, used again and deleted meanwhile.
+        // Write enough that segments are filled, released, reused and deleted during the
+        // inspections.
         let writer = scope.spawn(|| fill(&member, 2_500, 100_000));
         let mut looks = 0;
         while !writer.is_finished() || looks < 4 {

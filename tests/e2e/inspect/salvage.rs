@@ -1,4 +1,5 @@
-//! `corestone snapshot salvage` on the files of real members. Each backup is restored and read.
+//! Tests `corestone snapshot salvage` on intact and corrupt data directories. Each salvaged backup
+//! is restored, and its keys are compared with the expected ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! A member with a small budget for responses, whose memory is limited and measured.
+//! Starts a member with a small response memory budget, limits its heap, and measures how much its
+//! resident memory grows.
 
 use std::process::Command;
 
@@ -32,7 +33,7 @@ impl Capped {
         Capped::start_with(flags, free_large_buffers).await
     }
 
-    /// As [`Capped::start`]; `prepare` has the last word about the member's command.
+    /// Like [`Capped::start`], but lets `prepare` edit the member's command.
     pub async fn start_with(flags: &[&str], prepare: Prepare) -> Capped {
         let budget = format!("--response-memory-bytes={BUDGET_BYTES}");
         let flags = [&[budget.as_str(), "--cores=1", "--pin=false"], flags].concat();

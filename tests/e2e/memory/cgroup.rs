@@ -1,7 +1,7 @@
-//! Without a flag, the budget is an eighth of the cgroup's memory limit.
+//! Tests that the response memory budget defaults to an eighth of the cgroup's memory limit.
 //!
-//! The member runs in a mount namespace of its own, where a file system in memory covers the cgroup
-//! hierarchies and holds the limit. The machine's real cgroups are not changed.
+//! The member runs in its own mount namespace, where a tmpfs covers the cgroup hierarchy and holds
+//! a fake limit. The machine's real cgroups are not changed.
 
 use std::process::{Command, Stdio};
 

@@ -1,6 +1,6 @@
-//! The tables of docs/limits.md state the values of the constants in the code.
+//! Checks that the tables in docs/limits.md match the constants in the code.
 //!
-//! The constants are read from the source files, since many of them are private.
+//! The constants are parsed from the source files, because many of them are private.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! The JSON gateway, over HTTP/1.1 and WebSocket, and one very large value on every protocol.
+//! Tests that JSON gateway responses, over HTTP/1.1 and WebSocket, count against the response
+//! memory budget, and that a value larger than the budget can still be read on every protocol.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -45,7 +46,7 @@ fn watch(capped: &Capped, fields: &str) -> WebSocket<TcpStream> {
     socket
 }
 
-/// The least that `size_bytes` become in JSON.
+/// A lower bound for the base64 size of `size_bytes` bytes.
 fn as_base64(size_bytes: usize) -> usize {
     size_bytes / 3 * 4
 }

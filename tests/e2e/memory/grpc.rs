@@ -1,4 +1,5 @@
-//! A gRPC client that reads only when the test does, so that a test decides how slow it is.
+//! A minimal gRPC client that reads a response only on demand, so that a test can act as a slow or
+//! stalled client.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};

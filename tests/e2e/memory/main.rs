@@ -1,7 +1,8 @@
-//! No request and no set of slow clients can exhaust a member's memory.
+//! Tests that large requests and slow clients cannot exhaust a member's memory.
 //!
-//! Each test starts a real member with a small budget for responses and a kernel limit on its heap,
-//! asks for many times that budget, and checks the responses and the member's peak resident memory.
+//! Each test starts a real member with a small response memory budget and a kernel limit on its
+//! heap. It requests many times that budget, and checks the responses and the member's peak
+//! resident memory.
 
 #![allow(clippy::unwrap_used)]
 

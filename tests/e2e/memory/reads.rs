@@ -1,4 +1,5 @@
-//! Ranges, read-only transactions, sorting and lists of leases.
+//! Tests that reads stay within the response memory budget: ranges, sorted ranges, read-only
+//! transactions, and the key lists of leases.
 
 use corestone_client::{
     PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, Txn, TxnRequest,

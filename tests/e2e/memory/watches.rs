@@ -1,4 +1,5 @@
-//! Events for many watches, and revisions with many events.
+//! Tests that watches stay within the response memory budget when an event goes to many watches, a
+//! revision has many events, or clients stop reading.
 
 use corestone_client::{DeleteRangeRequest, Error, WatchRequest};
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};

@@ -1,4 +1,5 @@
-//! Writes that return key-values: they are applied in full, whatever becomes of the response.
+//! Tests that writes that return key-values stay within the response memory budget. An accepted
+//! write is applied in full even if its response is too large to send.
 
 use corestone_client::{DeleteRangeRequest, PutRequest, RequestOp, ResponseOp, Txn};
 use net::etcd::proto::etcdserverpb as pb;

@@ -1,11 +1,13 @@
-//! The short forms in a request, written out.
+//! Expands the placeholders in a script's request, such as `$+3` for a revision and `$member` for
+//! the member's ID.
 
 use crate::print::Frame;
 
-/// Writes out `@3{...%...}` (three copies, `%` is 000, 001, 002), `$x(5)`, `$+1` and `$member`.
+/// Expands `@3{...%...}` (three copies, in which `%` is 000, 001 and 002), `$x(5)`, `$+1` and
+/// `$member`.
 ///
 /// # Panics
-/// When a form is not closed: the script is wrong.
+/// If a placeholder is malformed.
 pub fn expand(text: &str, frame: &Frame) -> String {
     let text = expand_copies(text);
     let text = expand_letters(&text);

@@ -1,13 +1,13 @@
-//! One request over HTTP/1.1, written by hand: what a shell script or a client in another language
-//! sends.
+//! Implements the scripts' `http` command: sends a raw HTTP/1.1 request, and formats the response
+//! as one line that is the same across runs and servers.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::print::{Frame, version, without_ports};
 
-/// Asks `METHOD /path [body]` and answers the status, the content type and the body on one line,
-/// with ids, terms and revisions as in other answers.
+/// Sends `METHOD /path [body]`, and returns the status, content type and normalised body on one
+/// line.
 pub async fn ask(url: &str, request: &str, frame: &Frame) -> String {
     let address = url.strip_prefix("http://").unwrap();
     let mut parts = request.splitn(3, ' ');
@@ -38,7 +38,7 @@ pub async fn ask(url: &str, request: &str, frame: &Frame) -> String {
     format!("{status} {kind} {}", normalised(body.trim_end(), frame)).trim_end().to_owned()
 }
 
-/// The pieces of a chunked body put together.
+/// Decodes a chunked body.
 fn unchunked(body: &str) -> String {
     let mut whole = String::new();
     let mut rest = body;
@@ -54,8 +54,8 @@ fn unchunked(body: &str) -> String {
 }
 
 fn normalised(body: &str, frame: &Frame) -> String {
-    // By a whim of the build Go's encoder writes a space after a comma or none, and its errors have one
-    // that does not break.
+    // Depending on the build, Go's JSON encoder may add a space after commas, and its errors may
+    // contain a non-breaking space.
     let mut text = without_ports(body)
         .replace(", \"", ",\"")
         .replace(", {", ",{")
@@ -67,7 +67,7 @@ fn normalised(body: &str, frame: &Frame) -> String {
         text = replaced(&text, label, told);
     }
     if text.contains("grantedTTL") {
-        // What is left of it.
+        // The remaining TTL varies.
         text = replaced(&text, "TTL", |_| "some".to_owned());
     }
     if let Some((of_etcd, _)) = text.split_once(r#","corestone":{"release""#) {
@@ -80,7 +80,7 @@ fn normalised(body: &str, frame: &Frame) -> String {
     replaced(&text, "raft_term", |_| "some".to_owned()).replace('\n', "\\n")
 }
 
-/// Every value of the field `name`, which is a string, told by `tell`.
+/// Replaces each value of the string field `name` with the result of `replace`.
 fn replaced(text: &str, name: &str, tell: impl Fn(&str) -> String) -> String {
     let label = format!("\"{name}\":\"");
     let mut parts = text.split(&label);

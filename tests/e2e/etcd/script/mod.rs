@@ -1,20 +1,28 @@
-//! Scripts: requests as text with the answers the real etcd gives to them, put to either program.
+//! Runs the scripts in `tests/e2e/etcd/scripts`. A script lists requests with the responses
+//! recorded from etcd, and the server under test must return the same responses.
 //!
 //! ```text
-//! == name of a case                 every key and lease is removed first; revisions count from here
-//! KV.Put key: "a" value: "1"        one call; lines that begin with two spaces continue it
-//! < header: +1                      what etcd answered, recorded
-//! ! why corestone answers otherwise on purpose
-//! !< header: +1                     and what it answers
+//! == name of a case             starts with no keys or leases; revisions count from here
+//! KV.Put key: "a" value: "1"    a request; lines indented by two spaces continue it
+//! < header: +1                  etcd's recorded response
+//! ! reason                      why corestone deliberately differs
+//! !< header: +1                 corestone's response in that case
 //! ```
 //!
-//! Calls on streams: `open NAME Watch.Watch`, `send NAME ...`, `receive NAME`, `events NAME COUNT`,
-//! `progress NAME`, `half-close NAME`, `end NAME`, `drop NAME`. Over HTTP/1.1: `http POST /path body`. A call may begin with
-//! `with name=value`, which is metadata, or `as USER`, who has come by `login USER PASSWORD`. In requests `$+3` is the third revision of the case,
-//! `$member` the member's id, `$x(5)` five letters, and `@3{... % ...}` three copies with numbers.
+//! - Streams: `open NAME Watch.Watch`, `send NAME ...`, `receive NAME`, `events NAME COUNT`,
+//!   `progress NAME`, `half-close NAME`, `end NAME` and `drop NAME`.
+//! - HTTP/1.1: `http POST /path body`.
+//! - Prefixes: `with name=value` adds metadata, and `as USER` adds the token from an earlier `login
+//!   USER PASSWORD`.
+//! - Placeholders: `$+3` is the third revision of the case, `$member` is the member's ID, `$x(5)`
+//!   is five letters, and `@3{... % ...}` is three numbered copies.
 //!
-//! `UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-tests --test etcd real_etcd` records anew. Only
-//! commit the change if you understand what caused it.
+//! To record the responses again, run the command below. Commit the result only if you understand
+//! what changed it.
+//!
+//! ```text
+//! UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-tests --test etcd real_etcd
+//! ```
 
 mod expand;
 mod http;
@@ -27,16 +35,16 @@ pub use parse::{Case, Script, Step};
 pub use run::Runner;
 use tests::process::{Cluster, Member, Program};
 
-/// Where a script lies.
+/// The path of the script `name`.
 pub fn script_path(name: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/etcd/scripts"))
         .join(format!("{name}.txt"))
 }
 
-/// Puts the script to a fresh member of `program` and compares every answer.
+/// Runs a script against a fresh member of `program` and compares every response.
 ///
 /// # Panics
-/// With all differences, when there are any.
+/// If any response differs. The message lists all differences.
 pub fn check(name: &str, program: &Program) {
     let text = std::fs::read_to_string(script_path(name)).unwrap();
     let mut script = Script::parse(&text);
@@ -46,10 +54,10 @@ pub fn check(name: &str, program: &Program) {
     conclude(name, program, &script, &differences);
 }
 
-/// Writes the answers into the script where that was asked for, or fails when any differed.
+/// Records etcd's responses in the script if `UPDATE` is set; otherwise asserts that none differed.
 ///
 /// # Panics
-/// With all differences, when there are any.
+/// If any response differs. The message lists all differences.
 pub fn conclude(name: &str, program: &Program, script: &Script, differences: &[String]) {
     let path = script_path(name);
     if matches!(program, Program::Etcd(_)) && std::env::var_os("UPDATE").is_some() {
@@ -65,11 +73,11 @@ pub fn conclude(name: &str, program: &Program, script: &Script, differences: &[S
     );
 }
 
-/// Puts the script to each of three members in turn and compares every answer. Left out is what one
-/// member alone can answer: cases for a fresh store, and those of `skipped`.
+/// Runs a script through each member of a three-member cluster and compares every response. Skips
+/// the cases in `skipped` and those that need a fresh store.
 ///
 /// # Panics
-/// With all differences, when there are any.
+/// If any response differs. The message lists all differences.
 pub fn check_each_of_three(name: &str, program: &Program, skipped: &[&str]) {
     let text = std::fs::read_to_string(script_path(name)).unwrap();
     let mut script = Script::parse(&text);
@@ -114,7 +122,7 @@ async fn run_script(script: &mut Script, program: &Program) -> Vec<String> {
     differences
 }
 
-/// The steps of one case, to its end or to that of the process.
+/// Runs the steps of one case, and stops early if the process exits.
 async fn run_case(
     case: Case<'_>,
     runner: &mut Runner,

@@ -1,19 +1,20 @@
-//! The text of a script as steps, and back.
+//! Parses a request script into cases and steps, and writes it back with newly recorded responses.
+//! The parent module describes the format.
 
 use ::tests::process::Program;
 
-/// A call with its answers.
+/// A request with its expected responses.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// As written, for writing it back.
+    /// The request's original lines, kept for writing the script back.
     source: Vec<String>,
-    /// On one line.
+    /// The request, joined into one line.
     pub command: String,
     /// Line in the file, from 1.
     line: usize,
-    /// What etcd answered.
+    /// etcd's recorded response.
     pub recorded: Vec<String>,
-    /// Why corestone differs, as written, and what it answers.
+    /// The lines that explain why corestone differs, and corestone's response.
     reason: Vec<String>,
     on_purpose: Option<Vec<String>>,
 }
@@ -73,7 +74,7 @@ pub struct Script {
 #[derive(Debug)]
 pub struct Case<'a> {
     pub name: String,
-    /// It needs a store that nobody wrote to.
+    /// Whether the case uses absolute revisions, and so needs a fresh store.
     pub is_absolute: bool,
     pub steps: Vec<&'a mut Step>,
 }
@@ -98,10 +99,10 @@ impl Script {
         cases
     }
 
-    /// Forgets the cases for a fresh store and those of these names.
+    /// Removes the named cases and those that need a fresh store.
     ///
     /// # Panics
-    /// When there is no case of such a name: the test is wrong.
+    /// If a named case does not exist.
     pub fn leave_out(&mut self, names: &[&str]) {
         for wanted in names {
             let is_it = |item: &Item| matches!(item, Item::Case { name, .. } if name == wanted);
@@ -117,7 +118,7 @@ impl Script {
     }
 
     /// # Panics
-    /// When a line stands where it may not: the script is wrong.
+    /// If a response or continuation line does not follow a request.
     pub fn parse(text: &str) -> Script {
         let mut script = Script::default();
         for (index, line) in text.lines().enumerate() {
@@ -189,7 +190,7 @@ impl Script {
     }
 }
 
-/// Bytes of a request or an answer in the message of a failing test.
+/// How much of a request or response a failure message shows.
 const SHOWN_BYTES: usize = 400;
 
 #[cfg(test)]

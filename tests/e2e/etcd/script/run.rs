@@ -1,4 +1,4 @@
-//! Puts the calls of a script to a member, one at a time, and prints the answers.
+//! Executes a script's commands against a member, one at a time, and formats the responses as text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use crate::client::{Client, Metadata, Method, Stream};
 use crate::print::{Frame, error_line};
 use crate::read::{id, list, number, value};
 
-/// A connection, the streams a case has opened, and what its answers are told relative to.
+/// A connection to a member, with the streams and tokens that the script has created.
 pub struct Runner {
     url: String,
     client: Client,
     frame: Frame,
     streams: BTreeMap<String, Stream>,
-    /// By user.
+    /// Auth tokens by user name.
     tokens: BTreeMap<String, String>,
 }
 
 impl Runner {
-    /// To a member that is alone, or to one of several.
+    /// Connects to `member`. `is_multi_member` is true if its cluster has other members.
     pub async fn connect(member: &Member, is_of_several: bool) -> Runner {
         let client = Client::connect(&member.client_url()).await;
         let status = client.ask("Maintenance.Status", "").await.unwrap();
@@ -37,7 +37,8 @@ impl Runner {
         Runner { url: member.client_url(), client, frame, streams, tokens }
     }
 
-    /// Begins a case: no streams, no keys, no leases; revisions count from here.
+    /// Starts a case: closes all streams, removes all keys and leases, and resets the base
+    /// revision.
     pub async fn begin(&mut self) {
         self.streams.clear();
         let leases = self.client.ask("Lease.LeaseLeases", "").await;
@@ -53,13 +54,13 @@ impl Runner {
         }
     }
 
-    /// The hash over all versions of all keys, which scripts leave out.
+    /// The `HashKV` value, which formatted responses omit.
     pub async fn hash(&self) -> u64 {
         let answer = self.client.ask("Maintenance.HashKV", "").await.unwrap();
         value(&answer, "hash").as_u32().unwrap().into()
     }
 
-    /// One line of a script; its answer as lines.
+    /// Executes one command and returns the lines of its response.
     pub async fn run(&mut self, command: &str) -> Vec<String> {
         let command = expand(command, &self.frame);
         match timeout(PATIENCE, self.run_expanded(&command)).await {
@@ -113,7 +114,7 @@ impl Runner {
         Vec::new()
     }
 
-    /// Keeps the token of a user for `as`.
+    /// Authenticates a user, and keeps the token for the `as` prefix.
     async fn login(&mut self, words: &str) -> String {
         let (name, password) = words.split_once(' ').unwrap();
         let request = format!("name: {name:?} password: {password:?}");
@@ -145,8 +146,8 @@ async fn receive(frame: &Frame, stream: &mut Stream) -> Vec<String> {
     }
 }
 
-/// Takes messages until `count` events came, however they were spread over messages, and checks
-/// that no revision was split and no header was behind its events.
+/// Receives `count` events, ignoring message boundaries. Also reports a revision that was split
+/// across messages, or a header whose revision is older than its events.
 async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String> {
     let mut lines: Vec<(i64, String)> = Vec::new();
     let mut others = Vec::new();
@@ -180,7 +181,8 @@ async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String>
     lines.into_iter().map(|(_, line)| line).chain(others).collect()
 }
 
-/// Asks for the stream's progress until it is told: a member says nothing while it is behind.
+/// Repeats a progress request until it gets a response, because a member ignores it while a watch
+/// is catching up.
 async fn progress(frame: &Frame, stream: &mut Stream) -> Vec<String> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
@@ -206,7 +208,7 @@ async fn end(frame: &Frame, stream: &mut Stream) -> Vec<String> {
     }
 }
 
-/// For one line of a script; leases of two seconds expire within it.
+/// The time allowed for one command. It is long enough for a two-second lease to expire.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two requests for progress.
+/// The time between two progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
